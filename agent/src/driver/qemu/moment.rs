@@ -37,6 +37,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use nube_proto::machine;
+use nube_types::limits::{
+    SSH_KEYS_PER_INSTANCE_MAX, SSH_PUBLIC_KEY_BYTES_MAX, USER_DATA_BYTES_MAX,
+};
 use nube_types::{InstanceId, NetworkId, PlacementEpoch};
 use rustix::fs::{MemfdFlags, OFlags, SealFlags};
 use sha2::{Digest, Sha256};
@@ -45,6 +48,7 @@ use tokio::sync::watch;
 use self::ids::Mark;
 use super::command_line::{self, Descriptors};
 use super::record::Record;
+use super::seed::{ENTROPY, SeedFiles};
 use super::{QemuConfig, lock};
 use crate::driver::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
@@ -54,11 +58,17 @@ pub(super) use self::make::{CGROUP, Workshop};
 
 /// Raise it when guests or this program keep or continue moments differently: older moments
 /// are not used then.
-const FORMAT: u32 = 1;
-/// Seed file that says whether to wait. Its length never changes: the waiting
-/// guest's kernel has read the length before.
+const FORMAT: u32 = 2;
+/// Seed file that says whether to wait, and how long the others are.
 const SEED: &str = "moment";
-const SEED_BYTES: usize = 32;
+const SEED_BYTES: usize = 64;
+/// The kernel reads no more of a file than it had when the guest waited. To learn the new
+/// lengths it would have to load its driver again, which takes a quarter of a second.
+const WAITING_BYTES: usize = 512 << 10;
+const _: () = assert!(
+    WAITING_BYTES > SSH_KEYS_PER_INSTANCE_MAX * (SSH_PUBLIC_KEY_BYTES_MAX + 2)
+        && WAITING_BYTES > USER_DATA_BYTES_MAX
+);
 /// The memory file has this name in the list of a machine's memory (`/proc/PID/maps`), where
 /// the agent looks for the place of the ids.
 const MEMORY_NAME: &str = "nube-moment";
@@ -98,20 +108,26 @@ pub enum Beginning<'a> {
 }
 
 impl Beginning<'_> {
-    /// What the guest finds in the seed besides its identity.
-    pub fn seed(self) -> Option<(&'static str, Vec<u8>)> {
+    /// The seed of a guest that begins so.
+    pub fn seed(self, mut files: SeedFiles) -> SeedFiles {
+        let told = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
         let mut text = match self {
-            Self::Boots => return None,
-            Self::Waits(_) => "wait".to_owned(),
+            Self::Boots => return files,
+            Self::Waits(_) => {
+                told.for_each(|(_, bytes)| bytes.resize(WAITING_BYTES, 0));
+                "wait".to_owned()
+            }
             Self::Continues(_) => {
                 let now = SystemTime::now().duration_since(UNIX_EPOCH);
                 let now = now.unwrap_or_default();
-                format!("{}.{:09}", now.as_secs(), now.subsec_nanos())
+                let now = format!("{}.{:09}", now.as_secs(), now.subsec_nanos());
+                told.fold(now, |text, (_, bytes)| format!("{text} {}", bytes.len()))
             }
         }
         .into_bytes();
         text.resize(SEED_BYTES, 0);
-        Some((SEED, text))
+        files.push((SEED, text));
+        files
     }
 
     /// The file that the machine's memory lies in.

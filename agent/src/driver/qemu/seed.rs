@@ -37,10 +37,16 @@ systemctl --no-block try-restart systemd-journald.service
 exit 0
 ";
 
-/// Files for the configuration device, by name. None for a guest that asks the
-/// metadata service: what is not attached cannot be read past it.
+/// Files for the configuration device, by name.
+pub type SeedFiles = Vec<(&'static str, Vec<u8>)>;
+/// The name of the one file whose length is fixed, so that no guest has to be told it.
+pub const ENTROPY: &str = "entropy";
+
+/// What a guest is told. The order never changes, because the guest's kernel knows the files
+/// by number. A guest that asks the metadata service gets none, so that nobody in it can
+/// read them without a token.
 #[must_use]
-pub fn files(spec: &GuestSpec) -> Vec<(&'static str, Vec<u8>)> {
+pub fn files(spec: &GuestSpec) -> SeedFiles {
     if spec.metadata_only || spec.without_token {
         return Vec::new();
     }
@@ -53,7 +59,7 @@ pub fn files(spec: &GuestSpec) -> Vec<(&'static str, Vec<u8>)> {
             spec.ssh_host_private_key.clone().into_bytes(),
         ),
         ("user-data", spec.user_data.clone()),
-        ("entropy", rand::random::<[u8; ENTROPY_BYTES]>().to_vec()),
+        (ENTROPY, rand::random::<[u8; ENTROPY_BYTES]>().to_vec()),
     ]
 }
 

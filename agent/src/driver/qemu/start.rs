@@ -445,7 +445,7 @@ impl Inherited {
     ) -> io::Result<Vec<(&'static str, RawFd)>> {
         let file =
             |(name, bytes): (&'static str, Vec<u8>)| Ok((name, self.add(seed::in_memory(&bytes)?)));
-        let files = seed::files(spec).into_iter().chain(beginning.seed());
+        let files = beginning.seed(seed::files(spec)).into_iter();
         files.map(file).collect()
     }
 }

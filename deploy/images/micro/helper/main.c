@@ -13,13 +13,12 @@ int main(int argc, char **argv)
 		return convert_host_key(argv[2], argv[3]);
 	if (argc == 3 && strcmp(argv[1], "grow") == 0)
 		return grow_file_system(argv[2]);
-	if (argc == 5 && strcmp(argv[1], "moment") == 0) {
-		int status = wait_for_identity(argv[2]);
-
-		return status ? status : take_seed(argv[2], argv[3], argv[4]);
-	}
+	if (argc == 4 && strcmp(argv[1], "moment") == 0)
+		return wait_for_identity(argv[2], argv[3]);
+	if (argc == 3 && strcmp(argv[1], "network") == 0)
+		return set_network(argv[2]);
 	fputs("usage: nube-guest entropy FILE | hostkey OPENSSH_FILE DROPBEAR_FILE | "
-	      "grow MOUNT_POINT | moment SEED_DIRECTORY DRIVER DIRECTORY\n",
+	      "grow MOUNT_POINT | moment SEED_DIRECTORY DIRECTORY | network FILE\n",
 	      stderr);
 	return 2;
 }

@@ -2,7 +2,8 @@
  *
  * The host keeps such a moment, memory and all, and lets other guests continue
  * from it. Each of them finds another text in the file: when it began, by the
- * host's clock. It takes fresh entropy before it does anything else. */
+ * host's clock, and how long the other files are. It takes fresh entropy before it
+ * does anything else. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -13,7 +14,7 @@
 #include <unistd.h>
 
 /* The host never changes this length: the kernel has remembered it. */
-#define TEXT_BYTES 32
+#define TEXT_BYTES 64
 #define PAUSE_NS 4000000L
 
 static const char waits[] = "wait";
@@ -28,30 +29,28 @@ static int read_text(int fd, char *text)
 	return 0;
 }
 
-/* The clock stood still while the moment was kept. */
-static int set_clock(const char *text)
+/* The clock stood still while the moment was kept. Moves the text to what follows. */
+static int set_clock(char **text)
 {
-	char *fraction;
-	struct timespec now = { .tv_sec = strtoll(text, &fraction, 10) };
+	struct timespec now = { .tv_sec = strtoll(*text, text, 10) };
 
 	if (now.tv_sec <= 0)
 		return -1;
-	if (*fraction == '.')
-		now.tv_nsec = strtol(fraction + 1, NULL, 10);
+	if (**text == '.')
+		now.tv_nsec = strtol(*text + 1, text, 10);
 	return clock_settime(CLOCK_REALTIME, &now);
 }
 
 /* Returns 0 when the guest has continued, 1 when it boots by itself, and 2 when it
  * continued and must not go on: others would draw the same random numbers. */
-int wait_for_identity(const char *seed)
+int wait_for_identity(const char *seed, const char *directory)
 {
 	const struct timespec pause = { .tv_nsec = PAUSE_NS };
-	char text[TEXT_BYTES + 1], moment[128], entropy[128];
+	char buffer[TEXT_BYTES + 1], *text = buffer, path[128];
 	int fd;
 
-	snprintf(moment, sizeof(moment), "%s/moment/raw", seed);
-	snprintf(entropy, sizeof(entropy), "%s/entropy/raw", seed);
-	fd = open(moment, O_RDONLY | O_CLOEXEC);
+	snprintf(path, sizeof(path), "%s/moment/raw", seed);
+	fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0 || read_text(fd, text) != 0 || strncmp(text, waits, sizeof(waits) - 1) != 0)
 		return 1;
 	/* The host looks for this line. */
@@ -60,14 +59,15 @@ int wait_for_identity(const char *seed)
 	do {
 		nanosleep(&pause, NULL);
 		if (read_text(fd, text) != 0) {
-			perror(moment);
+			perror(path);
 			return 2;
 		}
 	} while (strncmp(text, waits, sizeof(waits) - 1) == 0);
 	close(fd);
-	if (credit_entropy(entropy) != 0)
+	snprintf(path, sizeof(path), "%s/entropy/raw", seed);
+	if (credit_entropy(path) != 0)
 		return 2;
-	if (set_clock(text) != 0)
+	if (set_clock(&text) != 0)
 		fputs("nube-guest: the host told no time\n", stderr);
-	return 0;
+	return take_seed(seed, text, directory);
 }

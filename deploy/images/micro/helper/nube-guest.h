@@ -6,7 +6,8 @@
 int credit_entropy(const char *seed_path);
 int convert_host_key(const char *openssh_path, const char *dropbear_path);
 int grow_file_system(const char *mount_point);
-int wait_for_identity(const char *seed);
-int take_seed(const char *seed, const char *driver, const char *directory);
+int wait_for_identity(const char *seed, const char *directory);
+int take_seed(const char *seed, const char *lengths, const char *directory);
+int set_network(const char *path);
 
 #endif

@@ -1,70 +1,56 @@
 /* Copies the seed of a guest that has continued to where its scripts read it.
  *
- * A shell needs a process for each file, which is slow under emulation, and reading a
- * file of this driver in small pieces takes the square of its length. */
+ * A shell needs a process for each file, which is slow under emulation. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
 #include <stdio.h>
-#include <sys/syscall.h>
+#include <stdlib.h>
 #include <unistd.h>
 
-#define FILE_BYTES_MAX (128 * 1024)
+/* More than the host gives. */
+#define FILE_BYTES_MAX (512 * 1024)
 
-static const char *const names[] = { "meta-data", "network", "ssh-host-ed25519-key",
-				     "authorized-keys", "user-data" };
+/* In the order of the host's numbers. */
+static const char *const names[] = { "meta-data", "network", "authorized-keys",
+				     "ssh-host-ed25519-key", "user-data" };
 static char bytes[FILE_BYTES_MAX];
 
-/* The driver remembers how long each file was in the guest that waited. */
-static int reload(const char *driver)
+/* The driver believes each file to be as long as it was in the guest that waited. */
+static int copy(const char *from, const char *to, size_t length)
 {
-	int fd = open(driver, O_RDONLY | O_CLOEXEC);
-	long status;
-
-	if (fd < 0)
-		return -1;
-	status = syscall(SYS_delete_module, "qemu_fw_cfg", O_NONBLOCK);
-	if (status == 0)
-		status = syscall(SYS_finit_module, fd, "", 0);
-	close(fd);
-	return (int)status;
-}
-
-static int copy(const char *from, const char *to)
-{
-	ssize_t length = 0, n;
+	size_t done = 0;
+	ssize_t n = 1;
 	int fd = open(from, O_RDONLY | O_CLOEXEC);
 
-	if (fd < 0)
-		return 0; /* Not every guest has all of them. */
-	while ((n = read(fd, bytes + length, sizeof(bytes) - (size_t)length)) > 0)
-		length += n;
+	if (fd < 0 || length > sizeof(bytes))
+		return -1;
+	while (done < length && (n = read(fd, bytes + done, length - done)) > 0)
+		done += (size_t)n;
 	close(fd);
-	if (n < 0)
+	if (n <= 0)
 		return -1;
 	fd = open(to, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
 	if (fd < 0)
 		return -1;
-	n = write(fd, bytes, (size_t)length);
-	return close(fd) != 0 || n != length ? -1 : 0;
+	n = write(fd, bytes, length);
+	return close(fd) != 0 || n != (ssize_t)length ? -1 : 0;
 }
 
-int take_seed(const char *seed, const char *driver, const char *directory)
+int take_seed(const char *seed, const char *lengths, const char *directory)
 {
-	char from[256], to[256];
-	size_t i;
+	char from[256], to[256], *end;
+	size_t i, length;
 
-	if (reload(driver) != 0) {
-		perror(driver);
-		return 2;
-	}
 	for (i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+		length = strtoul(lengths, &end, 10);
 		snprintf(from, sizeof(from), "%s/%s/raw", seed, names[i]);
 		snprintf(to, sizeof(to), "%s/%s", directory, names[i]);
-		if (copy(from, to) != 0) {
-			perror(to);
+		if (end == lengths || copy(from, to, length) != 0) {
+			fprintf(stderr, "nube-guest: cannot copy %s\n", from);
 			return 2;
 		}
+		lengths = end;
 	}
 	return 0;
 }

@@ -70,6 +70,27 @@ fn a_moment_is_read_as_it_was_written_or_not_at_all() {
 }
 
 #[test]
+fn a_guest_that_continues_is_told_how_long_its_files_are() {
+    let files = || vec![("a", vec![7; 5]), (ENTROPY, vec![1; 64]), ("b", Vec::new())];
+    assert_eq!(Beginning::Boots.seed(files()), files());
+
+    let lengths = |files: &SeedFiles| files.iter().map(|(_, b)| b.len()).collect::<Vec<_>>();
+    let memory = memory_file("test", 1).expect("memory");
+    let waits = Beginning::Waits(&memory).seed(files());
+    assert_eq!(
+        lengths(&waits),
+        [WAITING_BYTES, 64, WAITING_BYTES, SEED_BYTES]
+    );
+
+    let moment = moment(1);
+    let mut continues = Beginning::Continues(&moment).seed(files());
+    let (name, text) = continues.pop().expect("the last one");
+    assert_eq!((name, text.len(), continues), (SEED, SEED_BYTES, files()));
+    let text = String::from_utf8(text).expect("a text");
+    assert!(text.trim_end_matches('\0').ends_with(" 5 0"), "{text}");
+}
+
+#[test]
 fn nobody_can_write_to_a_kept_memory() {
     let moment = moment(1);
     let path = format!("/proc/self/fd/{}", moment.memory.as_raw_fd());
