@@ -32,13 +32,13 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::convert;
-use crate::driver::{Console, Driver, ImageSpec};
+use crate::driver::{Console, Driver, DriverError, ImageSpec};
 use crate::image::Shelf;
 use crate::report::shorten;
 
 /// Between two attempts to connect to a guest that still boots: short at first, for a
 /// container answers within a tenth of a second.
-const PAUSE_FIRST: Duration = Duration::from_millis(5);
+const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The first attempts: a booting guest drops packets, and the kernel repeats a
 /// dropped SYN only after a second. Fresh attempts find an open port sooner: a
@@ -118,6 +118,7 @@ impl<D: Driver> Streams<D> {
         match target {
             Err(error) => Err(error),
             Ok(Target::Tunnel(guest)) => splice(guest, up, down).await,
+            Ok(Target::Listens) => send_log(&Bytes::new(), up, down).await,
             Ok(Target::Log(log)) => send_log(&log, up, down).await,
             Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
             Ok(Target::Console(console)) => serial::console(console, up, down).await,
@@ -139,9 +140,7 @@ impl<D: Driver> Streams<D> {
     async fn target(&self, open: &OpenStream) -> Result<Target, String> {
         let id: InstanceId = open.instance_id.parse().map_err(|e| format!("{e}"))?;
         match &open.kind {
-            Some(open_stream::Kind::Tunnel(target)) => {
-                self.connect(id, target).await.map(Target::Tunnel)
-            }
+            Some(open_stream::Kind::Tunnel(target)) => self.connect(id, target).await,
             Some(open_stream::Kind::SerialLog(target)) => {
                 let bytes_max = target.bytes_max.min(SERIAL_RING_BYTES);
                 if target.follow {
@@ -173,7 +172,7 @@ impl<D: Driver> Streams<D> {
     }
 
     /// One attempt after the other until the guest accepts or time is up.
-    async fn connect(&self, id: InstanceId, target: &TunnelTarget) -> Result<TcpStream, String> {
+    async fn connect(&self, id: InstanceId, target: &TunnelTarget) -> Result<Target, String> {
         let port = u16::try_from(target.port).ok().filter(|port| *port != 0);
         let port = port.ok_or_else(|| format!("{} is not a TCP port", target.port))?;
         let wait = Duration::from_millis(target.wait_ms.into()).min(WAIT_MAX);
@@ -182,12 +181,8 @@ impl<D: Driver> Streams<D> {
         loop {
             // A tenth of the time that has passed: never a large share of it.
             let patience = (begun.elapsed() / 10).clamp(ATTEMPT_FIRST, ATTEMPT_MAX);
-            let error = match timeout(patience, self.driver.connect(id, port)).await {
-                Ok(Ok(guest)) => {
-                    // Best effort: only latency suffers.
-                    let _ = guest.set_nodelay(true);
-                    return Ok(guest);
-                }
+            let error = match timeout(patience, self.attempt(id, port, target.knock)).await {
+                Ok(Ok(target)) => return Ok(target),
                 Ok(Err(error)) => error.to_string(),
                 Err(_late) => format!("port {port} of the guest does not answer"),
             };
@@ -198,10 +193,22 @@ impl<D: Driver> Streams<D> {
             tokio::time::sleep(pause).await;
         }
     }
+
+    async fn attempt(&self, id: InstanceId, port: u16, knock: bool) -> Result<Target, DriverError> {
+        if knock {
+            return self.driver.knock(id, port).await.map(|()| Target::Listens);
+        }
+        let guest = self.driver.connect(id, port).await?;
+        // Best effort: only latency suffers.
+        let _ = guest.set_nodelay(true);
+        Ok(Target::Tunnel(guest))
+    }
 }
 
 enum Target {
     Tunnel(TcpStream),
+    /// The port has answered a knock, and there are no bytes to send.
+    Listens,
     Log(Bytes),
     Follow(BoxStream<'static, Bytes>),
     Console(Console),

@@ -315,6 +315,16 @@ pub trait Driver: Send + Sync + 'static {
         port: u16,
     ) -> impl Future<Output = Result<TcpStream, DriverError>> + Send;
 
+    /// Succeeds if a TCP port of the guest listens. Where the driver can, the server behind the
+    /// port gets no connection.
+    fn knock(
+        &self,
+        instance: InstanceId,
+        port: u16,
+    ) -> impl Future<Output = Result<(), DriverError>> + Send {
+        async move { self.connect(instance, port).await.map(drop) }
+    }
+
     /// The newest bytes of the serial log, at most `bytes_max`.
     fn serial_log(
         &self,

@@ -16,6 +16,7 @@ pub mod copy;
 pub mod durable;
 pub mod fingerprint;
 pub mod firewall;
+pub mod knock;
 mod kvm;
 pub mod link;
 pub mod namespace;

@@ -137,7 +137,11 @@ fn tunnel(port: u32, wait_ms: u32) -> OpenStream {
     OpenStream {
         stream_id: "s".to_owned(),
         instance_id: "i-0000000000000001".to_owned(),
-        kind: Some(open_stream::Kind::Tunnel(TunnelTarget { port, wait_ms })),
+        kind: Some(open_stream::Kind::Tunnel(TunnelTarget {
+            port,
+            wait_ms,
+            knock: false,
+        })),
     }
 }
 

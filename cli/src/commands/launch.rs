@@ -187,7 +187,7 @@ async fn follow(
     if goal == Wait::Ssh && now.kind() != InstanceKind::Application {
         track.doing("waiting for ssh");
         tokio::select! {
-            answer = tunnel::wait_for_ssh(client, &now.id) => answer?,
+            answer = tunnel::wait_for_ssh(client, &now) => answer?,
             error = wait::while_running(client, &now) => return Err(error),
         }
         track.done("ssh answers");

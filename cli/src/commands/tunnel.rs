@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{TunnelOpen, TunnelRequest, TunnelResponse, tunnel_request, tunnel_response};
+use nube_proto::v1::{
+    Instance, InstanceStage, TunnelOpen, TunnelRequest, TunnelResponse, tunnel_request,
+    tunnel_response,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,7 +28,7 @@ const QUEUE: usize = 8;
 const WAY_MAX: Duration = Duration::from_secs(10);
 /// For how long one attempt waits until the guest accepts. The next attempt asks anew on
 /// which host the guest is.
-const SSH_WAIT: Duration = Duration::from_secs(20);
+const SSH_WAIT_MS: u32 = 20_000;
 /// A server that has accepted sends its banner at once, or after a moment on a
 /// busy emulated guest.
 const BANNER_WAIT: Duration = Duration::from_secs(15);
@@ -40,21 +43,22 @@ pub struct Open {
 
 /// `tunnel`.
 pub async fn run(app: &App, args: Tunnel) -> Result<()> {
-    let wait = Duration::from_millis(u64::from(args.wait_ms));
-    let open = open(&app.client()?, &args.instance, args.port, wait).await?;
+    let target = TunnelOpen {
+        instance: args.instance,
+        port: args.port.into(),
+        wait_ms: args.wait_ms,
+        knock: false,
+    };
+    let open = open(&app.client()?, target).await?;
     splice(open, tokio::io::stdin(), tokio::io::stdout()).await
 }
 
 /// Opens a tunnel at any controller. Nothing has been sent to the guest until
 /// this succeeds, so trying elsewhere is safe.
-pub async fn open(client: &Client, instance: &str, port: u16, wait: Duration) -> Result<Open> {
-    let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+async fn open(client: &Client, target: TunnelOpen) -> Result<Open> {
+    let wait = Duration::from_millis(target.wait_ms.into());
     let first = TunnelRequest {
-        message: Some(tunnel_request::Message::Open(TunnelOpen {
-            instance: instance.to_owned(),
-            port: u32::from(port),
-            wait_ms,
-        })),
+        message: Some(tunnel_request::Message::Open(target)),
     };
     let attempt = |channel| {
         let first = first.clone();
@@ -123,8 +127,8 @@ pub async fn splice(
     result
 }
 
-/// Returns when the guest's SSH server has sent its banner.
-pub async fn wait_for_ssh(client: &Client, instance: &str) -> Result<()> {
+/// Returns when the guest's SSH server is ready for a login.
+pub async fn wait_for_ssh(client: &Client, instance: &Instance) -> Result<()> {
     loop {
         match ssh_answers(client, instance).await {
             Ok(true) => return Ok(()),
@@ -138,8 +142,20 @@ pub async fn wait_for_ssh(client: &Client, instance: &str) -> Result<()> {
     }
 }
 
-async fn ssh_answers(client: &Client, instance: &str) -> Result<bool> {
-    let mut tunnel = open(client, instance, 22, SSH_WAIT).await?;
+async fn ssh_answers(client: &Client, instance: &Instance) -> Result<bool> {
+    // A guest that boots may listen long before it can answer, so its banner is waited for. One
+    // that has continued has taken its identity already, and a banner would only delay the login.
+    let knock = instance.stage() == InstanceStage::Continued;
+    let target = TunnelOpen {
+        instance: instance.id.clone(),
+        port: 22,
+        wait_ms: SSH_WAIT_MS,
+        knock,
+    };
+    let mut tunnel = open(client, target).await?;
+    if knock {
+        return Ok(true);
+    }
     let banner = async {
         let mut seen = Vec::new();
         while let Ok(Some(message)) = tunnel.from_guest.message().await {

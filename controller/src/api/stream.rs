@@ -95,8 +95,12 @@ pub async fn tunnel(
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
     let instance = find(cell, project, &open_request.instance).await?;
-    let wait_ms = open_request.wait_ms;
-    let kind = Kind::Tunnel(TunnelTarget { port, wait_ms });
+    let (wait_ms, knock) = (open_request.wait_ms, open_request.knock);
+    let kind = Kind::Tunnel(TunnelTarget {
+        port,
+        wait_ms,
+        knock,
+    });
     let Attached { up, down } = open(cell, &instance, kind, wait_ms).await?;
     let client_half = AbortOnDropHandle::new(tokio::spawn(send_down(client, down)));
     let opened = v1::tunnel_response::Message::Opened(v1::TunnelOpened {});

@@ -157,6 +157,7 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
                 // Nobody listens there.
                 port: 9,
                 wait_ms: 600_000,
+                knock: false,
             };
             let open = v1::TunnelRequest {
                 message: Some(v1::tunnel_request::Message::Open(open)),

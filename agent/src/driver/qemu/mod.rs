@@ -77,6 +77,7 @@ use super::{
 };
 use crate::host::accelerator::Accelerator;
 use crate::host::cgroup::Cgroups;
+use crate::host::knock::knock;
 use crate::host::port::Networks;
 use crate::host::{process, uid};
 use crate::network::guests::Guests;
@@ -257,7 +258,13 @@ impl QemuDriver {
         }
     }
 
-    async fn dial(&self, instance: InstanceId, port: u16) -> Result<TcpStream, DriverError> {
+    /// Calls `connect` with a socket of the guest's gateway and the address of this port.
+    async fn dial<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        instance: InstanceId,
+        port: u16,
+        connect: impl FnOnce(TcpSocket, SocketAddr) -> F,
+    ) -> Result<T, DriverError> {
         let fault = |error| DriverError::host("connect to guest", error);
         let place = self.record(instance)?.spec.port;
         let socket = self.networks.socket(&place).await.map_err(fault)?;
@@ -265,7 +272,7 @@ impl QemuDriver {
         let source = SocketAddrV4::new(place.gateway, 0);
         let target = SocketAddrV4::new(place.address, port);
         socket.bind(SocketAddr::V4(source)).map_err(fault)?;
-        let connecting = socket.connect(SocketAddr::V4(target));
+        let connecting = connect(socket, SocketAddr::V4(target));
         match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {
             Ok(connected) => connected.map_err(fault),
             Err(_) => Err(fault(io::Error::from(io::ErrorKind::TimedOut))),
@@ -325,7 +332,11 @@ impl Driver for QemuDriver {
         instance: InstanceId,
         port: u16,
     ) -> impl Future<Output = Result<TcpStream, DriverError>> + Send {
-        self.dial(instance, port)
+        self.dial(instance, port, TcpSocket::connect)
+    }
+
+    async fn knock(&self, instance: InstanceId, port: u16) -> Result<(), DriverError> {
+        self.dial(instance, port, knock).await
     }
 
     async fn serial_log(
