@@ -28,7 +28,7 @@ pub async fn clone(
     }
     let (state, project) = (cell.views.now(), permit.project);
     let source = stream::find(cell, project, &change.instance).await?;
-    let request = request(cell, &state, &source, change);
+    let request = request(cell, &state, &source, change)?;
     // No right to the image is asked for: what is copied is the project's own disk.
     let image = state.images.get(&source.image);
     let image = image.ok_or_else(|| status::fault("cloning", &"the instance's image is gone"))?;
@@ -72,7 +72,7 @@ fn request(
     state: &State,
     source: &Instance,
     message: &v1::CloneInstanceRequest,
-) -> v1::LaunchInstancesRequest {
+) -> Result<v1::LaunchInstancesRequest, Status> {
     let keys = source.ssh_keys.iter();
     let keys = keys.filter(|id| state.ssh_keys.get(id).is_some());
     let on_host_failure = match source.on_host_failure {
@@ -85,9 +85,10 @@ fn request(
     let is_application = |image: &Image| image.spec.disk_format == DiskFormat::Application;
     let user_data = match image.is_some_and(is_application) {
         true => cell.secret.open(source.project, &source.user_data_sealed),
-        false => None,
+        false => Some(Vec::new()),
     };
-    v1::LaunchInstancesRequest {
+    let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");
+    Ok(v1::LaunchInstancesRequest {
         name: message.name.clone(),
         count: message.count,
         instance_type: match message.instance_type.as_str() {
@@ -95,7 +96,7 @@ fn request(
             named => named.to_owned(),
         },
         ssh_keys: keys.map(ToString::to_string).collect(),
-        user_data: user_data.unwrap_or_default().into(),
+        user_data: user_data.ok_or_else(unreadable)?.into(),
         labels: source.labels.clone(),
         on_host_failure: on_host_failure.into(),
         network: source.network.to_string(),
@@ -105,5 +106,5 @@ fn request(
             .map(ToString::to_string)
             .collect(),
         ..v1::LaunchInstancesRequest::default()
-    }
+    })
 }
