@@ -1,6 +1,5 @@
 //! Makes all that a guest needs before its process can start: record, disk, cgroup and port.
-//! Every step may be
-//! repeated; the record comes before anything that it describes.
+//! Every step may be repeated; the record comes before anything that it describes.
 
 use std::collections::BTreeSet;
 
@@ -38,19 +37,19 @@ impl QemuDriver {
         let record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
         if let Some(before) = &before {
             self.check_change(&slot, before, &record)?;
+            // Only the old record knows the old port, so that goes before the record does.
+            if before.spec.port != spec.port {
+                slot.standing = None;
+                self.networks
+                    .remove(spec.instance, &before.spec.port, &self.guests)
+                    .await?;
+            }
         }
         // From here on a crash leaves something, and the record says what.
         if before.as_ref() != Some(&record) {
             directory
                 .write(&record)
                 .map_err(|error| DriverError::host("write record", error))?;
-        }
-        if let Some(before) = before
-            && before.spec.port != spec.port
-        {
-            self.networks
-                .remove(spec.instance, &before.spec.port, &self.guests)
-                .await?;
         }
         if spec.is_container() {
             // Disk and network at the same time. Both are waited for, also if one fails: a
