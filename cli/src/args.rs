@@ -221,6 +221,7 @@ mod test {
             "cloudctl rm web db --wait",
             "cloudctl launch micro --name web --ssh-key a --ssh-key b --label team=x --wait none",
             "cloudctl ssh web -l root -- uname -a",
+            "cloudctl ssh web systemctl status --no-pager",
             "cloudctl logs web -f --raw",
             "cloudctl console web --linger 5",
             "cloudctl exec box ls -l --all",

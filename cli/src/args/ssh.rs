@@ -31,8 +31,8 @@ pub struct Ssh {
     #[arg(short = 't', long)]
     pub tty: bool,
 
-    /// Command to run; ssh joins the words with spaces.
-    #[arg(last = true, value_name = "CMD")]
+    /// Command to run; ssh joins the words with spaces. `--` may stand before it.
+    #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
 
