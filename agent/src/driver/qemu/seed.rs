@@ -42,9 +42,9 @@ pub type SeedFiles = Vec<(&'static str, Vec<u8>)>;
 /// The name of the one file whose length is fixed, so that no guest has to be told it.
 pub const ENTROPY: &str = "entropy";
 
-/// What a guest is told. The order never changes, because the guest's kernel knows the files
-/// by number. A guest that asks the metadata service gets none, so that nobody in it can
-/// read them without a token.
+/// What a guest is told. The order never changes, because a guest that continues gets the
+/// lengths in it (`seed.c` of the micro image). A guest that asks the metadata service gets no
+/// files, so that nobody in it can read them without a token.
 #[must_use]
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     if spec.metadata_only || spec.without_token {

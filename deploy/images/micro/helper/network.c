@@ -82,6 +82,22 @@ static int parse(int family, char *text, void *address, int *prefix_length)
 	return inet_pton(family, text, address) == 1 ? 0 : -1;
 }
 
+/* Nobody else can have the port's addresses. Looking for such a neighbour would keep those of
+ * IPv6 unusable for two seconds. */
+static void skip_duplicate_detection(const char *interface)
+{
+	char path[96];
+	int fd;
+
+	snprintf(path, sizeof(path), "/proc/sys/net/ipv6/conf/%s/dad_transmits", interface);
+	fd = open(path, O_WRONLY | O_CLOEXEC);
+	if (fd < 0)
+		return;
+	if (write(fd, "0", 1) != 1)
+		perror(path);
+	close(fd);
+}
+
 static int set_link(int fd, struct ifreq *request, const struct network *network)
 {
 	unsigned char *mac = (unsigned char *)request->ifr_hwaddr.sa_data;
@@ -93,9 +109,9 @@ static int set_link(int fd, struct ifreq *request, const struct network *network
 			return -1;
 	}
 	request->ifr_mtu = network->mtu ? atoi(network->mtu) : 1500;
-	if (ioctl(fd, SIOCSIFMTU, request) != 0)
+	if (ioctl(fd, SIOCSIFMTU, request) != 0 || ioctl(fd, SIOCGIFFLAGS, request) != 0)
 		return -1;
-	request->ifr_flags = IFF_UP | IFF_RUNNING;
+	request->ifr_flags |= IFF_UP;
 	return ioctl(fd, SIOCSIFFLAGS, request);
 }
 
@@ -145,20 +161,9 @@ static int set_v6(struct ifreq *request, const struct network *network)
 	struct in6_rtmsg route = { .rtmsg_ifindex = address.interface,
 				   .rtmsg_flags = RTF_UP | RTF_GATEWAY,
 				   .rtmsg_metric = 1024 };
-	char path[96];
 
 	if (fd < 0)
 		return -1;
-	/* Nobody else can have the port's addresses: looking for such a neighbour would keep
-	 * this one unusable for two seconds. */
-	snprintf(path, sizeof(path), "/proc/sys/net/ipv6/conf/%s/dad_transmits",
-		 request->ifr_name);
-	status = open(path, O_WRONLY | O_CLOEXEC);
-	if (status >= 0) {
-		if (write(status, "0", 1) != 1)
-			perror(path);
-		close(status);
-	}
 	status = parse(AF_INET6, network->address6, &address.address, &prefix_length);
 	address.prefix_length = (uint32_t)prefix_length;
 	if (status == 0)
@@ -187,11 +192,14 @@ int set_network(const char *path)
 		fputs("nube-guest: there is no network interface\n", stderr);
 		return 1;
 	}
-	if (set_link(fd, &request, &network) != 0 || set_v4(fd, &request, &network) != 0 ||
-	    (network.address6 && set_v6(&request, &network) != 0)) {
+	skip_duplicate_detection(request.ifr_name);
+	if (set_link(fd, &request, &network) != 0 || set_v4(fd, &request, &network) != 0) {
 		perror("nube-guest: network");
 		return 1;
 	}
+	/* The guest's owner may have switched IPv6 off, and still has a network. */
+	if (network.address6 && set_v6(&request, &network) != 0)
+		perror("nube-guest: IPv6");
 	close(fd);
 	return 0;
 }

@@ -11,7 +11,7 @@
 /* More than the host gives. */
 #define FILE_BYTES_MAX (512 * 1024)
 
-/* In the order of the host's numbers. */
+/* The host tells their lengths in this order (`seed::files` of the agent). */
 static const char *const names[] = { "meta-data", "network", "authorized-keys",
 				     "ssh-host-ed25519-key", "user-data" };
 static char bytes[FILE_BYTES_MAX];
