@@ -1,6 +1,7 @@
 //! Disks of containers: a file with a file system of the size of the type, so that
 //! a full disk is the container's own trouble; and loop devices to mount it by.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -11,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::host::copy::copy;
-use crate::host::durable;
+use crate::host::{durable, settled};
 
 /// Makes file systems.
 pub const MAKER: &str = "/sbin/mkfs.ext4";
@@ -126,8 +127,13 @@ pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
 
 /// A loop device with this file, open; its path is for mounting while it is. An
 /// image's file is shared by all who read it, and so is what the host caches of it.
+///
+/// The caller must open the file anew for each call. A device that was given this very
+/// descriptor is not noticed, and the disk would be mounted twice.
 pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, String)> {
-    if let Some(found) = wait_for(file, is_read_only)? {
+    // A device keeps its file open. If nobody else does, there is no need to ask all devices.
+    let is_unused = settled::is_open_once(file).unwrap_or(false);
+    if !is_unused && let Some(found) = wait_for(file, is_read_only)? {
         return Ok((found.device, found.path));
     }
     let control = File::options().read(true).write(true).open(LOOPS)?;
@@ -193,13 +199,8 @@ pub struct Attached {
 /// The device that has this file already.
 pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
     let wanted = File::from(file.try_clone_to_owned()?).metadata()?;
-    for entry in std::fs::read_dir("/sys/block")? {
-        let name = entry?.file_name();
-        let name = name.to_string_lossy();
-        if !name.starts_with("loop") {
-            continue;
-        }
-        let path = format!("/dev/{name}");
+    for number in loop_numbers()? {
+        let path = format!("/dev/loop{number}");
         let Ok(device) = File::open(&path) else {
             continue;
         };
@@ -217,6 +218,17 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
         }
     }
     Ok(None)
+}
+
+/// The lowest come first, because an image gets its device before its containers do.
+fn loop_numbers() -> io::Result<BTreeSet<u32>> {
+    let mut numbers = BTreeSet::new();
+    for entry in std::fs::read_dir("/sys/block")? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix("loop"));
+        numbers.extend(number.and_then(|number| number.parse::<u32>().ok()));
+    }
+    Ok(numbers)
 }
 
 #[cfg(test)]
@@ -246,5 +258,21 @@ mod test {
             assert!(check.expect("runs").status.success(), "{name} is damaged");
         }
         assert_eq!(std::fs::read_dir(blanks).expect("there").count(), 1);
+    }
+
+    #[test]
+    fn a_file_that_only_a_device_has_open_gets_no_second_one() {
+        if !rustix::process::geteuid().is_root() {
+            println!("skipped: needs root");
+            return;
+        }
+        let path = tempfile::NamedTempFile::new()
+            .expect("file")
+            .into_temp_path();
+        std::fs::write(&path, [0; 4096]).expect("written");
+        let open = || File::open(&path).expect("there");
+        let (_held, first) = attach(open().as_fd(), true).expect("attached");
+        let (_, second) = attach(open().as_fd(), true).expect("shared");
+        assert_eq!(first, second);
     }
 }

@@ -28,7 +28,7 @@ use super::console::{Console, Event};
 use super::first::{self, BY_SIGNAL};
 use super::subtree::Subtree;
 use super::view::View;
-use super::{CONFIG, Order, STATE, bundle, control, root};
+use super::{CONFIG, Order, RUNTIME, STATE, bundle, control, root};
 use crate::host::process;
 
 /// The runtime needs a tenth of a second; a busy host, seconds.
@@ -78,6 +78,7 @@ fn keep(order: RawFd) -> io::Result<()> {
         first_uid: order.first_uid,
         cgroup: order.cgroup.as_deref(),
     })?;
+    protect_runtime()?;
     root::set_machine_id(&order.machine_uuid)?;
     // SAFETY: given for this alone, as above.
     let mut console = unsafe { Console::of(&order.files) }?;
@@ -129,6 +130,14 @@ fn keep(order: RawFd) -> io::Result<()> {
             }
         }
     }
+}
+
+/// Shows the runtime's program read-only, so that no container can overwrite it through
+/// `/proc/self/exe`. Otherwise the runtime makes such a mount itself and starts a second time.
+fn protect_runtime() -> io::Result<()> {
+    rustix::mount::mount_bind(RUNTIME, RUNTIME)?;
+    let flags = MountFlags::BIND | MountFlags::RDONLY;
+    Ok(rustix::mount::mount_remount(RUNTIME, flags, c"")?)
 }
 
 /// The agent makes the port while this process mounts. One that failed or died says nothing.

@@ -2,10 +2,11 @@
 //! that belongs to them (only then may it listen on port 22).
 
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
 
 use nube_types::limits::CONTAINER_UIDS;
+use rustix::fs::{Mode, OFlags};
 
 /// As many as a system counts; `nobody` is the last but one.
 pub const UIDS: u32 = CONTAINER_UIDS;
@@ -14,6 +15,8 @@ const FIRST: u32 = 0x1000_0000;
 /// Machines' uids whose containers have ranges of their own: eight agents on one
 /// computer, far more than real ones.
 const RANGES: u32 = 1 << 15;
+/// Enough for the process that makes namespaces, and for a signal handler on top.
+const STACK_BYTES: usize = 64 << 10;
 
 /// First of the users that belong to the guest with this uid.
 #[must_use]
@@ -32,49 +35,46 @@ pub struct Spaces {
 
 impl Spaces {
     /// Makes them by way of a short-lived process. Blocks shortly.
+    ///
+    /// That process shares the memory of this one, as after `vfork`. A `fork` would copy the
+    /// agent's page tables, and make all its threads take page faults afterwards.
     pub fn create(first_uid: u32) -> io::Result<Self> {
-        let (mut ready, tell_ready) = io::pipe()?;
-        let (wait, release) = io::pipe()?;
-        // SAFETY: between fork and exit the child makes only system calls on
-        // descriptors and buffers that exist; it neither allocates nor takes locks.
-        let child = unsafe {
-            match libc::fork() {
-                -1 => return Err(io::Error::last_os_error()),
-                0 => {
-                    // Whatever happens to the agent, no copy of it stays behind.
-                    libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-                    // Its copy would keep the wait below from ever ending.
-                    libc::close(release.as_raw_fd());
-                    let made = libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNET);
-                    let mut byte = [u8::from(made == 0)];
-                    libc::write(tell_ready.as_raw_fd(), byte.as_ptr().cast(), 1);
-                    libc::read(wait.as_raw_fd(), byte.as_mut_ptr().cast(), 1);
-                    libc::_exit(0)
-                }
-                child => child,
-            }
-        };
-        drop(tell_ready);
-        let made = open(&mut ready, child, first_uid);
-        drop(release);
-        // Another child that was forked meanwhile may hold the end of the pipe, so this
-        // one is not left to notice it.
-        // SAFETY: a child of this function, which nobody else waits for.
-        unsafe {
-            libc::kill(child, libc::SIGKILL);
-            libc::waitpid(child, std::ptr::null_mut(), 0);
+        let mut opened: Option<rustix::io::Result<Self>> = None;
+        let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
+        let shared = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
+        let flags = shared | libc::CLONE_NEWUSER | libc::CLONE_NEWNET | libc::SIGCHLD;
+        let top = stack.as_mut_ptr_range().end.cast();
+        // SAFETY: this thread stands still until the child has ended, so the child is the only
+        // user of `stack` and `opened`. It neither allocates nor takes locks.
+        let child = unsafe { libc::clone(open_own, top, flags, (&raw mut opened).cast()) };
+        if child < 0 {
+            let error = io::Error::last_os_error();
+            let text =
+                format!("this host's kernel gives no user namespaces to containers: {error}");
+            return Err(io::Error::other(text));
         }
-        made
+        // A process that has ended keeps its user namespace until it is waited for.
+        let mapped = map_users(child, first_uid);
+        // SAFETY: a child of this function, which nobody else waits for.
+        unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) };
+        mapped?;
+        Ok(opened.ok_or(io::ErrorKind::Interrupted)??)
     }
 }
 
-fn open(ready: &mut impl Read, child: libc::pid_t, first_uid: u32) -> io::Result<Spaces> {
-    let mut byte = [0];
-    ready.read_exact(&mut byte)?;
-    if byte != [1] {
-        let text = "this host's kernel gives no user namespaces to containers";
-        return Err(io::Error::other(text));
-    }
+/// Runs in the child, whose open files are those of its parent.
+extern "C" fn open_own(opened: *mut libc::c_void) -> libc::c_int {
+    let open = |path| rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+    let spaces = open(c"/proc/self/ns/user").and_then(|user| {
+        let network = open(c"/proc/self/ns/net")?;
+        Ok(Spaces { user, network })
+    });
+    // SAFETY: `Spaces::create` passes a place of this type, and waits.
+    unsafe { *opened.cast::<Option<rustix::io::Result<Spaces>>>() = Some(spaces) };
+    0
+}
+
+fn map_users(child: libc::pid_t, first_uid: u32) -> io::Result<()> {
     for map in ["uid_map", "gid_map"] {
         // One write: the kernel takes a map only as a whole.
         let line = format!("0 {first_uid} {UIDS}\n");
@@ -83,15 +83,13 @@ fn open(ready: &mut impl Read, child: libc::pid_t, first_uid: u32) -> io::Result
             .open(format!("/proc/{child}/{map}"))?;
         file.write_all(line.as_bytes())?;
     }
-    let space = |name| File::open(format!("/proc/{child}/ns/{name}")).map(OwnedFd::from);
-    Ok(Spaces {
-        user: space("user")?,
-        network: space("net")?,
-    })
+    Ok(())
 }
 
 #[cfg(test)]
 mod test {
+    use std::os::fd::AsRawFd;
+
     use super::*;
     use crate::host::uid::UIDS_PER_HOST;
 

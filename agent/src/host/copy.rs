@@ -27,31 +27,37 @@ pub fn copy(from: &File, to: &File, is_over: impl Fn() -> bool) -> io::Result<()
         return Ok(());
     }
     let length = from.metadata()?.len();
+    let is_first = to.metadata()?.len() == 0;
     to.set_len(length)?;
     let (mut new, mut old) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+    let next = |kind| match seek(from, kind) {
+        Err(Errno::NXIO) => Ok(length),
+        found => found.map(|at| at.min(length)),
+    };
     let mut at = 0;
     while at < length {
-        check()?;
-        let data = match seek(from, SeekFrom::Data(at)) {
-            Err(Errno::NXIO) => length,
-            found => found?,
-        };
-        if data > at {
+        let data = next(SeekFrom::Data(at))?;
+        if data > at && !is_first {
             // What was copied here before has been given back since.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(to, flags, at, data - at)?;
-            at = data;
-            continue;
         }
-        let wanted = CHUNK_BYTES.min(usize::try_from(length - at).unwrap_or(CHUNK_BYTES));
-        from.read_exact_at(&mut new[..wanted], at)?;
-        to.read_exact_at(&mut old[..wanted], at)?;
-        let pieces = new[..wanted].chunks(PIECE_BYTES);
-        for (piece, known) in pieces.zip(old.chunks(PIECE_BYTES)) {
-            if piece != &known[..piece.len()] {
-                to.write_all_at(piece, at)?;
+        at = data;
+        let hole = next(SeekFrom::Hole(at))?;
+        while at < hole {
+            check()?;
+            let wanted = CHUNK_BYTES.min(usize::try_from(hole - at).unwrap_or(CHUNK_BYTES));
+            from.read_exact_at(&mut new[..wanted], at)?;
+            if !is_first {
+                to.read_exact_at(&mut old[..wanted], at)?;
             }
-            at += piece.len() as u64;
+            let pieces = new[..wanted].chunks(PIECE_BYTES);
+            for (piece, known) in pieces.zip(old.chunks(PIECE_BYTES)) {
+                if piece != &known[..piece.len()] {
+                    to.write_all_at(piece, at)?;
+                }
+                at += piece.len() as u64;
+            }
         }
     }
     Ok(())

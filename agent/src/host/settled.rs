@@ -1,13 +1,16 @@
-//! Files that another process has written, and that must not change any more.
+//! Asks the kernel who else has a file open: one that another process has written must not
+//! change any more, and a disk must not be mounted twice.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
 /// A process that was told to close a file does so a moment later.
 const TRIES_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
+/// From `fcntl.h`; the crate `libc` does not have it.
+const F_SETSIG: libc::c_int = 10;
 
 /// The same file for reading, once nobody has it open for writing. The caller's
 /// own way to write it ends here; without a name, nobody can open it anew.
@@ -25,15 +28,28 @@ pub async fn for_reading(file: File) -> io::Result<File> {
 
 /// The kernel grants a lease for reading only on a file without writers.
 fn has_no_writer(file: &File) -> io::Result<bool> {
-    let lease = |kind: libc::c_int| {
+    can_lease(file.as_fd(), libc::F_RDLCK)
+}
+
+/// Whether the file is open by this descriptor and its duplicates alone. Only then does the
+/// kernel grant a lease for writing.
+pub fn is_open_once(file: BorrowedFd<'_>) -> io::Result<bool> {
+    can_lease(file, libc::F_WRLCK)
+}
+
+fn can_lease(file: BorrowedFd<'_>, kind: libc::c_int) -> io::Result<bool> {
+    let set = |what: libc::c_int, value: libc::c_int| {
         // SAFETY: a system call on a descriptor that is open, with plain numbers.
-        match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } {
+        match unsafe { libc::fcntl(file.as_raw_fd(), what, value) } {
             -1 => Err(io::Error::last_os_error()),
             _ => Ok(()),
         }
     };
-    match lease(libc::F_RDLCK) {
-        Ok(()) => lease(libc::F_UNLCK).map(|()| true),
+    // If somebody opens the file meanwhile, the kernel sends a signal. The usual SIGIO would
+    // end this process, while SIGURG is ignored.
+    set(F_SETSIG, libc::SIGURG)?;
+    match set(libc::F_SETLEASE, kind) {
+        Ok(()) => set(libc::F_SETLEASE, libc::F_UNLCK).map(|()| true),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
         Err(error) => Err(error),
     }

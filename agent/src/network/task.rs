@@ -35,6 +35,9 @@ const RETRY: Duration = Duration::from_secs(2);
 /// up to this: a hundred guests that come at once are a few changes.
 const REST_TIMES: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(500);
+/// For how long new rules wait for the guest of a new port. One whose image is here needs a few
+/// milliseconds.
+const GUEST_WAIT: Duration = Duration::from_millis(30);
 const REPAIR: Duration = Duration::from_secs(60);
 const METER: Duration = Duration::from_secs(10);
 const HEALTH: Duration = Duration::from_secs(5);
@@ -122,7 +125,9 @@ impl Task {
             tokio::select! {
                 changed = self.parts.desired.changed() => match changed {
                     Ok(()) => {
+                        let known = self.local_ports();
                         self.take_desired();
+                        self.await_guests(&self.local_ports() - &known).await;
                         whole = self.settle().await;
                     }
                     Err(_) => return,
@@ -153,6 +158,21 @@ impl Task {
                 }
             }
         }
+    }
+
+    fn local_ports(&self) -> BTreeSet<InstanceId> {
+        let ports = self.specs.values().flat_map(|spec| &spec.ports);
+        ports
+            .filter(|(_, port)| port.local)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// The leader tells of a port just before it tells of its guest. Rules that were written in
+    /// between would be out of date at once, and the guest would wait for both sets.
+    async fn await_guests(&mut self, new: BTreeSet<InstanceId>) {
+        let are_here = |present: &Present| new.iter().all(|id| present.contains_key(id));
+        let _ = tokio::time::timeout(GUEST_WAIT, self.parts.guests.wait_for(are_here)).await;
     }
 
     /// Keeps packets passing between hosts, also while no leader tells anything.
