@@ -7,13 +7,12 @@
 
 mod hand;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Room, Size, eventually, keeper_of};
+use nube_harness::{Cloud, Room, Size, keeper_of};
 
 use crate::figure::{Aim, Figure};
-use crate::launch::LIMIT;
 use hand::Hand;
 
 /// On one host at the same time.
@@ -21,6 +20,8 @@ const CROWD: u32 = 100;
 const IMAGE: &str = "micro-container";
 /// For a hundred disks. The cloud promises no more than there is, and few machines have that.
 const ROOM: &str = "300G";
+/// The kernel clears a container away in the background, and the next one is not to pay for it.
+const REST: Duration = Duration::from_millis(300);
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
     let pairs = if quick { 5 } else { 11 };
@@ -30,24 +31,36 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
     let record = cloud.json(&["show", "warm"])?;
     let keeper = keeper_of(record["id"].as_str().context("an id")?)?;
     let hand = Hand::like(keeper.pid, &cloud.scratch().join("hand"))?;
+    let beside = in_turns(&cloud, &hand, pairs, "container to SSH banner")?;
     delete(&cloud, &["warm".to_owned()])?;
+    let alone = in_turns(&cloud, &hand, pairs, "the same, first of its network")?;
+    let mut figures = vec![
+        beside
+            .aim(Aim::AtMost(1.10))
+            .note("on both sides the network is there already"),
+        alone.note("the host makes the network too; by hand it is there already"),
+    ];
+    figures.extend(crowds(&cloud, &hand)?);
+    Ok(figures)
+}
+
+/// Starts one container at a time, by the cloud and by hand.
+fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Result<Figure> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=pairs {
         let name = format!("bench-{pair}");
         // Whoever is second finds the files in memory: both are, equally often.
         for is_ours in [pair % 2 == 1, pair % 2 == 0] {
+            std::thread::sleep(REST);
             if is_ours {
-                ours.push(launch(&cloud, &name, 1)?);
-                delete(&cloud, std::slice::from_ref(&name))?;
+                ours.push(launch(cloud, &name, 1)?);
+                delete(cloud, std::slice::from_ref(&name))?;
             } else {
                 theirs.push(hand.answer(&name)?);
             }
         }
     }
-    let single = Figure::beside("container to SSH banner", "s", &ours, "crun", &theirs)?;
-    let mut figures = vec![single.aim(Aim::AtMost(1.10))];
-    figures.extend(crowds(&cloud, &hand)?);
-    Ok(figures)
+    Figure::beside(title, "s", &ours, "crun", &theirs)
 }
 
 /// Both crowds one after the other: together they would not fit.
@@ -103,13 +116,8 @@ fn launch(cloud: &Cloud, name: &str, count: u32) -> anyhow::Result<f64> {
 
 fn delete(cloud: &Cloud, names: &[String]) -> anyhow::Result<()> {
     let names = names.iter().map(String::as_str);
-    cloud.ctl(&["delete"].into_iter().chain(names).collect::<Vec<_>>())?;
-    eventually("all are gone", LIMIT, || {
-        let list = cloud.json(&["list"])?;
-        let left = list["instances"].as_array().map_or(0, Vec::len);
-        anyhow::ensure!(left == 0, "{left} are left");
-        Ok(())
-    })
+    let words: Vec<_> = ["delete", "--wait"].into_iter().chain(names).collect();
+    cloud.ctl(&words).map(drop)
 }
 
 fn available_mib() -> anyhow::Result<f64> {

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use super::IMAGE;
 use crate::launch::{LIMIT, banner};
 
-const PAUSE: Duration = Duration::from_millis(5);
+/// The agent tries a port as often.
+const PAUSE: Duration = Duration::from_millis(2);
 /// A network for one container at a time, and its address there (for benchmarks, RFC 2544;
 /// clouds on one machine take theirs from the other half of that range).
 const NETWORK: &str = "nube-bench";
@@ -147,7 +148,7 @@ impl Hand {
         run(self.runtime().args(["delete", "--force", name]))?.ok()?;
         let root = self.home.join(name).join("root");
         run(self.inside("umount").arg("--lazy").arg(root))?.ok()?;
-        Ok(())
+        Ok(fs::remove_dir_all(self.home.join(name))?)
     }
 
     fn runtime(&self) -> Command {
