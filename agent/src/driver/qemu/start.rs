@@ -217,9 +217,11 @@ impl QemuDriver {
     ) -> Result<Live, DriverError> {
         let instance = record.spec.instance;
         let Launched { pid, stderr } = launched;
-        let Some(run) = process::run_of(pid, &self.boot_id) else {
+        let Some(mut run) = process::run_of(pid, &self.boot_id) else {
             return Err(died(stderr).await);
         };
+        // Its arguments do not tell yet: the kernel shows none until the exec is complete.
+        run.continued = moment.is_some();
         let watched = Watched::open(&run, &self.boot_id).map_err(fault("watch process"))?;
         let Some(watched) = watched else {
             return Err(died(stderr).await);
