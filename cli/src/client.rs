@@ -239,7 +239,10 @@ impl<'a> Tries<'a> {
         if !self.noticed && self.started.elapsed() >= retry::NOTICE_AFTER {
             self.noticed = true;
             let reason = crate::output::text::escape(&reason);
-            eprintln!("{what}: no answer from {address} yet ({reason}); still trying");
+            match by_controller(status) {
+                true => eprintln!("{what}: {reason}; still trying"),
+                false => eprintln!("{what}: no answer from {address} yet ({reason}); still trying"),
+            }
         }
         Ok(())
     }
