@@ -95,8 +95,9 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     assert_eq!(inside("sudo cat /var/told")?, "told");
     assert_eq!(inside("systemctl --failed --no-legend")?, "");
     // What made way for the first login has its share of the processor again.
-    let yielding = "cat /sys/fs/cgroup/{init.scope,system.slice/dbus.service}/cpu.idle | grep 1";
-    assert_eq!(inside(&format!("{yielding} || true"))?, "");
+    assert_eq!(inside("systemctl is-system-running --wait")?, "running");
+    let yielding = "grep -rl 1 /sys/fs/cgroup --include cpu.idle || true";
+    assert_eq!(inside(yielding)?, "");
     assert!(inside("ip -o link show up")?.contains("MULTICAST"));
     let gib = inside("df --output=size -BG / | tail -n 1")?;
     let gib: u64 = gib.trim().trim_end_matches('G').parse()?;
