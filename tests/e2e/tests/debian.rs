@@ -96,7 +96,9 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     assert_eq!(inside("systemctl --failed --no-legend")?, "");
     // What made way for the first login has its share of the processor again.
     assert_eq!(inside("systemctl is-system-running --wait")?, "running");
-    let yielding = "grep -rl 1 /sys/fs/cgroup --include cpu.idle || true";
+    // The cgroups of units that have ended may stay, without processes.
+    let yielding = "for file in $(grep -rl 1 /sys/fs/cgroup --include cpu.idle); do \
+        grep -l 'populated 1' ${file%/*}/cgroup.events; done; true";
     assert_eq!(inside(yielding)?, "");
     assert!(inside("ip -o link show up")?.contains("MULTICAST"));
     let gib = inside("df --output=size -BG / | tail -n 1")?;
