@@ -63,6 +63,11 @@ int wait_for_identity(const char *seed, const char *directory)
 			return 2;
 		}
 	} while (strncmp(text, waits, sizeof(waits) - 1) == 0);
+	/* The moment may lie within that read, which then has bytes of both texts. */
+	if (read_text(fd, text) != 0) {
+		perror(path);
+		return 2;
+	}
 	close(fd);
 	snprintf(path, sizeof(path), "%s/entropy/raw", seed);
 	if (credit_entropy(path) != 0)
