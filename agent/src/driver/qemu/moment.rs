@@ -76,6 +76,9 @@ const MEMORY_NAME: &str = "nube-moment";
 const MEMORY_ID: &str = "pc.ram";
 /// Memory that kept moments may take on a host, as a part of all it has.
 const RESIDENT_PART: u64 = 8;
+/// One moment from which nobody can continue may be bad luck. After this many the image is at
+/// fault, and each further try would only delay a guest.
+const FAILURES_MAX: u32 = 2;
 
 /// Names all that a moment depends on.
 type Key = String;
@@ -253,7 +256,9 @@ struct Shared {
     ready: BTreeMap<Key, (Instant, Arc<Moment>)>,
     /// Being made.
     under_way: BTreeSet<Key>,
-    /// Could not be made, or failed a guest. Tried again after a restart of the agent.
+    /// How many were made that no guest could continue from.
+    failures: BTreeMap<Key, u32>,
+    /// Could not be made, or failed too often. Tried again after a restart of the agent.
     given_up: BTreeSet<Key>,
     /// Guests that boot because there is no moment yet.
     booting: BTreeMap<Key, BTreeSet<InstanceId>>,
@@ -316,7 +321,25 @@ impl Moments {
         moment
     }
 
-    /// A guest could not continue from it: nobody else tries.
+    /// Removes a moment that a guest could not continue from, so that another one is made.
+    /// Guests that fail on the same moment count once, and leave its successor alone.
+    fn discard(&self, key: &Key, moment: &Moment) {
+        let mut shared = lock(&self.shared);
+        let current = shared.ready.get(key);
+        if !current.is_some_and(|(_, current)| std::ptr::eq(&raw const **current, moment)) {
+            return;
+        }
+        // The file goes first: a guest that finds nothing in memory would read it again.
+        file::remove(&self.directory, key);
+        shared.ready.remove(key);
+        let failures = shared.failures.entry(key.clone()).or_default();
+        *failures += 1;
+        if *failures >= FAILURES_MAX {
+            shared.given_up.insert(key.clone());
+        }
+    }
+
+    /// Guests boot from now on.
     fn give_up(&self, key: &Key) {
         let mut shared = lock(&self.shared);
         shared.ready.remove(key);

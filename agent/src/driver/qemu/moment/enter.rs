@@ -34,6 +34,8 @@ const DEVICES_DEADLINE: Duration = Duration::from_secs(20);
 const IDENTITY_DEADLINE: Duration = Duration::from_secs(90);
 const LOOK: Duration = Duration::from_millis(3);
 const LOOKS_PER_QUESTION: u32 = 50;
+/// What a guest prints when it will never say who it is.
+const GIVES_UP: &str = "error: no fresh entropy, or no seed";
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("continue from a kept moment", error)
@@ -57,7 +59,7 @@ impl Moments {
     }
 
     /// The guest boots after all, from a disk as the image has it. If nobody ever continued from
-    /// there, nobody tries again.
+    /// there, the moment is discarded.
     pub fn refuse(
         &self,
         key: &Key,
@@ -66,7 +68,7 @@ impl Moments {
         disk: &Directory,
     ) -> Result<(), DriverError> {
         if !moment.has_served.load(Ordering::Relaxed) {
-            self.give_up(key);
+            self.discard(key, moment);
         }
         let path = disk.overlay(record.spec.epoch);
         std::fs::remove_file(&path).map_err(fault)?;
@@ -136,7 +138,7 @@ impl Moment {
         nube_failpoint::reach("moment-entered");
         let says = format!("instance {}", spec.instance);
         let deadline = Instant::now() + IDENTITY_DEADLINE;
-        while Instant::now() < deadline {
+        while Instant::now() < deadline && !kept.holds(GIVES_UP).map_err(fault)? {
             for _ in 0..LOOKS_PER_QUESTION {
                 if kept.holds(&says).map_err(fault)? {
                     self.has_served.store(true, Ordering::Relaxed);
@@ -147,7 +149,11 @@ impl Moment {
             // A machine that has ended says nothing more.
             control.ask("query-status").await.map_err(fault)?;
         }
-        Err(fault("the guest did not take its identity"))
+        // This run's console is in no log, because the guest boots next.
+        let words = kept.last_words().map_err(fault)?;
+        Err(fault(format!(
+            "the guest did not take its identity; its console ends with {words:?}"
+        )))
     }
 }
 

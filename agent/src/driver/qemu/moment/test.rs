@@ -118,6 +118,24 @@ fn what_was_not_used_for_longest_leaves_the_memory() {
 }
 
 #[test]
+fn a_moment_that_fails_is_made_once_more() {
+    let directory = tempfile::tempdir().expect("directory");
+    let moments = Moments::open(directory.path().join("moments"));
+    let key = "image".to_owned();
+    let first = moments.add(&key, moment(1));
+    moments.discard(&key, &first);
+    moments.discard(&key, &first);
+    assert!(moments.find(&key).is_none() && moments.begin(&key));
+
+    let second = moments.add(&key, moment(1));
+    moments.end(&key);
+    moments.discard(&key, &first);
+    assert!(moments.find(&key).is_some(), "a late guest of the first");
+    moments.discard(&key, &second);
+    assert!(moments.find(&key).is_none() && !moments.begin(&key));
+}
+
+#[test]
 fn only_what_a_guest_on_kvm_sees_counts_of_the_processor() {
     let cpuinfo = "processor\t: 0\nmodel\t\t: 85\ncpu MHz\t\t: 2100.1\nflags\t\t: fpu sse\n\n\
                    processor\t: 1\nmodel\t\t: 86\n";

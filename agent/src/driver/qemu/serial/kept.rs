@@ -34,6 +34,8 @@ const FULL: u64 = END - 4096;
 const REWIND_BYTES: u64 = 64 * 1024;
 /// One copy.
 const CHUNK_BYTES: usize = 8 * 1024;
+/// Enough for the end of a kernel's complaint.
+const LAST_WORDS_BYTES: u64 = 1024;
 
 const NOT_IN_LOG: &[u8] =
     b"\r\n[cloud-agent was away for too long: the end of that time is not in this log]\r\n";
@@ -146,6 +148,15 @@ impl Kept {
         let count = self.file.read_at(&mut printed, START)?;
         let mut places = printed[..count].windows(text.len());
         Ok(places.any(|place| place == text.as_bytes()))
+    }
+
+    /// The end of what the guest has printed. Takes nothing.
+    pub fn last_words(&self) -> io::Result<String> {
+        let end = self.written()?;
+        let begin = end.saturating_sub(LAST_WORDS_BYTES).max(START);
+        let mut printed = vec![0; (end - begin) as usize];
+        let count = self.file.read_at(&mut printed, begin)?;
+        Ok(String::from_utf8_lossy(&printed[..count]).into_owned())
     }
 
     fn rewind(&mut self, sink: &mut impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
@@ -265,5 +276,14 @@ mod test {
         assert!(adopted.is_some());
         let mut next = Kept::of(machine.try_clone().expect("clone").into()).expect("next");
         assert_eq!(all(&mut next), b"two");
+    }
+
+    #[test]
+    fn last_words_are_the_end_of_what_was_printed() {
+        let (kept, mut machine) = opened();
+        assert_eq!(kept.last_words().expect("read"), "");
+        write!(machine, "{:>5000}", "panic").expect("printed");
+        let words = kept.last_words().expect("read");
+        assert_eq!(words, format!("{:>1024}", "panic"));
     }
 }

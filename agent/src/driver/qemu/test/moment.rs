@@ -13,7 +13,7 @@ async fn a_guest_continues_from_a_kept_moment_or_boots() {
     let (host, _) = key_pair(bench.directory.path(), "host");
     let host = std::fs::read_to_string(host).expect("host key");
     let driver = bench.driver();
-    let specs = [1, 2, 3].map(|number| {
+    let specs = [1, 2, 3, 4].map(|number| {
         let mut spec = spec(number, image.clone());
         spec.ssh_host_private_key = host.clone();
         spec
@@ -30,16 +30,20 @@ async fn a_guest_continues_from_a_kept_moment_or_boots() {
         !start(&specs[0]).await,
         "there was nothing to continue from"
     );
-    for _ in 0..600 {
-        if are_ready(&driver.moments) {
-            break;
+    let made = async || {
+        for _ in 0..600 {
+            if are_ready(&driver.moments) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    };
+    made().await;
     assert!(start(&specs[1]).await, "it is there now");
     spoil(&driver.moments);
     assert!(!start(&specs[2]).await, "it boots when it cannot continue");
-    assert!(!are_ready(&driver.moments), "and nobody else tries");
+    made().await;
+    assert!(start(&specs[3]).await, "another moment was made");
     for spec in &specs {
         driver.remove(spec.instance).await.expect("removed");
     }
