@@ -110,8 +110,7 @@ fn whoever_dies_in_the_middle_leaves_nothing_half_made() -> anyhow::Result<()> {
     cloud.ctl(&["ssh-key", "generate", "me"])?;
     let image = micro_image()?;
     let import = ["image", "import", image.to_str().context("a UTF-8 path")?];
-    let play = |member, point, command: &[&str]| {
-        let with_guests = false;
+    let play = |member, point, with_guests, command: &[&str]| {
         let death = Death {
             member,
             point,
@@ -121,27 +120,29 @@ fn whoever_dies_in_the_middle_leaves_nothing_half_made() -> anyhow::Result<()> {
         death.play(&cloud)
     };
     for point in ["upload-reserved@1", "upload-stored@3"] {
-        play("controller-1", point, &import[..])?;
+        play("controller-1", point, false, &import[..])?;
         cloud.ctl(&["image", "delete", "micro"])?;
     }
     cloud.ctl(&import)?;
 
     // The first guest boots, and its host makes the moment that later ones continue from.
     let launch = |name| ["launch", "micro", "--name", name];
-    play("node-1", "moment-made@1", &launch("web"))?;
+    play("node-1", "moment-made@1", false, &launch("web"))?;
     cloud.ctl(&["launch", "micro", "--name", "next"])?;
     kept(&cloud, PATIENCE)?;
-    for (point, name) in [
-        ("moment-entering@1", "third"),
-        ("moment-entered@1", "fourth"),
+    for (point, with_guests, name) in [
+        ("moment-entering@1", false, "instant-1"),
+        ("moment-entered@1", false, "instant-2"),
+        ("moment-entering@1", true, "instant-3"),
+        ("moment-entered@1", true, "instant-4"),
     ] {
-        play("node-1", point, &launch(name))?;
+        play("node-1", point, with_guests, &launch(name))?;
         assert_eq!(cloud.ssh(name, &["hostname"])?, name);
         cloud.ctl(&["delete", name, "--wait"])?;
     }
-    cloud.ctl(&["launch", "micro", "--name", "fifth"])?;
-    assert_eq!(stage(&cloud, "fifth")?, "INSTANCE_STAGE_CONTINUED");
-    cloud.ctl(&["delete", "next", "fifth", "--wait"])?;
+    cloud.ctl(&["launch", "micro", "--name", "last"])?;
+    assert_eq!(stage(&cloud, "last")?, "INSTANCE_STAGE_CONTINUED");
+    cloud.ctl(&["delete", "next", "last", "--wait"])?;
 
     cloud.ssh("web", &["echo written > kept; sync"])?;
     for (member, point, with_guests, command) in [
@@ -183,13 +184,7 @@ fn whoever_dies_in_the_middle_leaves_nothing_half_made() -> anyhow::Result<()> {
             &["snapshot", "restore", "one"],
         ),
     ] {
-        Death {
-            member,
-            point,
-            command,
-            with_guests,
-        }
-        .play(&cloud)?;
+        play(member, point, with_guests, command)?;
         if command[0] == "clone" {
             assert_eq!(cloud.ssh(command[2], &["cat kept"])?, "written");
             cloud.ctl(&["delete", command[2], "--wait"])?;
