@@ -31,6 +31,27 @@ fn import(cloud: &Cloud, file: &Path, name: &str) -> anyhow::Result<String> {
     Ok(digest.to_owned())
 }
 
+/// Packs a disk as an OVA with `qemu-img` and `tar`, so that Nube has written none of it.
+fn ova(cloud: &Cloud, raw: &Path) -> anyhow::Result<PathBuf> {
+    let description = r#"<?xml version="1.0"?>
+<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1"
+          xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1">
+  <References><File ovf:id="file1" ovf:href="packed.vmdk"/></References>
+  <DiskSection><Disk ovf:diskId="disk1" ovf:fileRef="file1"/></DiskSection>
+  <VirtualSystem ovf:id="packed"/>
+</Envelope>"#;
+    let scratch = cloud.scratch();
+    std::fs::write(scratch.join("packed.ovf"), description)?;
+    let mut convert = Command::new("qemu-img");
+    convert.args(["convert", "-f", "raw", "-O", "vmdk"]);
+    convert.args(["-o", "subformat=streamOptimized"]);
+    run(convert.arg(raw).arg(scratch.join("packed.vmdk")))?.ok()?;
+    let mut tar = Command::new("tar");
+    tar.current_dir(scratch).arg("--format=ustar");
+    run(tar.args(["-cf", "packed.ova", "packed.ovf", "packed.vmdk"]))?.ok()?;
+    Ok(scratch.join("packed.ova"))
+}
+
 /// Starts a guest of an image and asks it who it is.
 fn boot(cloud: &Cloud, image: &str, name: &str) -> anyhow::Result<()> {
     cloud.ctl(&["launch", image, "--name", name])?;
@@ -53,6 +74,7 @@ fn a_disk_from_elsewhere_comes_starts_and_leaves() -> anyhow::Result<()> {
         run(convert.arg(&raw).arg(&file))?.ok()?;
         digests.push(import(&cloud, &file, &format!("from-{ending}"))?);
     }
+    digests.push(import(&cloud, &ova(&cloud, &raw)?, "from-ova")?);
     let first = digests[0].clone();
     let all_equal = |digests: &[String]| digests.iter().all(|digest| digest == &first);
     assert!(all_equal(&digests), "{digests:?}");
@@ -61,7 +83,7 @@ fn a_disk_from_elsewhere_comes_starts_and_leaves() -> anyhow::Result<()> {
     // Out, and into another cloud: also as the archive that VirtualBox and VMware take.
     let other = Cloud::up_bare(SMALL)?;
     other.ctl(&["ssh-key", "generate", "me"])?;
-    let mut moved = vec![("ova", "from-vdi")];
+    let mut moved = vec![("ova", "from-ova")];
     if is_long() {
         moved.extend([
             ("vmdk", "from-vmdk"),
