@@ -12,7 +12,7 @@
 
 mod gauges;
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -265,18 +265,10 @@ async fn remove_directory(path: &Path) -> io::Result<()> {
 /// Allows the children of a version 2 cgroup to set limits.
 fn delegate(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    for controller in CONTROLLERS {
-        let file = File::options()
-            .write(true)
-            .open(directory.join("cgroup.subtree_control"));
-        // If the kernel lacks a controller, its limit is missing, but the guest can
-        // run.
-        let _ = file.and_then(|mut file| {
-            use io::Write;
-            write!(file, "+{controller}")
-        });
-    }
-    Ok(())
+    let path = directory.join("cgroup.subtree_control");
+    // The kernel parses each write(2) by itself, so the text must arrive in one.
+    std::fs::write(&path, "+memory +cpu +pids +io")
+        .map_err(|error| io::Error::other(format!("write {}: {error}", path.display())))
 }
 
 fn settings(controller: &str, limits: &Limits) -> Vec<(&'static str, String)> {
