@@ -262,10 +262,7 @@ mod test {
 
     #[test]
     fn a_file_that_only_a_device_has_open_gets_no_second_one() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let path = tempfile::NamedTempFile::new()
             .expect("file")
             .into_temp_path();

@@ -248,10 +248,7 @@ mod test {
 
     #[test]
     fn files_are_made_when_they_are_read() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         // Its mounts are its own, and end with it.
         std::thread::spawn(read_and_write)
             .join()

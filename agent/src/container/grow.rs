@@ -114,14 +114,13 @@ mod test {
 
     /// Mounts and enlarges it in a mount namespace that ends with this thread.
     #[test]
+    #[ignore = "needs CAP_SYS_RESOURCE"]
     fn a_disk_grows_while_it_is_mounted() {
         let rights = rustix::thread::capabilities(None)
             .expect("rights")
             .effective;
-        if !rights.contains(CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_RESOURCE) {
-            println!("skipped: needs root with CAP_SYS_RESOURCE");
-            return;
-        }
+        let needed = CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_RESOURCE;
+        assert!(rights.contains(needed), "needs root with CAP_SYS_RESOURCE");
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("disk");
         disk::ensure(&path, 1024, &directory.path().join("blanks")).expect("made");

@@ -185,10 +185,7 @@ mod test {
 
     #[test]
     fn what_is_packed_and_unpacked_is_the_same() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
         plant(from.path()).expect("planted");
         let mut archive = Vec::new();

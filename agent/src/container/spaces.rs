@@ -106,10 +106,7 @@ mod test {
 
     #[test]
     fn the_maps_are_those_of_the_range() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let spaces = Spaces::create(first_uid(70_000)).expect("made");
         let own = std::fs::read_link("/proc/self/ns/net").expect("own");
         let path = format!("/proc/self/fd/{}", spaces.network.as_raw_fd());

@@ -96,10 +96,7 @@ mod test {
 
     #[tokio::test]
     async fn who_joins_is_the_container_s_and_found_by_the_host() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let node = format!("subtree{:08x}", std::process::id());
         let cgroups = Cgroups::detect(node).expect("detected");
         let limits = Limits {

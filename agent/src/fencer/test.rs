@@ -25,7 +25,9 @@ const DIRECTORY: &str = "NUBE_TEST_FENCER_DIRECTORY";
 /// Makes this very program a fencer.
 pub(crate) fn arguments() -> Vec<OsString> {
     let path = "fencer::test::act_as_fencer";
-    ["--exact", "--nocapture", path].map(Into::into).to_vec()
+    ["--ignored", "--exact", "--nocapture", path]
+        .map(Into::into)
+        .to_vec()
 }
 
 /// Not a test: what `arguments` start. The pid is the last argument.
@@ -41,10 +43,9 @@ fn act_as_fencer() {
 
 /// Not a test: an agent with one leased guest that prolongs until it is killed.
 #[test]
+#[ignore = "helper: other tests start it as a child process"]
 fn act_as_agent() {
-    let Some(directory) = std::env::var_os(DIRECTORY) else {
-        return;
-    };
+    let directory = std::env::var_os(DIRECTORY).expect("set by the parent test");
     let directory = Path::new(&directory);
     let deadline = Deadline::open(directory, "test").expect("open");
     let prolong = || {
@@ -63,12 +64,8 @@ fn act_as_agent() {
     }
 }
 
-fn is_root() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        println!("skipped: needs root");
-    }
-    root
+fn require_root() {
+    assert!(rustix::process::geteuid().is_root(), "needs root");
 }
 
 fn start(deadline: &Deadline) -> u32 {
@@ -144,7 +141,7 @@ impl Agent {
         let dir = tempfile::tempdir().expect("dir");
         let path = "fencer::test::act_as_agent";
         let process = Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "--nocapture", path])
+            .args(["--ignored", "--exact", "--nocapture", path])
             .env(DIRECTORY, dir.path())
             .stdout(Stdio::null())
             .spawn()
@@ -177,9 +174,7 @@ impl Drop for Agent {
 
 #[test]
 fn a_guest_lives_as_long_as_it_is_prolonged_and_outlives_a_killed_agent_to_the_deadline() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let mut agent = Agent::begin();
     let guest = agent.guest();
     let enough_ms = boot_time_ms() + LEASE_MS * 3 / 2;
@@ -197,9 +192,7 @@ fn a_guest_lives_as_long_as_it_is_prolonged_and_outlives_a_killed_agent_to_the_d
 
 #[test]
 fn a_stopped_agent_prolongs_nothing() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let agent = Agent::begin();
     let guest = agent.guest();
     signal(agent.process.id(), Signal::STOP);
@@ -212,9 +205,7 @@ fn a_stopped_agent_prolongs_nothing() {
 
 #[test]
 fn a_killed_fencer_takes_its_guest_along() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (_dir, deadline) = fresh(FAR_MS);
     let guest = start(&deadline);
     let fencer = fencer_of(guest);
@@ -230,9 +221,7 @@ fn a_killed_fencer_takes_its_guest_along() {
 
 #[test]
 fn a_guest_that_ends_lets_its_fencer_go() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (_dir, deadline) = fresh(FAR_MS);
     let guest = start(&deadline);
     let fencer = fencer_of(guest);
@@ -243,9 +232,7 @@ fn a_guest_that_ends_lets_its_fencer_go() {
 
 #[test]
 fn c1_without_a_deadline_in_force_nothing_begins() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (_dir, over) = fresh(0);
     let error = try_start(&over).expect_err("it comes too late");
     assert!(error.to_string().contains("lease ended"), "{error}");
@@ -257,9 +244,7 @@ fn c1_without_a_deadline_in_force_nothing_begins() {
 /// What a fencer that cannot be started means: the guest does not live.
 #[test]
 fn a_fencer_that_does_not_fence_takes_its_guest_along() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (_dir, deadline) = fresh(FAR_MS);
     let file = std::fs::File::open(deadline.path()).expect("open");
     // This program lists its tests and ends.
@@ -285,9 +270,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
 
 #[test]
 fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (_dir, deadline) = fresh(FAR_MS);
     let file = std::fs::File::open(deadline.path()).expect("open");
     let launched = launch(Launch {

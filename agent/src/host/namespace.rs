@@ -206,10 +206,7 @@ mod test {
 
     #[tokio::test]
     async fn create_run_delete_may_be_repeated() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let name = format!("nbtest-{}", std::process::id());
         let namespace = Namespace::named(name.clone());
         namespace.create().expect("created");

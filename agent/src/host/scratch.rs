@@ -28,30 +28,27 @@ pub fn subnet(ordinal: u8) -> Ipv4Addr {
 }
 
 impl Scratch {
-    /// `ordinal` tells the tests of one process apart. `None` without root.
-    pub fn new(ordinal: u8) -> Option<Self> {
+    /// `ordinal` tells the tests of one process apart. Panics without root.
+    pub fn new(ordinal: u8) -> Self {
         Self::with_hosts(ordinal, 1)
     }
 
     /// Several hosts that reach each other.
-    pub fn with_hosts(ordinal: u8, count: usize) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return None;
-        }
+    pub fn with_hosts(ordinal: u8, count: usize) -> Self {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let process = std::process::id() & 0xfff;
         // Devices are named by the first four digits.
         let cell = format!("{process:03x}{ordinal:x}feed");
         let nodes: Vec<String> = (0..count).map(|n| format!("scratch-{n}")).collect();
         let hosts = testbed::create(&cell, &nodes, subnet(ordinal)).expect("testbed");
         let number = process << 4 | u32::from(ordinal);
-        Some(Self {
+        Self {
             cell,
             host: hosts[0].clone(),
             hosts,
             node: NodeId(number.into()),
             uid_base: 0x7000_0000 + (number << 12),
-        })
+        }
     }
 
     /// The id of a host, by its place.

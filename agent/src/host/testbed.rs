@@ -290,10 +290,7 @@ mod test {
 
     #[test]
     fn a_testbed_is_made_twice_and_removed_twice() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let cell = format!("{:08x}", 0xfe00_0000_u32 | std::process::id() & 0xff_ffff);
         let cell = format!("{}{}", &cell[4..], &cell[..4]);
         let nodes = ["a".to_owned(), "b".to_owned()];

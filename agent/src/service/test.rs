@@ -60,11 +60,8 @@ const TAP: &str = "t000000001005";
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl World {
-    async fn new() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return None;
-        }
+    async fn new() -> Self {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let make = |role: &str| {
             let namespace = Namespace::named(format!("nbserv{role}-{}", std::process::id()));
             namespace.create().expect("a namespace");
@@ -84,7 +81,7 @@ impl World {
             .expect("a network");
         world.guest.run_async(guest_end).await.expect("a guest");
         world.host.run_async(resolver).await.expect("a resolver");
-        Some(world)
+        world
     }
 
     fn site(&self, internet_gateway: bool, guest: GuestSpec) -> Site {
@@ -351,9 +348,7 @@ async fn resolve(world: &World, name: &str) -> (u8, [u8; 4]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_is_told_everything_over_its_network() {
-    let Some(world) = World::new().await else {
-        return;
-    };
+    let world = World::new().await;
     let resolvers = vec![Ipv4Addr::LOCALHOST.into()];
     let services = Services::new(world.host.clone(), resolvers, None);
     services.update(9, world.site(false, guest(5))).await;

@@ -348,10 +348,7 @@ mod test {
 
     #[tokio::test]
     async fn the_process_is_no_child_and_has_its_own_uid() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let launched = start("/bin/sleep", &["60"]).expect("launched");
         let status = std::fs::read_to_string(format!("/proc/{}/status", launched.pid));
         let status = status.expect("it lives");
@@ -367,20 +364,14 @@ mod test {
 
     #[test]
     fn a_program_that_is_missing_is_an_error() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let error = start("/nonexistent/qemu", &[]).expect_err("missing");
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
     fn its_complaints_can_be_read() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let launched = start("/bin/ls", &["/nonexistent"]).expect("launched");
         let mut text = String::new();
         let mut stderr = std::fs::File::from(launched.stderr);

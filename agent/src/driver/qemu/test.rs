@@ -29,12 +29,9 @@ struct Bench {
 }
 
 impl Bench {
-    fn new(ordinal: u8) -> Option<Self> {
-        if !Path::new(QEMU).exists() {
-            println!("skipped: needs {QEMU}");
-            return None;
-        }
-        let scratch = Scratch::new(ordinal)?;
+    fn new(ordinal: u8) -> Self {
+        assert!(Path::new(QEMU).exists(), "needs {QEMU}");
+        let scratch = Scratch::new(ordinal);
         let directory = tempfile::tempdir().expect("directory");
         let config = QemuConfig {
             node: scratch.node,
@@ -46,11 +43,11 @@ impl Bench {
             closed: Vec::new(),
             fence: None,
         };
-        Some(Self {
+        Self {
             directory,
             config,
             _scratch: scratch,
-        })
+        }
     }
 
     fn driver(&self) -> QemuDriver {
@@ -145,9 +142,11 @@ fn empty_image(directory: &Path) -> (ImageSpec, ImageFiles) {
     (image, ImageFiles { disk, boot: None })
 }
 
-fn micro_image() -> Option<(ImageSpec, ImageFiles)> {
-    let directory = PathBuf::from(std::env::var_os("NUBE_MICRO_IMAGE")?);
-    let text = std::fs::read(directory.join("image.json")).expect("image.json");
+fn micro_image() -> (ImageSpec, ImageFiles) {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/images/micro");
+    let text = std::fs::read(directory.join("image.json"));
+    let text = text.expect("needs the image from `cargo xtask image micro`");
+    let directory = directory.canonicalize().expect("directory");
     let json: serde_json::Value = serde_json::from_slice(&text).expect("json");
     let digest = |part: &str| json[part]["sha256"].as_str().expect("digest").to_owned();
     let bytes = |part: &str| json[part]["size_bytes"].as_u64().expect("size");
@@ -170,7 +169,7 @@ fn micro_image() -> Option<(ImageSpec, ImageFiles)> {
         disk: file("disk"),
         boot: Some((file("kernel"), file("initrd"))),
     };
-    Some((image, files))
+    (image, files)
 }
 
 async fn next_end(ends: &mut mpsc::Receiver<GuestEnded>) -> GuestEnded {
@@ -200,7 +199,7 @@ async fn banner(driver: &QemuDriver, instance: InstanceId, within: Duration) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_outlives_its_agent_and_leaves_nothing() {
-    let Some(bench) = Bench::new(1) else { return };
+    let bench = Bench::new(1);
     let (image, files) = empty_image(bench.directory.path());
     let spec = spec(1, image);
     let driver = bench.driver();
@@ -308,7 +307,7 @@ fn check_jail(run: &Run) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_at_any_step_leaves_what_recovery_finds() {
-    let Some(bench) = Bench::new(2) else { return };
+    let bench = Bench::new(2);
     let (image, files) = empty_image(bench.directory.path());
     let spec = spec(1, image);
     let directory = Directory::of(&bench.config.instances_dir, spec.instance);
@@ -374,7 +373,7 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_at_once_and_a_start_that_nobody_waits_for() {
-    let Some(bench) = Bench::new(5) else { return };
+    let bench = Bench::new(5);
     let (image, files) = empty_image(bench.directory.path());
     let specs: Vec<GuestSpec> = (1..5)
         .map(|number| {
@@ -419,7 +418,7 @@ async fn many_at_once_and_a_start_that_nobody_waits_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_that_cannot_start_says_why_and_is_gone() {
-    let Some(bench) = Bench::new(3) else { return };
+    let bench = Bench::new(3);
     let (image, files) = empty_image(bench.directory.path());
     let mut spec = spec(1, image);
     // More than the pinned machine takes.
@@ -482,11 +481,8 @@ async fn ssh(bench: &Bench, spec: &GuestSpec, user: &Path, host: &str, command: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_guest_boots_answers_and_powers_off() {
-    let Some((image, files)) = micro_image() else {
-        println!("skipped: NUBE_MICRO_IMAGE names no image");
-        return;
-    };
-    let Some(bench) = Bench::new(4) else { return };
+    let (image, files) = micro_image();
+    let bench = Bench::new(4);
     let (user, user_public) = key_pair(bench.directory.path(), "user");
     let (host, host_public) = key_pair(bench.directory.path(), "host");
     let mut first = spec(1, image);

@@ -144,10 +144,7 @@ mod test {
 
     #[test]
     fn the_kernel_says_what_stands() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         // Its network is its own, and ends with it.
         let look = std::thread::spawn(|| {
             // SAFETY: only the network namespace of this thread changes.

@@ -262,9 +262,7 @@ impl Drop for World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_reaches_what_it_may_and_nothing_else() {
-    let Some(scratch) = Scratch::new(8) else {
-        return;
-    };
+    let scratch = Scratch::new(8);
     let networks = networks(&scratch);
     let (one, two) = (InstanceId(1), InstanceId(2));
     let ports = [(one, port(11)), (two, port(12))];
@@ -334,9 +332,7 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn networks_with_the_same_addresses_stay_apart() {
-    let Some(scratch) = Scratch::new(10) else {
-        return;
-    };
+    let scratch = Scratch::new(10);
     let networks = networks(&scratch);
     let one = (InstanceId(1), port(11));
     let mut two = (InstanceId(2), port(11));

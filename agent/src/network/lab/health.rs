@@ -7,9 +7,7 @@ use super::wire::balancer;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verdicts_and_last_totals_reach_the_leader() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let network = lab.wishes.get_mut(&3).expect("network");
     network.load_balancers = vec![balancer(&[(guest.instance, true)])];

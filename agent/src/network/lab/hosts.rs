@@ -23,9 +23,7 @@ const DAY_S: u64 = 24 * 60 * 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_hosts_own_key_speaks_for_it() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     // The way stands.
@@ -78,9 +76,7 @@ async fn only_a_hosts_own_key_speaks_for_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_change_under_a_connection() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     let listener = two.listen(7000).await;
@@ -109,9 +105,7 @@ async fn keys_change_under_a_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_way_between_hosts_comes_back_after_its_process_died() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     let listener = two.listen(7000).await;
@@ -141,9 +135,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     let steady = Steady::between(&one, &two).await;

@@ -11,9 +11,7 @@ use super::wire;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn networks_with_equal_ranges_never_meet() {
-    let Some(mut lab) = Lab::new(&[3, 4]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3, 4]).await;
     let mut guests = Vec::new();
     for number in [3, 4] {
         for (host, last) in [(0, 11), (1, 12)] {
@@ -47,9 +45,7 @@ async fn networks_with_equal_ranges_never_meet() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let moved = lab.guest(3, 0, 11, &[1]).await;
     let peer = lab.guest(3, 1, 12, &[1]).await;
     // The old host stays one of the network's hosts, which is why its frames come in.
@@ -83,9 +79,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_without_a_policy_passes_nothing_but_its_hosts_tunnel() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let known = lab.guest(3, 0, 11, &[1]).await;
     let _listener = known.listen(7000).await;
     let unknown = lab.guest(3, 0, 12, &[1]).await;

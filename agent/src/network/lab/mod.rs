@@ -76,11 +76,11 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Two hosts and the world, with these networks; nothing without root.
-    pub async fn new(networks: &[u32]) -> Option<Self> {
+    /// Two hosts and the world, with these networks. Panics without root.
+    pub async fn new(networks: &[u32]) -> Self {
         static TURN: Mutex<()> = Mutex::const_new(());
         let turn = TURN.lock().await;
-        let scratch = Scratch::with_hosts(11, NEWCOMER + 1)?;
+        let scratch = Scratch::with_hosts(11, NEWCOMER + 1);
         let outside = Namespace::named(scratch.hosts[OUTSIDE].namespace.clone());
         let outside_address = scratch.hosts[OUTSIDE].address;
         let mut hosts = Vec::new();
@@ -113,7 +113,7 @@ impl Lab {
             _turn: turn,
         };
         lab.tell().await;
-        Some(lab)
+        lab
     }
 
     /// One more host. Returns its number.

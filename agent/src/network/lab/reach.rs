@@ -7,9 +7,7 @@ use crate::network::kernel::Changes;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_of_a_network_reach_each_other_across_hosts() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let near = lab.guest(3, 0, 12, &[1]).await;
     let far = lab.guest(3, 1, 13, &[1]).await;
@@ -42,9 +40,7 @@ async fn guests_of_a_network_reach_each_other_across_hosts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rules_take_effect_at_once_and_cut_both_directions() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let web = |lab: &mut Lab, rules| {
         let groups = &mut lab.wishes.get_mut(&3).expect("network").security_groups;
         groups.truncate(1);
@@ -91,9 +87,7 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_may_leave_is_a_rule_as_well() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let only_80 = rule(false, "tcp", (80, 80), members(1));
     let groups = &mut lab.wishes.get_mut(&3).expect("network").security_groups;
     groups.push(group(2, vec![only_80]));
@@ -113,9 +107,7 @@ async fn what_may_leave_is_a_rule_as_well() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     let network = lab.wishes.get_mut(&3).expect("network");

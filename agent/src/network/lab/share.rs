@@ -14,9 +14,7 @@ use crate::network::meter::Meter;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_has_a_share_of_the_table_of_connections() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let greedy = lab.guest(3, 0, 11, &[1]).await;
     let neighbour = lab.guest(3, 0, 12, &[1]).await;
     let far = lab.guest(3, 1, 13, &[1]).await;
@@ -55,9 +53,7 @@ async fn a_guest_has_a_share_of_the_table_of_connections() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_network_that_the_operator_closed_is_not_reached() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let server = listen(&lab.outside, 7000).await;
     let world = Ipv4Prefix::around(WORLD, 24);

@@ -169,9 +169,7 @@ fn honest(own: Ipv6Addr) -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_forgery_is_dropped_and_counted() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let mut guest = lab.guest(3, 0, 11, &[1]).await;
     guest.halt();
     let own = guest.port.address_v6.expect("an address");

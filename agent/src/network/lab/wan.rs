@@ -22,9 +22,7 @@ fn open(lab: &mut Lab) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_world_is_reached_through_a_gateway_only() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let server = listen(&lab.outside, 7000).await;
     let mut stream = guest.connect(WORLD.into(), 7000).await;
@@ -43,9 +41,7 @@ async fn the_world_is_reached_through_a_gateway_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_elastic_address_leads_in_and_out_and_moves() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
     let point = |lab: &mut Lab, host: usize, last: u8| {
@@ -102,9 +98,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_balancer_spreads_drains_and_refuses() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let client = lab.guest(3, 0, 11, &[1]).await;
     // Their group has no rule that lets anybody in.
     let network = lab.wishes.get_mut(&3).expect("network");
@@ -179,9 +173,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_byte_to_and_from_the_world_is_counted_once() {
-    let Some(mut lab) = Lab::new(&[3]).await else {
-        return;
-    };
+    let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let near = lab.guest(3, 0, 12, &[1]).await;
     let world = lab

@@ -87,7 +87,7 @@ async fn echo_without_an_agent(directory: &Directory, text: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
-    let Some(bench) = Bench::new(6) else { return };
+    let bench = Bench::new(6);
     let (image, files) = boot_sector(bench.directory.path(), ECHO);
     let spec = spec(1, image);
     let id = spec.instance;
@@ -152,7 +152,7 @@ fn kept_bytes(run: &Run) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_stays_small_with_and_without_an_agent() {
-    let Some(bench) = Bench::new(7) else { return };
+    let bench = Bench::new(7);
     let (image, files) = boot_sector(bench.directory.path(), FLOOD);
     let spec = spec(1, image);
     let id = spec.instance;

@@ -49,7 +49,7 @@ fn check(directory: &Path, mut copy: DiskCopy) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
-    let Some(bench) = Bench::new(9) else { return };
+    let bench = Bench::new(9);
     let directory = bench.directory.path();
     let (image, files) = marked_image(directory);
     let spec = spec(1, image);
@@ -120,7 +120,7 @@ async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
 /// until that is there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_placement_has_another_disk() {
-    let Some(bench) = Bench::new(10) else { return };
+    let bench = Bench::new(10);
     let directory = bench.directory.path();
     let (image, files) = marked_image(directory);
     let mut first = spec(1, image);
@@ -174,7 +174,7 @@ async fn another_placement_has_another_disk() {
 /// What a copy of the disk says, which is what a guest sees.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_grows_whether_its_guest_runs_or_not() {
-    let Some(bench) = Bench::new(11) else { return };
+    let bench = Bench::new(11);
     let directory = bench.directory.path();
     let (image, files) = marked_image(directory);
     let mut spec = spec(1, image);

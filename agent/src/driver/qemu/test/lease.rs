@@ -28,9 +28,7 @@ fn prolong(deadline: Arc<Deadline>) -> Arc<AtomicBool> {
 
 #[tokio::test]
 async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
-    let Some(mut bench) = Bench::new(13) else {
-        return;
-    };
+    let mut bench = Bench::new(13);
     let deadline = Arc::new(Deadline::open(bench.directory.path(), "test").expect("deadline"));
     bench.config.fence = Some(Fence {
         deadline: deadline.path().to_owned(),
@@ -93,9 +91,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
 
 #[tokio::test]
 async fn without_a_fencer_no_leased_machine_starts() {
-    let Some(bench) = Bench::new(14) else {
-        return;
-    };
+    let bench = Bench::new(14);
     let (image, files) = empty_image(bench.directory.path());
     let guest = GuestSpec {
         leased: true,

@@ -5,11 +5,8 @@ use crate::driver::qemu::moment::test::{are_ready, spoil};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_continues_from_a_kept_moment_or_boots() {
-    let Some((image, files)) = micro_image() else {
-        println!("skipped: NUBE_MICRO_IMAGE names no image");
-        return;
-    };
-    let Some(bench) = Bench::new(15) else { return };
+    let (image, files) = micro_image();
+    let bench = Bench::new(15);
     let (host, _) = key_pair(bench.directory.path(), "host");
     let host = std::fs::read_to_string(host).expect("host key");
     let driver = bench.driver();
