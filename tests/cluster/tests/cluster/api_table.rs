@@ -2,7 +2,6 @@
 //! the contract: a method that is added without a row here fails this test. Each
 //! bad call gets a typed error, and nothing changes.
 
-#[path = "api_table/repeat.rs"]
 mod repeat;
 
 use std::collections::BTreeMap;

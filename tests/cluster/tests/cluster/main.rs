@@ -1,0 +1,18 @@
+//! Tests of the control plane with real processes, one module per guarantee. They need root.
+
+mod abuse;
+mod api_table;
+mod backup;
+mod greedy;
+mod image_bucket;
+mod image_files;
+mod leader_kills;
+mod membership;
+mod partitions;
+mod renewal;
+mod replace;
+mod shared_images;
+mod shares;
+mod ssh_keys;
+mod tenancy;
+mod watch;
