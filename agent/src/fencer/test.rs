@@ -32,13 +32,12 @@ pub(crate) fn arguments() -> Vec<OsString> {
 
 /// Not a test: what `arguments` start. The pid is the last argument.
 #[test]
+#[ignore = "helper: other tests start it as a child process"]
 fn act_as_fencer() {
     let last = std::env::args().next_back().expect("an argument");
-    if let Ok(guest) = last.parse() {
-        run(guest);
-        // Not a word of a test's result to anyone.
-        rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).expect("killed");
-    }
+    run(last.parse().expect("the guest's pid"));
+    // Not a word of a test's result to anyone.
+    rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).expect("killed");
 }
 
 /// Not a test: an agent with one leased guest that prolongs until it is killed.
