@@ -50,7 +50,7 @@ Exit codes:
 First steps:
   cloudctl up                      a whole cloud on this machine
   cloudctl ssh-key generate me     a key to log in with
-  cloudctl image import DIR        something to boot
+  cloudctl image build micro       something to boot
   cloudctl launch micro --name web
   cloudctl ssh web
   cloudctl bill";

@@ -23,7 +23,7 @@ pub enum Image {
     /// docker://registry.example:5000/team/web, with the login that `docker login` has
     /// kept; as `docker save` writes them; or as an OCI layout.
     ///
-    /// A directory with image.json, as `cargo xtask image` builds it, is checked and
+    /// A directory with image.json, as `image build` leaves it in its cache, is checked and
     /// uploaded as it is. Files that the cloud has already are not sent again, and an
     /// identical image is left as it is.
     ///
@@ -36,6 +36,21 @@ pub enum Image {
         source: String,
         #[command(flatten)]
         options: ImportOptions,
+    },
+    /// Build one of Nube's own images from Debian's packages, and import it.
+    ///
+    /// Needs a Debian mirror; debian-12 also needs root. Packages and finished images are
+    /// cached in /var/cache/nube/images (for other users than root in ~/.cache/nube/images),
+    /// so repeating the command is quick and changes nothing.
+    #[command(after_help = "Examples:
+  cloudctl image build micro
+  cloudctl image build debian-12 --refresh --version 2026.12")]
+    Build {
+        #[command(flatten)]
+        request: nube_images::Request,
+        /// Free text, as 2026.12 [default: from the versions of its packages].
+        #[arg(long, value_name = "TEXT")]
+        version: Option<String>,
     },
     /// Write an image's disk to a file that other clouds and hypervisors take.
     Export {
@@ -128,7 +143,7 @@ pub enum Image {
 }
 
 /// What a file cannot tell, and what it may be wrong about.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ImportOptions {
     /// Name of the image [default: of the file].
     #[arg(long, value_name = "NAME")]
@@ -159,7 +174,7 @@ pub struct ImportOptions {
 }
 
 /// How a registry is asked.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct RegistryOptions {
     /// User of the registry [default: the login that docker or podman has kept].
     #[arg(long, value_name = "USER", requires = "password_file")]

@@ -1,5 +1,6 @@
-//! `image import`, `create`, `export`, `list`, `show`, `publish`, `share`, `delete`.
+//! `image build`, `import`, `create`, `export`, `list`, `show`, `publish`, `share`, `delete`.
 
+mod build;
 mod convert;
 mod disk;
 mod download;
@@ -24,7 +25,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, snapshot};
-use crate::args::image::Image as Verb;
+use crate::args::image::{Image as Verb, ImportOptions};
 use crate::client::Client;
 use crate::error::Result;
 use crate::output::table::{Fields, Look, Table};
@@ -35,12 +36,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     // It asks for the cloud by itself: a trial needs none.
     if let Verb::Import { source, options } = verb {
-        // First: the newest version of a name is what it means.
-        if let Some((source, options)) = import::for_containers(&source, &options) {
-            import::run(app, source, options).await?;
-        }
-        let image = import::run(app, source, options).await?;
-        return app.output.message(&image, |_| details(&image));
+        return import_all(app, source, options).await;
     }
     let client = app.client()?;
     match verb {
@@ -53,6 +49,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output.message(&image, |_| details(&image))
         }
         Verb::Import { .. } => Ok(()),
+        Verb::Build { request, version } => {
+            // Before minutes of work: does the cluster answer?
+            list_all(&client).await?;
+            let options = ImportOptions {
+                version,
+                ..ImportOptions::default()
+            };
+            import_all(app, build::run(request).await?, options).await
+        }
         Verb::Export {
             image,
             file,
@@ -75,6 +80,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             all_versions,
         } => delete(app, &client, image, all_versions).await,
     }
+}
+
+async fn import_all(app: &App, source: String, options: ImportOptions) -> Result<()> {
+    // First: the newest version of a name is what it means.
+    if let Some((source, options)) = import::for_containers(&source, &options) {
+        import::run(app, source, options).await?;
+    }
+    let image = import::run(app, source, options).await?;
+    app.output.message(&image, |_| details(&image))
 }
 
 /// Copying a disk takes as long as reading it; a large one on a slow host takes long.

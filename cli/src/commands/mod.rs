@@ -122,7 +122,7 @@ pub enum Command {
     Events(args::event::Events),
     Watch(args::event::Watch),
     Bill(args::bill::Bill),
-    /// What instances boot: import, create, list, show, share, delete.
+    /// What instances boot: build, import, create, list, show, share, delete.
     #[command(subcommand, arg_required_else_help = true)]
     Image(args::image::Image),
     /// What disks held at one moment: create, restore, list, show, delete.

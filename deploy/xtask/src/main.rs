@@ -2,7 +2,6 @@
 //!
 //! Each subcommand has a module of its own, which mostly starts other programs. Nothing
 //! here becomes part of what users run, and nothing here knows rules of the cloud.
-//! cloud lives here.
 
 mod bench;
 mod check;
@@ -10,12 +9,12 @@ mod deb;
 mod fuzz;
 mod image;
 mod museum;
-mod process;
 mod sim;
 mod tests;
 mod workspace;
 
 use clap::{Parser, Subcommand};
+use nube_os::process;
 use std::process::ExitCode;
 
 #[derive(Parser)]

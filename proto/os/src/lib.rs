@@ -2,3 +2,4 @@
 //! Nothing here changes the machine.
 
 pub mod needs;
+pub mod process;

@@ -132,6 +132,7 @@ pub const ROOMS: &[Room] = &[
             "nube-telemetry",
             "nube-tls",
             "nube-failpoint",
+            "nube-os",
             "nube-disk",
         ],
         must_not_reach: NO_REPLICA,
@@ -143,13 +144,19 @@ pub const ROOMS: &[Room] = &[
             "nube-proto",
             "nube-tls",
             "nube-os",
+            "nube-images",
             "nube-disk",
         ],
         must_not_reach: NO_REPLICA,
     },
     Room {
-        package: "xtask",
+        package: "nube-images",
         may_know: &["nube-os"],
+        must_not_reach: NO_REPLICA,
+    },
+    Room {
+        package: "xtask",
+        may_know: &["nube-os", "nube-images"],
         must_not_reach: NO_REPLICA,
     },
     Room {
@@ -227,6 +234,12 @@ pub const ROOMS: &[Room] = &[
         package: "nube-model",
         may_know: &["nube-types", "nube-agent", "nube-controller"],
         must_not_reach: &[],
+    },
+    Room {
+        // Sees Nube only as an operator does: through the package and a shell.
+        package: "nube-stock-tests",
+        may_know: &[],
+        must_not_reach: NO_REPLICA,
     },
     Room {
         package: "nube-tidy",

@@ -15,7 +15,7 @@ const MANIFEST_BYTES_MAX: u64 = 256 * 1024;
 /// Its name in the directory.
 pub const MANIFEST: &str = "image.json";
 
-/// The file as written by `cargo xtask image`.
+/// The file as written by `image build`.
 #[derive(Debug, Deserialize)]
 pub struct Manifest {
     name: String,
@@ -93,8 +93,9 @@ impl Manifest {
         File::open(&path)
             .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text))
             .map_err(|error| {
-                Error::failed(format!("{name}: {error}"))
-                    .hint("an image is a directory; `cargo xtask image micro` builds one")
+                Error::failed(format!("{name}: {error}")).hint(
+                    "an image is a directory; `cloudctl image build micro` builds and imports one",
+                )
             })?;
         serde_json::from_str(&text).context(name)
     }

@@ -383,7 +383,7 @@ fn next_steps(app: &App, dir: &Path, cell: &Cell) -> Result<()> {
         let steps = [
             "status",
             "ssh-key generate me",
-            "image import target/images/micro",
+            "image build micro",
             "launch micro --name hello",
             "ssh hello",
         ];

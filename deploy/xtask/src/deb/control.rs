@@ -4,14 +4,12 @@
 use super::{PROGRAMS, Sources, tree};
 use crate::process;
 use anyhow::{Context, Result};
-use nube_os::needs::{self, Need, Use};
+use nube_os::needs::{self, Use};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The package with `qemu-img`, which `cloudctl image import` starts.
-const CONVERTER: &str = "qemu-utils";
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
 /// Writes `DEBIAN` for the files in the staging directory.
@@ -40,14 +38,16 @@ pub fn write(sources: &Sources, stage: &Path, version: &str, architecture: &str)
     fs::write(to.join("md5sums"), sums).context("write md5sums")
 }
 
-/// The packages that a host needs. They are recommended and not required, because a
-/// machine that has only `cloudctl` needs them just to import and export disks.
+/// The packages that a host and `cloudctl image build` need. They are only recommended,
+/// because a machine with nothing but a client or a controller can do without them.
 fn packages_of_a_host() -> String {
-    let wanted = |need: &Need| need.needed_for == Use::Host || need.package == CONVERTER;
-    let packages: Vec<&str> = needs::all()
-        .filter(wanted)
-        .map(|need| need.package)
-        .collect();
+    let mut packages = Vec::new();
+    for need in needs::all() {
+        let is_wanted = matches!(need.needed_for, Use::Host | Use::Image | Use::System);
+        if is_wanted && !packages.contains(&need.package) {
+            packages.push(need.package);
+        }
+    }
     packages.join(", ")
 }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// The source of the builder is an input too, because a changed builder makes another
 /// image. That includes the comments in these files.
 const BUILDER: [&str; 10] = [
-    include_str!("../image.rs"),
+    include_str!("lib.rs"),
     include_str!("archive.rs"),
     include_str!("recipe.rs"),
     include_str!("kernel.rs"),

@@ -1,4 +1,4 @@
-//! `cargo xtask image debian-12`: a whole Debian system, installed by `mmdebstrap`.
+//! `debian-12`: a whole Debian system, installed by `mmdebstrap`.
 //!
 //! ```text
 //! mmdebstrap (prepare ─► packages ─► customize) ─► root ─┬► kernel and a small initrd
@@ -13,19 +13,16 @@ use super::recipe::{
     COMMAND_LINE, CONTAINER_DIRECTORY, DEBIAN_12_CONTAINER, DISK_FILE, KERNEL_FILE, ROOT_LABEL,
     Recipe,
 };
-use super::{BuildArgs, archive, initrd, kernel, manifest, publish, root, stamp, tools};
-use crate::{process, workspace};
+use super::{Build, archive, initrd, kernel, manifest, publish, root, stamp, tools};
 use anyhow::{Context, Result, ensure};
 use nube_os::needs::Use;
+use nube_os::process;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Instant;
-
-const RELEASE: &str = "bookworm";
 
 /// What people expect of a rented server, and what cloud-init wants.
 const PACKAGES: &str = "linux-image-cloud-amd64,initramfs-tools,systemd-sysv,systemd-resolved,\
@@ -58,81 +55,65 @@ struct Installed {
     version: String,
 }
 
-pub fn build(recipe: &Recipe, args: &BuildArgs) -> Result<()> {
-    let started = Instant::now();
-    let workspace = workspace::root()?;
-    let sources = workspace.join("deploy/images");
-    let out = match &args.out {
-        Some(out) => std::path::absolute(out).context("resolve --out")?,
-        None => workspace.join("target/images").join(recipe.name),
-    };
-    let shared = ["micro/initrd", "micro/helper", "debian-12-container"];
-    let shared = shared.map(|of| sources.join(of));
-    let inputs = [&[sources.join(recipe.name)], &shared[..]].concat();
+pub fn build(build: &Build<'_>) -> Result<()> {
+    let (recipe, scratch, result) = (build.recipe, &build.scratch, build.result());
+    let sources = build.source("");
+    let inputs = [
+        recipe.name,
+        "micro/initrd",
+        "micro/helper",
+        "debian-12-container",
+    ];
     let texts = [include_str!("debian.rs"), COMMAND_LINE];
-    let stamp = stamp::of_sources(recipe, &inputs, &texts)?;
-    if !args.refresh && publish::is_current(&out, &stamp) {
-        println!(
-            "{}: unchanged; --refresh takes newer packages",
-            out.display()
-        );
+    let stamp = stamp::of_sources(recipe, &inputs.map(|of| sources.join(of)), &texts)?;
+    if build.is_current(&stamp) {
         return Ok(());
     }
-    tools::check(&[Use::Build, Use::Image, Use::System])?;
+    tools::check(&[Use::Image, Use::System])?;
     ensure!(
         rustix::process::geteuid().is_root(),
         "a Debian system has files of many owners: run this as root"
     );
-    let parent = out.parent().context("--out has no parent directory")?;
-    fs::create_dir_all(parent).with_context(|| format!("create `{}`", parent.display()))?;
-    let scratch = tempfile::Builder::new()
-        .prefix(".image-")
-        .tempdir_in(parent)
-        .context("create a scratch directory")?;
-    let root = scratch.path().join("root");
-    let result = scratch.path().join("result");
-    fs::create_dir(&result).context("create the result directory")?;
-
-    println!("installing Debian's packages");
-    install(&sources.join(recipe.name), &root)?;
+    let root = scratch.join("root");
+    (build.progress)("installing Debian's packages; this takes a minute or two");
+    install(build, &root)?;
     let helper = root.join("usr/lib/nube/nube-guest");
     root::compile_helper(&sources.join("micro/helper"), &helper)?;
     let kernel = kernel::find(&root)?;
     fs::copy(&kernel.image, result.join(KERNEL_FILE)).context("copy the kernel")?;
     let init = sources.join("micro");
-    initrd::build(&init, &root, &kernel, scratch.path(), &result)?;
-    println!("making the disk");
-    disk(recipe, &root, scratch.path(), &result.join(DISK_FILE))?;
+    initrd::build(&init, &root, &kernel, scratch, &result)?;
+    (build.progress)("making the disk");
+    disk(recipe, &root, scratch, &result.join(DISK_FILE))?;
     let version = fs::read_to_string(root.join("etc/debian_version"))?;
     let version = version.trim();
     let with_kernel = format!("{version}+{}", kernel.release);
     manifest::write(recipe, &result, &with_kernel, &installed(&root)?, &stamp)?;
-    println!("making the archive for containers");
+    (build.progress)("making the archive for containers");
     let script = sources.join("debian-12-container/customize");
-    process::run(tools::command("sh").arg(script).arg(&root))?;
+    process::quietly(tools::command("sh").arg(script).arg(&root))?;
     let inside = result.join(CONTAINER_DIRECTORY);
     fs::create_dir(&inside).context("create the directory for containers")?;
     archive::build(&root, archive::Owners::Kept, &inside)?;
     let (recipe, version) = (&DEBIAN_12_CONTAINER, format!("{version}+container"));
     manifest::write(recipe, &inside, &version, &installed(&root)?, &stamp)?;
-    publish::publish(&result, &out)?;
-    let seconds = started.elapsed().as_secs_f64();
-    println!("{}: built in {seconds:.0} s", out.display());
-    Ok(())
+    publish::publish(&result, &build.out)
 }
 
 /// Installs the system into the directory `root`.
-fn install(sources: &Path, root: &Path) -> Result<()> {
-    let hook =
-        |kind: &str, script: &str| format!("--{kind}-hook={}", sources.join(script).display());
+fn install(build: &Build<'_>, root: &Path) -> Result<()> {
     // What is mounted for maintainer scripts is gone with this process, also when it is
     // killed.
     let mut command = tools::command("unshare");
-    command.args(["--mount", "--propagation=private", "mmdebstrap", "--quiet"]);
-    command.args(["--mode=root", "--format=directory", "--variant=minbase"]);
+    command.args(["--mount", "--propagation=private", "mmdebstrap"]);
+    command.args(["--mode=root", "--variant=minbase"]);
     command.arg(format!("--include={PACKAGES}"));
-    command.args([hook("setup", "prepare"), hook("customize", "customize")]);
-    process::run(command.arg(RELEASE).arg(root))
+    command.arg(tools::hook("setup", &build.source("debian-12/prepare")));
+    command.arg(tools::hook(
+        "customize",
+        &build.source("debian-12/customize"),
+    ));
+    tools::bootstrap(command, root, build.request)
 }
 
 /// Makes a disk that a BIOS starts: partition table, GRUB, one file system.
@@ -151,11 +132,11 @@ fn disk(recipe: &Recipe, root: &Path, scratch: &Path, to: &Path) -> Result<()> {
     mkfs.args([
         "-q", "-F", "-L", ROOT_LABEL, "-m", "1", "-E", &options, "-d",
     ]);
-    process::run(mkfs.arg(root).arg(&raw).arg(format!("{kib}k")))?;
+    process::quietly(mkfs.arg(root).arg(&raw).arg(format!("{kib}k")))?;
     grub(&file, scratch)?;
     let mut convert = tools::command("qemu-img");
     convert.args(["convert", "-f", "raw", "-O", "qcow2", "-c", "-o"]);
-    process::run(convert.arg("compression_type=zstd").arg(&raw).arg(to))
+    process::quietly(convert.arg("compression_type=zstd").arg(&raw).arg(to))
 }
 
 fn partition(raw: &Path) -> Result<()> {
@@ -192,7 +173,7 @@ fn grub(disk: &File, scratch: &Path) -> Result<()> {
     command.args(["-d", GRUB, "-O", "i386-pc", "-p", "(hd0,gpt1)/boot/grub"]);
     command.arg("-c").arg(&early).arg("-o").arg(&core);
     let modules = "biosdisk part_gpt ext2 linux search_label configfile normal";
-    process::run(command.args(modules.split(' ')))?;
+    process::quietly(command.args(modules.split(' ')))?;
     let code = Path::new(GRUB).join("boot.img");
     let mut code = fs::read(code).context("read GRUB's boot sector")?;
     let mut core = fs::read(&core).context("read GRUB")?;

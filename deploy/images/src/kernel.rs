@@ -1,8 +1,8 @@
 //! The kernel in the unpacked packages, and the load order of its modules.
 
 use super::tools;
-use crate::process;
 use anyhow::{Context, Result};
+use nube_os::process;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub fn find(unpacked: &Path) -> Result<Kernel> {
         .into_string()
         .ok()
         .context("the kernel release is not UTF-8")?;
-    process::run(
+    process::quietly(
         tools::command("depmod")
             .arg("-b")
             .arg(unpacked)

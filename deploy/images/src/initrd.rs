@@ -3,8 +3,8 @@
 use super::kernel::Kernel;
 use super::recipe::{BOOT_MODULES, BUSYBOX, INITRD_FILE};
 use super::{tools, tree};
-use crate::process;
 use anyhow::{Context, Result};
+use nube_os::process;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::Path;
@@ -41,7 +41,7 @@ pub fn build(
 
     let archive = scratch.join("initrd.cpio");
     pack(&top, &archive)?;
-    process::run(
+    process::quietly(
         tools::command("zstd")
             .args(["-q", "-19", "--force", "-o"])
             .arg(result.join(INITRD_FILE))

@@ -6,8 +6,8 @@ use super::recipe::{
     SPARE_MODULES,
 };
 use super::{libraries, tools, tree};
-use crate::process;
 use anyhow::{Context, Result, bail};
+use nube_os::process;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -80,7 +80,7 @@ fn copy_modules(kernel: &Kernel, root: &Path) -> Result<()> {
     ] {
         tree::copy(&kernel.modules.join(index), &target.join(index), 0o644)?;
     }
-    process::run(
+    process::quietly(
         tools::command("depmod")
             .arg("-b")
             .arg(root)
@@ -94,7 +94,7 @@ pub fn compile_helper(sources: &Path, program: &Path) -> Result<()> {
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "c"))
         .collect();
-    process::run(
+    process::quietly(
         tools::command("cc")
             .args(["-static", "-Os", "-s", "-Wall", "-Wextra", "-o"])
             .arg(program)

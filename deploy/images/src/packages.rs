@@ -5,14 +5,13 @@
 //! in the index of the cache, and checked again before each use. Versions change only
 //! with `--refresh` or with a new cache, so builds on one machine are repeatable.
 
-use super::recipe::{DEBIAN_ARCHITECTURE, KERNEL_META_PACKAGE, KERNEL_PACKAGE_PREFIX, PACKAGES};
-use super::{stamp, tools};
-use crate::process;
+use super::recipe::{KERNEL_PACKAGE_PREFIX, PACKAGES};
+use super::{Build, stamp, tools, tree};
 use anyhow::{Context, Result, bail};
+use nube_os::process;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
-use tempfile::TempDir;
 
 const INDEX_FILE: &str = "packages.json";
 
@@ -41,21 +40,25 @@ pub fn cached(cache: &Path) -> Result<Option<Vec<Package>>> {
 }
 
 /// Downloads the current versions into the cache.
-pub fn fetch(cache: &Path) -> Result<Vec<Package>> {
-    println!("fetching {} Debian packages", PACKAGES.len() + 1);
-    // If the package lists are old, the mirror no longer has the versions in them.
-    let arriving = download(cache).or_else(|error| {
-        println!("not all of them can be had: asking for newer package lists");
-        update_lists().with_context(|| format!("{error:#}"))?;
-        download(cache)
-    });
-    let arriving = arriving.context(
-        "the image's packages cannot be had; next: see that this machine reaches a Debian mirror \
-         (`apt-get update`), and run this again",
-    )?;
+pub fn fetch(build: &Build<'_>) -> Result<Vec<Package>> {
+    (build.progress)(&format!(
+        "downloading {} Debian packages",
+        PACKAGES.len() + 1
+    ));
+    let cache = &build.cache;
+    let arriving = cache.join("arriving");
+    tree::remove(&arriving)?;
+    tree::directory(&arriving)?;
+    let mut command = tools::command("mmdebstrap");
+    // Nothing is installed: only apt's lists and keys for the guest's release are wanted.
+    command.args(["--mode=chrootless", "--variant=extract"]);
+    command.arg(tools::hook("extract", &build.source("micro/download")));
+    command.env("NUBE_DOWNLOADS", &arriving);
+    command.env("NUBE_PACKAGES", PACKAGES.join(" "));
+    tools::bootstrap(command, &build.scratch.join("apt"), build.request)?;
 
     let mut packages = Vec::new();
-    for entry in fs::read_dir(arriving.path()).context("list the downloads")? {
+    for entry in fs::read_dir(&arriving).context("list the downloads")? {
         let path = entry.context("list the downloads")?.path();
         let package = describe(&path)?;
         fs::rename(&path, cache.join(&package.file)).context("move a download to the cache")?;
@@ -64,36 +67,12 @@ pub fn fetch(cache: &Path) -> Result<Vec<Package>> {
     packages.sort_by(|a, b| a.name.cmp(&b.name));
     // The index is written last. Files without an index are ignored.
     let index = serde_json::to_vec_pretty(&packages).context("encode the package index")?;
-    let unfinished = arriving.path().join(INDEX_FILE);
+    let unfinished = arriving.join(INDEX_FILE);
     fs::write(&unfinished, index).context("write the package index")?;
     fs::rename(&unfinished, cache.join(INDEX_FILE)).context("replace the package index")?;
+    tree::remove(&arriving)?;
     prune(cache, &packages)?;
     Ok(packages)
-}
-
-/// Downloads everything into a new directory, so that a second attempt never finds half
-/// of the first one.
-fn download(cache: &Path) -> Result<TempDir> {
-    let kernel = kernel_package()?;
-    let arriving = tempfile::Builder::new()
-        .prefix("fetch-")
-        .tempdir_in(cache)
-        .context("create a download directory")?;
-    let wanted = PACKAGES.iter().copied().chain([kernel.as_str()]);
-    let mut command = tools::command("apt-get");
-    // apt's own user could not write into our directory. The signatures are checked in
-    // either case.
-    command.args(["-q", "-o", "APT::Sandbox::User=root"]);
-    command.args(["-o", "Acquire::Retries=3", "download"]);
-    command.args(wanted.map(|name| format!("{name}:{DEBIAN_ARCHITECTURE}")));
-    process::capture(command.current_dir(arriving.path()))?;
-    Ok(arriving)
-}
-
-fn update_lists() -> Result<()> {
-    process::capture(tools::command("apt-get").args(["-q", "update"]))
-        .context("Debian's package lists are missing or old; run `apt-get update` as root")?;
-    Ok(())
 }
 
 /// Deletes the packages of earlier downloads. Each kernel takes 27 MB.
@@ -134,7 +113,7 @@ pub fn verify(cache: &Path, packages: &[Package]) -> Result<()> {
 pub fn unpack(cache: &Path, packages: &[Package], into: &Path) -> Result<()> {
     for package in packages {
         let mut command = tools::command("dpkg-deb");
-        process::run(
+        process::quietly(
             command
                 .arg("--extract")
                 .arg(cache.join(&package.file))
@@ -142,40 +121,6 @@ pub fn unpack(cache: &Path, packages: &[Package], into: &Path) -> Result<()> {
         )?;
     }
     Ok(())
-}
-
-/// The name of the newest kernel package. Downloads Debian's package lists if the
-/// machine has none.
-fn kernel_package() -> Result<String> {
-    let ask = || {
-        process::capture_text(tools::command("apt-cache").args([
-            "show",
-            "--no-all-versions",
-            KERNEL_META_PACKAGE,
-        ]))
-    };
-    let record = match ask() {
-        Ok(record) => record,
-        Err(_) => {
-            update_lists()?;
-            ask()?
-        }
-    };
-    dependency(&record)
-        .with_context(|| format!("`{KERNEL_META_PACKAGE}` depends on no kernel package"))
-}
-
-/// Finds the kernel package in a line such as `Depends: linux-image-6.1.0-1-cloud-amd64
-/// (= 6.1.1-1)`.
-fn dependency(record: &str) -> Option<String> {
-    let depends = record
-        .lines()
-        .find_map(|line| line.strip_prefix("Depends:"))?;
-    depends
-        .split(',')
-        .filter_map(|alternative| alternative.split_whitespace().next())
-        .find(|name| name.starts_with(KERNEL_PACKAGE_PREFIX))
-        .map(str::to_owned)
 }
 
 fn describe(path: &Path) -> Result<Package> {
@@ -197,21 +142,4 @@ fn describe(path: &Path) -> Result<Package> {
         file: file.to_owned(),
         sha256: stamp::sha256_of_file(path)?,
     })
-}
-
-#[cfg(test)]
-mod test {
-    use super::dependency;
-
-    #[test]
-    fn the_kernel_is_found_among_the_dependencies() {
-        let record = "Package: linux-image-cloud-amd64\n\
-                      Depends: base-files, linux-image-6.1.0-1-cloud-amd64 (= 6.1.1-1)\n";
-        assert_eq!(
-            dependency(record).as_deref(),
-            Some("linux-image-6.1.0-1-cloud-amd64")
-        );
-        assert_eq!(dependency("Depends: libc6\n"), None);
-        assert_eq!(dependency(""), None);
-    }
 }

@@ -15,6 +15,11 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Runs `command` and shows nothing of it unless it fails.
+pub fn quietly(command: &mut Command) -> Result<()> {
+    capture(command).map(drop)
+}
+
 /// Runs `command` and returns its standard output. Its standard error is shown only if
 /// it fails.
 pub fn capture(command: &mut Command) -> Result<Vec<u8>> {

@@ -3,7 +3,7 @@
 
 /// One image: what differs between them.
 pub struct Recipe {
-    /// Its name, and that of its directory below `target/images`.
+    /// Its name, and that of its directory.
     pub name: &'static str,
     /// Directories below `deploy/images`; files of a later one replace those of
     /// an earlier one. The first has the initrd and the helper.
@@ -89,6 +89,8 @@ pub const DEBIAN_12_CONTAINER: Recipe = Recipe {
 /// Where it is, in the directory of the machine's image; `cloudctl image import` looks there.
 pub const CONTAINER_DIRECTORY: &str = "container";
 
+/// Debian 12, the source of all packages in the images.
+pub const RELEASE: &str = "bookworm";
 pub const ARCHITECTURE: &str = "x86_64";
 pub const DEBIAN_ARCHITECTURE: &str = "amd64";
 /// Debian's name for the directory of the architecture's libraries.
@@ -100,8 +102,6 @@ pub const DISK_FILE: &str = "disk.qcow2";
 pub const ARCHIVE_FILE: &str = "root.tar";
 pub const MANIFEST_FILE: &str = "image.json";
 
-/// Always depends on the one package that holds the newest cloud kernel.
-pub const KERNEL_META_PACKAGE: &str = "linux-image-cloud-amd64";
 pub const KERNEL_PACKAGE_PREFIX: &str = "linux-image-";
 
 /// Packages whose files are picked from; their maintainer scripts never run.

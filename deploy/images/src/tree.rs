@@ -40,6 +40,14 @@ pub fn directory(path: &Path) -> Result<()> {
     set_mode(path, 0o755)
 }
 
+/// Removes a directory with all that is in it, if it exists.
+pub fn remove(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.with_context(|| format!("remove `{}`", path.display())),
+    }
+}
+
 pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
         .with_context(|| format!("set the mode of `{}`", path.display()))

@@ -3,8 +3,8 @@
 
 use super::recipe::LIBRARY_DIRECTORY;
 use super::{tools, tree};
-use crate::process;
 use anyhow::{Context, Result};
+use nube_os::process;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 

@@ -6,8 +6,8 @@
 
 use super::recipe::{DISK_FILE, DISK_MIB, ROOT_LABEL};
 use super::{tools, tree};
-use crate::process;
 use anyhow::{Context, Result, ensure};
+use nube_os::process;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::Path;
@@ -23,7 +23,7 @@ pub fn build(root: &Path, scratch: &Path, result: &Path) -> Result<()> {
     File::create(&raw)
         .and_then(|file| file.set_len(DISK_MIB << 20))
         .context("create the raw disk")?;
-    process::run(
+    process::quietly(
         tools::command("mkfs.ext4")
             .args([
                 "-q", "-F", "-L", ROOT_LABEL, "-b", "4096", "-i", "32768", "-m", "0",
@@ -33,7 +33,7 @@ pub fn build(root: &Path, scratch: &Path, result: &Path) -> Result<()> {
             .arg(&raw),
     )?;
     give_to_root(root, &raw, scratch)?;
-    process::run(
+    process::quietly(
         tools::command("qemu-img")
             .args([
                 "convert",
