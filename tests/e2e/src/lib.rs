@@ -1,6 +1,4 @@
-//! Stories with real guests: each file in `tests/` is one thing a user must be
-//! able to rely on. They need root and the micro image; `tests/run` brings both.
-//! Here is what several of them share.
+//! Code that several of the end-to-end tests share.
 
 pub mod disk;
 pub mod mirror;
@@ -16,12 +14,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_harness::{Cloud, Internet, run};
-
-/// Set by `tests/run --long`: images and boots that the usual run has no time for.
-#[must_use]
-pub fn is_long() -> bool {
-    std::env::var_os("NUBE_LONG").is_some()
-}
 
 /// A guest's tool (`guest/probe.rs`), built for any guest of this architecture.
 pub struct Probe {

@@ -1,5 +1,7 @@
 //! One cloud of a test, from `up` to `down --purge`.
 
+mod shared;
+
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -36,8 +38,11 @@ impl Default for Size {
 /// A running cloud; removed, with all its traces, when dropped.
 pub struct Cloud {
     home: tempfile::TempDir,
+    dir: PathBuf,
     size: Size,
     base_port: u16,
+    /// The test's own project, if the cluster is a shared one.
+    project: Option<String>,
 }
 
 /// A binary that was built with this program: tests lie in `deps/`, below the
@@ -74,25 +79,18 @@ pub fn micro_image() -> anyhow::Result<PathBuf> {
     image("micro")
 }
 
-/// An image, as `cargo xtask image NAME` built it. `NUBE_MICRO_IMAGE` says where
-/// micro is, and others are beside it.
+/// An image, as `cargo xtask image NAME` built it.
 pub fn image(name: &str) -> anyhow::Result<PathBuf> {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/images/micro");
-    let micro = std::env::var_os("NUBE_MICRO_IMAGE").map_or(default, PathBuf::from);
-    let dir = micro.with_file_name(name);
-    dir.canonicalize()
-        .with_context(|| format!("no such image: run `cargo xtask image {name}`"))
+    let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/images");
+    let dir = images.join(name).canonicalize();
+    dir.with_context(|| format!("no such image: run `cargo xtask image {name}`"))
 }
 
 impl Cloud {
     /// `cloudctl up`, the micro image imported, and a key to log in with.
     pub fn up(size: Size) -> anyhow::Result<Self> {
         let cloud = Self::up_bare(size)?;
-        cloud.ctl(&[
-            "image",
-            "import",
-            micro_image()?.to_str().context("a UTF-8 path")?,
-        ])?;
+        cloud.import("micro")?;
         cloud.ctl(&["ssh-key", "generate", "me"])?;
         Ok(cloud)
     }
@@ -116,9 +114,11 @@ impl Cloud {
             .prefix("nube-test-")
             .tempdir_in(place)?;
         Ok(Self {
+            dir: home.path().join("cell"),
             home,
             size,
             base_port: free_base_port()?,
+            project: None,
         })
     }
 
@@ -169,7 +169,7 @@ impl Cloud {
     /// The cloud's directory.
     #[must_use]
     pub fn dir(&self) -> PathBuf {
-        self.home.path().join("cell")
+        self.dir.clone()
     }
 
     /// A place for a test's own files, gone with the cloud.
@@ -187,11 +187,11 @@ impl Cloud {
     /// A `cloudctl` call to be run by the test itself.
     pub fn command(&self, args: &[&str]) -> anyhow::Result<Command> {
         let mut command = Command::new(bin("cloudctl")?);
-        command
-            .arg("--dir")
-            .arg(self.dir())
-            .args(args)
-            .env("HOME", self.home.path());
+        command.arg("--dir").arg(&self.dir);
+        if let Some(project) = &self.project {
+            command.args(["--project", project]);
+        }
+        command.args(args).env("HOME", self.home.path());
         Ok(command)
     }
 
@@ -211,6 +211,13 @@ impl Cloud {
         all.extend(["-o", "json"]);
         let text = self.ctl(&all)?;
         serde_json::from_str(&text).with_context(|| format!("{args:?} printed: {text}"))
+    }
+
+    /// Imports an image that `cargo xtask image NAME` built.
+    pub fn import(&self, name: &str) -> anyhow::Result<()> {
+        let path = image(name)?;
+        let path = path.to_str().context("a UTF-8 path")?;
+        self.ctl(&["image", "import", path]).map(drop)
     }
 
     /// Launches a micro instance and waits for its SSH server; its record.
@@ -246,6 +253,10 @@ impl Cloud {
 
     /// The process of `controller-N` or `node-N`.
     pub fn process(&self, member: &str) -> anyhow::Result<Process> {
+        anyhow::ensure!(
+            self.project.is_none(),
+            "the processes of a shared cluster are not this test's: use `Cloud::up`"
+        );
         let path = self.dir().join(member).join("pid");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let pid = text
@@ -327,9 +338,12 @@ impl Drop for Cloud {
         if std::thread::panicking() {
             self.print_logs();
         }
-        if self.dir().exists()
-            && let Err(error) = self.purge()
-        {
+        let removed = match self.dir.starts_with(self.home.path()) {
+            true if self.dir.exists() => self.purge().map(drop),
+            true => Ok(()),
+            false => self.delete_instances(),
+        };
+        if let Err(error) = removed {
             eprintln!("the test's cloud was not removed: {error:#}");
         }
     }

@@ -25,10 +25,9 @@ fn config(dir: &std::path::Path) -> Config {
 
 /// Runs only in the child process: writes until it is killed, and prints what was acknowledged.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "helper: the next test starts it as a child process"]
 async fn child_writes_until_killed() {
-    let Some(dir) = std::env::var_os(CHILD_DIR) else {
-        return;
-    };
+    let dir = std::env::var_os(CHILD_DIR).expect("set by the parent test");
     let handle = start(config(dir.as_ref()), Journal::default(), NoNetwork::new()).expect("starts");
     let mut status = handle.watch_status();
     status
@@ -67,6 +66,7 @@ fn a1_a_member_killed_at_any_moment_has_all_it_acknowledged() {
         let exe = std::env::current_exe().expect("own path");
         let mut child = Command::new(exe)
             .args([
+                "--ignored",
                 "--exact",
                 "killed::child_writes_until_killed",
                 "--nocapture",

@@ -106,7 +106,7 @@ fn play(
         played.play(lab, seed).with_context(|| {
             format!(
                 "round {seed} ({:?}); the same faults again: NUBE_SEED={seed} NUBE_ROUNDS=1 \
-                 NUBE_KILLS=0 cargo test --workspace --test partitions -- --nocapture",
+                 NUBE_KILLS=0 cargo xtask programs clouds --only partitions::a_cell",
                 faults::Kind::of(seed)
             )
         })?;

@@ -1,13 +1,10 @@
 //! Keys as OpenSSH makes them: taken, and known by the fingerprint OpenSSH prints.
 
-use nube_harness::{Cloud, Size, run};
+use nube_harness::{Cloud, run};
 
 #[test]
 fn every_usual_kind_of_key_is_registered_under_its_fingerprint() -> anyhow::Result<()> {
-    let cloud = Cloud::up_bare(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&[])?;
     for (name, kind, bits) in [
         ("ed25519", "ed25519", "256"),
         ("p256", "ecdsa", "256"),

@@ -138,10 +138,7 @@ fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()
 
 #[test]
 fn the_second_client_takes_over_and_the_terminal_is_restored() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("web")?;
     let mut first = Beside::start(&cloud, "first", cloud.command(&["console", "web"])?)?;
     first.keys()?.write_all(b"\necho first-$((2+2))\n")?;

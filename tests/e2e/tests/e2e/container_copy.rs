@@ -28,8 +28,11 @@ const MEMORY_MIB: &str = "awk '/MemTotal/ { print int($2 / 1024) }' /proc/meminf
 fn cloud(nodes: u32) -> anyhow::Result<(Cloud, String)> {
     let controllers = 1;
     let cloud = Cloud::up(Size { controllers, nodes })?;
-    let image = nube_harness::image("micro-container")?;
-    cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+    cloud.import("micro-container")?;
+    with_box(cloud)
+}
+
+fn with_box(cloud: Cloud) -> anyhow::Result<(Cloud, String)> {
     cloud.ctl(&["launch", "micro-container", "--name", "box"])?;
     let record = cloud.json(&["show", "box"])?;
     let id = record["id"].as_str().context("an id")?.to_owned();
@@ -52,7 +55,7 @@ fn may_grow_mounted() -> anyhow::Result<bool> {
 
 #[test]
 fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
-    let (cloud, id) = cloud(1)?;
+    let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &["echo written before >/srv/kept"])?;
     let keeper = keeper_of(&id)?;
     let disk = |mib: u64| -> anyhow::Result<()> {
@@ -101,7 +104,7 @@ fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
-    let (cloud, id) = cloud(1)?;
+    let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &[PLANT])?;
     let (who, files) = (cloud.ssh("box", &[WHO])?, cloud.ssh("box", &[LOOK])?);
     let keeper = keeper_of(&id)?;
@@ -137,7 +140,7 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
         "{gone:?}"
     );
 
-    cloud.ctl(&["project", "quota", "default", "--image-mib", "1"])?;
+    cloud.ctl(&["project", "quota", cloud.project(), "--image-mib", "1"])?;
     let refused = cloud.try_ctl(&["snapshot", "create", "more", "--from", "box"])?;
     assert!(refused.refused(6)?.contains("image_mib"));
     let bill = cloud.ctl(&["bill"])?;

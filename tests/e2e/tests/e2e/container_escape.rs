@@ -25,12 +25,6 @@ fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
 
     let allowed = attempt(&cloud, "cell")?;
     assert!(allowed.is_empty(), "{allowed:#?}");
-    if nube_e2e::is_long() {
-        let image = nube_harness::image("debian-12")?.join("container");
-        cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
-        cloud.ctl(&["launch", "debian-12", "--name", "hall"])?;
-        assert_eq!(attempt(&cloud, "hall")?, [OWN]);
-    }
 
     addresses_of_others(&cloud)?;
     // A program that belongs to root and says so gives no rights.
@@ -39,6 +33,19 @@ fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
                   su guest -c '/srv/raised uid'";
     assert_eq!(cloud.ssh("cell", &[raised])?, "1000");
     assert_eq!(cloud.ssh("neighbour", &["hostname"])?, "neighbour");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: repeats all attempts in a Debian container"]
+fn nobody_gets_out_of_a_container_with_systemd() -> anyhow::Result<()> {
+    let cloud = Cloud::up(Size {
+        controllers: 1,
+        nodes: 1,
+    })?;
+    cloud.import("debian-12/container")?;
+    cloud.ctl(&["launch", "debian-12", "--name", "hall"])?;
+    assert_eq!(attempt(&cloud, "hall")?, [OWN]);
     Ok(())
 }
 

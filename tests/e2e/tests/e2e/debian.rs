@@ -1,15 +1,13 @@
-//! Debian, as people rent it: a whole system, twenty clones of one that runs, and a web
-//! server out of Debian's packages that the internet reaches.
-//!
-//! Minutes of emulation: `tests/run --long` alone plays these.
+//! The `debian-12` image. Every run starts it in all three ways. The long tests check the whole
+//! system, twenty clones of a running VM, and a web server from Debian's packages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::moment::{facts, kept, nothing_is_shared, stage};
-use nube_e2e::{ask, is_long, mirror};
-use nube_harness::{Cloud, Internet, Size, eventually, image};
+use nube_e2e::{ask, mirror};
+use nube_harness::{Cloud, Internet, Size, eventually};
 
 const SMALL: Size = Size {
     controllers: 1,
@@ -28,8 +26,7 @@ fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
     ];
     cloud.start_with(&[&sizes[..], &["--vcpus-per-node", "8"]].concat())?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;
-    let debian = image("debian-12")?;
-    cloud.ctl(&["image", "import", debian.to_str().context("a UTF-8 path")?])?;
+    cloud.import("debian-12")?;
     Ok(cloud)
 }
 
@@ -42,14 +39,41 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo boot=$(cat /proc/sys/kernel/random/boot_id); \
     echo uuid=$(cat /proc/sys/kernel/random/uuid); \
     echo random=$(head -c 32 /dev/urandom | sha256sum)";
-/// An emulated Debian boots, at the lowest priority.
-const KEPT_WITHIN: Duration = Duration::from_secs(1800);
+/// The snapshot builder gives up after this long.
+const KEPT_WITHIN: Duration = Duration::from_secs(900);
 
 #[test]
+fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Result<()> {
+    let cloud = cloud(3072, 30 * 1024)?;
+    // Each is deleted after its login, so that its services take no processor time from the next.
+    let start = |name: &str, options: &[&str], user: &str| {
+        let started = Instant::now();
+        let launch = ["launch", "debian-12", "--wait-timeout", "900", "--name"];
+        cloud.ctl(&[&launch[..], &[name], options].concat())?;
+        let who = "echo $(id -un) $(hostname) $(cat /proc/1/comm) \
+            $(. /etc/os-release; echo $ID $VERSION_ID)";
+        let expected = format!("{user} {name} systemd debian 12");
+        assert_eq!(cloud.ssh(name, &[who])?, expected);
+        println!("{name}: login after {:?}", started.elapsed());
+        let record = cloud.json(&["show", name])?;
+        cloud.ctl(&["delete", name, "--wait"])?;
+        anyhow::Ok(record)
+    };
+    let vm = ["--type", "n1.small"];
+    let booted = start("boots", &vm, "debian")?;
+    assert_eq!(booted["kind"], "INSTANCE_KIND_MACHINE");
+    assert_eq!(booted["stage"], "INSTANCE_STAGE_RUNNING");
+    let container = start("box", &["--kind", "container"], "root")?;
+    assert_eq!(container["kind"], "INSTANCE_KIND_CONTAINER");
+    kept(&cloud, KEPT_WITHIN)?;
+    let resumed = start("resumes", &vm, "debian")?;
+    assert_eq!(resumed["stage"], "INSTANCE_STAGE_CONTINUED");
+    cloud.verify_bill()
+}
+
+#[test]
+#[ignore = "long: waits for cloud-init and all services in three emulated VMs"]
 fn debian_is_a_whole_system() -> anyhow::Result<()> {
-    if !is_long() {
-        return Ok(());
-    }
     let cloud = cloud(3072, 30 * 1024)?;
     let script = cloud.scratch().join("user-data");
     std::fs::write(&script, "#!/bin/sh\necho told >/var/told\n")?;
@@ -116,10 +140,8 @@ const ALSO: &str = "echo dbus-id=$(cat /var/lib/dbus/machine-id || cat /etc/mach
 
 /// One that runs has a web server. Its clones have it too, and are machines of their own.
 #[test]
+#[ignore = "long: boots twenty-one emulated Debian VMs"]
 fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
-    if !is_long() {
-        return Ok(());
-    }
     let internet = Internet::create()?;
     let cloud = cloud(16 * 1024, 256 * 1024)?;
     cloud.ctl(&["security-group", "create", "web"])?;

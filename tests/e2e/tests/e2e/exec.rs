@@ -14,12 +14,7 @@ use nube_harness::{Cloud, Finished, Size, eventually};
 const END: Duration = Duration::from_secs(5);
 
 fn cloud() -> anyhow::Result<Cloud> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
-    let image = nube_harness::image("micro-container")?;
-    cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+    let cloud = Cloud::shared(&["micro-container"])?;
     cloud.ctl(&["launch", "micro-container", "--name", "box"])?;
     Ok(cloud)
 }
@@ -233,7 +228,12 @@ fn key(cloud: &Cloud) -> anyhow::Result<(PathBuf, String)> {
 
 #[test]
 fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> {
-    let cloud = cloud()?;
+    let cloud = Cloud::up(Size {
+        controllers: 1,
+        nodes: 1,
+    })?;
+    cloud.import("micro-container")?;
+    cloud.ctl(&["launch", "micro-container", "--name", "box"])?;
     let (config, key) = key(&cloud)?;
     let config = config.to_str().context("a UTF-8 path")?;
     let start = |options: &[&str], script: &str| {

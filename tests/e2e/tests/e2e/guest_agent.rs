@@ -87,12 +87,7 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_takes_files_without_a_program_for_it() -> anyhow::Result<()> {
-    let cloud = Cloud::up_bare(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
-    let image = nube_harness::image("micro-container")?;
-    cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+    let cloud = Cloud::shared(&["micro-container"])?;
     cloud.ctl(&[
         "launch",
         "micro-container",

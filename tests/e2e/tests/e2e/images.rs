@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
-use nube_e2e::{disk, is_long};
+use nube_e2e::disk;
 use nube_harness::{Cloud, Size, micro_image, run};
 
 const SMALL: Size = Size {
@@ -64,6 +64,17 @@ fn boot(cloud: &Cloud, image: &str, name: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_disk_from_elsewhere_comes_starts_and_leaves() -> anyhow::Result<()> {
+    import_and_move(&["ova"], false)
+}
+
+#[test]
+#[ignore = "long: boots each of four formats in two clusters"]
+fn every_format_boots_before_and_after_its_export() -> anyhow::Result<()> {
+    import_and_move(&["ova", "vmdk", "vdi", "vhd"], true)
+}
+
+/// Imports every format, then moves those with these endings to another cluster and boots them.
+fn import_and_move(endings: &[&str], boot_before: bool) -> anyhow::Result<()> {
     let cloud = Cloud::up(SMALL)?;
     let raw = disk::bootable(&micro_image()?, cloud.scratch())?;
     let mut digests = Vec::new();
@@ -83,16 +94,9 @@ fn a_disk_from_elsewhere_comes_starts_and_leaves() -> anyhow::Result<()> {
     // Out, and into another cloud: also as the archive that VirtualBox and VMware take.
     let other = Cloud::up_bare(SMALL)?;
     other.ctl(&["ssh-key", "generate", "me"])?;
-    let mut moved = vec![("ova", "from-ova")];
-    if is_long() {
-        moved.extend([
-            ("vmdk", "from-vmdk"),
-            ("vdi", "from-vdi"),
-            ("vhd", "from-vhd"),
-        ]);
-    }
-    for (ending, image) in moved {
-        if is_long() {
+    for ending in endings {
+        let image = &format!("from-{ending}");
+        if boot_before {
             boot(&cloud, image, "here")?;
         }
         let file = cloud.scratch().join("moved").with_extension(ending);

@@ -3,7 +3,7 @@
 
 use anyhow::Context;
 use nube_e2e::{Probe, launch};
-use nube_harness::{Cloud, Size};
+use nube_harness::Cloud;
 
 const SERVICE: &str = "169.254.169.254";
 const SERVICE_V6: &str = "fd00:ec2::254";
@@ -20,10 +20,7 @@ fn ask(cloud: &Cloud, probe: &Probe, guest: &str, args: &[&str]) -> anyhow::Resu
 
 #[test]
 fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     let one = launch(&cloud, "one", &[])?;
     launch(&cloud, "two", &[])?;
     let probe = Probe::build(&cloud)?;
@@ -90,12 +87,7 @@ fn a_spoofed_source_hears_nothing(cloud: &Cloud, probe: &Probe) -> anyhow::Resul
 
 #[test]
 fn an_image_that_knows_ec2_alone_gets_everything_by_metadata() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
-    let image = nube_harness::image("micro-ec2")?;
-    cloud.ctl(&["image", "import", image.to_str().context("a path")?])?;
+    let cloud = Cloud::shared(&["micro-ec2"])?;
     let script = cloud.scratch().join("setup.sh");
     std::fs::write(&script, "#!/bin/sh\necho by metadata > /srv/told\n")?;
     let script = script.to_str().context("a path")?;

@@ -1,7 +1,7 @@
 //! A guest gets a larger disk while it runs, and another type when it boots again.
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, guest_of};
+use nube_harness::{Cloud, guest_of};
 
 const DISK_MIB: &str = "echo $(($(cat /sys/class/block/vda/size) / 2048))";
 const ROOT_MIB: &str = "df -m / | tail -1 | awk '{ print $2 }'";
@@ -14,10 +14,7 @@ fn number(cloud: &Cloud, command: &str) -> anyhow::Result<u64> {
 
 #[test]
 fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     let id = cloud.launch("web")?["id"]
         .as_str()
         .context("an id")?

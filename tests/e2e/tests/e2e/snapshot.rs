@@ -52,10 +52,7 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
 
 #[test]
 fn a_guest_that_is_off_has_the_disk_at_its_next_start() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("web")?;
     cloud.ssh("web", &["echo first > kept; sync"])?;
     cloud.ctl(&["stop", "web", "--wait"])?;

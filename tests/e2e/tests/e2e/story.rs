@@ -140,10 +140,7 @@ fn deletes_leave_nothing(cloud: &Cloud) -> anyhow::Result<()> {
 /// cloud's word must not be lent to it any more.
 #[test]
 fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("victim")?;
     let swap = "dropbearkey -t ed25519 -f /run/other >/dev/null 2>&1; \
                 cp /run/other /run/nube/host-key; killall dropbear";
@@ -163,10 +160,7 @@ fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
 /// Works from a machine that cannot reach the guest network.
 #[test]
 fn the_guest_network_is_out_of_reach_and_ssh_works() -> anyhow::Result<()> {
-    let cloud = Cloud::up(Size {
-        controllers: 1,
-        nodes: 1,
-    })?;
+    let cloud = Cloud::shared(&["micro"])?;
     let record = cloud.launch("inside")?;
     let address = record["private_ip"].as_str().context("an address")?;
     let direct = run(std::process::Command::new("timeout").args([

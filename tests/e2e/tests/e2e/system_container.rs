@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::{is_long, mirror};
+use nube_e2e::mirror;
 use nube_harness::{Cloud, Internet, Size, eventually, image};
 
 /// A service of the owner, which asks for more than a container gives.
@@ -20,10 +20,8 @@ WantedBy=multi-user.target
 ";
 
 #[test]
+#[ignore = "long: installs nginx, and restarts and clones a systemd container"]
 fn debian_runs_as_a_container_too() -> anyhow::Result<()> {
-    if !is_long() {
-        return Ok(());
-    }
     let internet = Internet::create()?;
     let cloud = Cloud::up(Size {
         controllers: 1,

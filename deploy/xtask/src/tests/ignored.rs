@@ -1,0 +1,56 @@
+//! The reasons in `#[ignore = "…"]`, and when such a test runs all the same.
+//! `tests/tidy` accepts no other reasons than these three kinds.
+
+use std::fs::{self, OpenOptions};
+
+/// Bit of `CAP_SYS_RESOURCE` in a capability set.
+const SYS_RESOURCE: u64 = 1 << 24;
+
+/// The entry point of a child process that another test starts. It is not a test.
+pub fn is_helper(reason: &str) -> bool {
+    reason.starts_with("helper:")
+}
+
+/// A long test runs on request, and one that needs something runs where that is found.
+/// A need that is unknown here counts as unmet.
+pub fn can_run(reason: &str, long: bool) -> bool {
+    match reason {
+        "needs /dev/kvm" => {
+            let mut options = OpenOptions::new();
+            options.read(true).write(true).open("/dev/kvm").is_ok()
+        }
+        "needs CAP_SYS_RESOURCE" => {
+            let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+            has_capability(&status, SYS_RESOURCE)
+        }
+        _ => long && reason.starts_with("long:"),
+    }
+}
+
+fn has_capability(status: &str, bit: u64) -> bool {
+    let set = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let set = set.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok());
+    set.is_some_and(|set| set & bit != 0)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn long_runs_only_the_long_tests() {
+        assert!(can_run("long: boots Debian", true));
+        assert!(!can_run("long: boots Debian", false));
+        for other in ["needs a GPU", "helper: a child process", ""] {
+            assert!(!can_run(other, true), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_capability_is_read_from_the_effective_set() {
+        let status = |set| format!("CapPrm:\t000001ffffffffff\nCapEff:\t{set}\n");
+        assert!(has_capability(&status("000001ffffffffff"), SYS_RESOURCE));
+        assert!(!has_capability(&status("000001fffeffffff"), SYS_RESOURCE));
+        assert!(!has_capability("", SYS_RESOURCE));
+    }
+}
