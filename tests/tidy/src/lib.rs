@@ -7,6 +7,7 @@
 //! | `words` | clocks, randomness, hash maps, files and floats in pure rooms |
 //! | `shape` | sizes, headers, file names |
 //! | `text` | notes without an issue, shells, paths of a build machine |
+//! | `skips` | tests that pass or are left out without running |
 //! | `lock` | crates and versions that must not be in the tree |
 //! | `licence` | licences that may be shipped |
 //!
@@ -24,6 +25,7 @@ pub mod lock;
 pub mod packages;
 pub mod rust_text;
 pub mod shape;
+pub mod skips;
 pub mod text;
 pub mod tree;
 pub mod words;

@@ -1,7 +1,7 @@
-//! The tree's files keep the rules of shape, words and text.
+//! The tree's files keep the rules of shape, words, text and skips.
 
 use anyhow::Result;
-use nube_tidy::{assert_clean, shape, text, tree, words};
+use nube_tidy::{assert_clean, shape, skips, text, tree, words};
 
 #[test]
 fn files_and_functions_keep_their_shape() -> Result<()> {
@@ -37,5 +37,14 @@ fn pure_rooms_have_their_own_clippy_file() -> Result<()> {
             "{path} is missing"
         );
     }
+    Ok(())
+}
+
+#[test]
+fn no_test_is_skipped_silently() -> Result<()> {
+    let files = tree::rust_files()?;
+    let mut findings = skips::undeclared(&files);
+    findings.extend(files.iter().flat_map(skips::check));
+    assert_clean(findings);
     Ok(())
 }
