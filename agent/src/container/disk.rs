@@ -201,14 +201,21 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
     let wanted = File::from(file.try_clone_to_owned()?).metadata()?;
     for number in loop_numbers()? {
         let path = format!("/dev/loop{number}");
-        let Ok(device) = File::open(&path) else {
-            continue;
+        let device = match File::open(&path) {
+            Err(error) if is_unused(&error) => continue,
+            device => device?,
         };
         let mut info = NOTHING;
         // SAFETY: writes one `struct loop_info64`, which outlives the call.
         let code =
             unsafe { libc::ioctl(device.as_fd().as_raw_fd(), LOOP_GET_STATUS64, &raw mut info) };
-        if code >= 0 && (info.device, info.inode) == (wanted.dev(), wanted.ino()) {
+        if code < 0 {
+            match io::Error::last_os_error() {
+                error if is_unused(&error) => continue,
+                error => return Err(error),
+            }
+        }
+        if (info.device, info.inode) == (wanted.dev(), wanted.ino()) {
             let flags = info.flags;
             return Ok(Some(Attached {
                 device,
@@ -218,6 +225,15 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
         }
     }
     Ok(None)
+}
+
+/// Any other error leaves open whose file the device has: attaching the disk once more
+/// could mount one file system twice.
+fn is_unused(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::ENOENT | libc::ENXIO | libc::ENODEV)
+    )
 }
 
 /// The lowest come first, because an image gets its device before its containers do.

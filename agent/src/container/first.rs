@@ -77,7 +77,9 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
     // here uses it.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"nube-first".as_ptr());
-        libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
+        if libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) < 0 {
+            return Err(io::Error::last_os_error());
+        }
     }
     let (mut first, mut ended) = (None, BTreeMap::new());
     loop {

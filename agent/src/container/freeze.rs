@@ -60,7 +60,10 @@ impl Frozen {
     /// Lets writers go on. An error says that they did so before: then what was copied is
     /// of no single moment.
     pub fn thaw(self) -> io::Result<()> {
-        order(&self.disk, THAW).map_err(|_| {
+        order(&self.disk, THAW).map_err(|error| {
+            if error.raw_os_error() != Some(libc::EINVAL) {
+                return error;
+            }
             let text = "its disk is too large to be copied while it runs: stop it first";
             io::Error::other(text)
         })
@@ -69,8 +72,9 @@ impl Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // Refused if it is done already.
-        let _ = order(&self.disk, THAW);
+        if let Err(error) = ensure_thawed(&self.disk) {
+            tracing::error!(%error, "cannot thaw a container's disk");
+        }
         drop(self.attendant.stdin.take());
         let _ = self.attendant.wait();
     }
@@ -87,9 +91,18 @@ pub fn disk_of(keeper: &Run, boot_id: &str) -> io::Result<File> {
 }
 
 /// Thaws what an earlier agent may have left frozen.
-pub fn thaw_left(keeper: &Run, boot_id: &str) {
-    if let Ok(disk) = disk_of(keeper, boot_id) {
-        let _ = order(&disk, THAW);
+pub fn thaw_left(keeper: &Run, boot_id: &str) -> io::Result<()> {
+    match disk_of(keeper, boot_id) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        disk => ensure_thawed(&disk?),
+    }
+}
+
+fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
+    match order(disk, THAW) {
+        // It is not frozen.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
+        thawed => thawed,
     }
 }
 
@@ -102,9 +115,7 @@ pub fn run() -> ExitCode {
         tv_nsec: 0,
     };
     let _ = poll(&mut [PollFd::new(&line, PollFlags::IN)], Some(&time));
-    // Refused if the agent has done it.
-    let _ = order(&disk, THAW);
-    ExitCode::SUCCESS
+    ensure_thawed(&disk).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 fn order(disk: &impl AsFd, what: libc::Ioctl) -> io::Result<()> {

@@ -77,6 +77,7 @@ fn keep(order: RawFd) -> io::Result<()> {
         user: file(order.files.user),
         first_uid: order.first_uid,
         cgroup: order.cgroup.as_deref(),
+        is_limited: true,
     })?;
     protect_runtime()?;
     root::set_machine_id(&order.machine_uuid)?;
@@ -401,7 +402,11 @@ fn comes(
 /// Sees to it that others are ended before this process.
 fn spare(pid: Pid) -> io::Result<()> {
     let path = format!("/proc/{pid}/oom_score_adj");
-    fs::write(&path, SPARED).or_else(|_| fs::write(&path, USUAL))
+    match fs::write(&path, SPARED) {
+        // Without CAP_SYS_RESOURCE the others get a higher score instead.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => fs::write(&path, USUAL),
+        written => written,
+    }
 }
 
 /// In a process that was just forked: it and its children are ended before the keeper.
@@ -410,7 +415,8 @@ pub(super) fn spare_nobody() -> io::Result<()> {
     // Who may spare itself may also say how far its children can.
     let number = match fs::write(path, SPARED) {
         Ok(()) => USUAL,
-        Err(_) => FIRST_TO_END,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => FIRST_TO_END,
+        Err(error) => return Err(error),
     };
     fs::write(path, number)
 }

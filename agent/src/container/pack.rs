@@ -57,6 +57,7 @@ fn pack_here(image: &Path, first_uid: u32) -> io::Result<()> {
         user: spaces.user.as_fd(),
         first_uid,
         cgroup: None,
+        is_limited: false,
     })?;
     rustix::process::chroot(ROOT)?;
     rustix::process::chdir("/")?;

@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
 };
@@ -63,6 +64,8 @@ pub struct Layers<'a> {
     pub first_uid: u32,
     /// Its cgroup of version 2, if the host has any.
     pub cgroup: Option<&'a Path>,
+    /// False for a copy that only the agent reads.
+    pub is_limited: bool,
 }
 
 /// Mounts everything. The caller has a mount namespace of its own.
@@ -80,7 +83,10 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     show_as(BASE, layers.user)?;
     drop(device);
     let (device, path) = disk::attach(layers.disk, false)?;
-    speed::limit(&path, layers.cgroup)?;
+    match layers.is_limited {
+        true => speed::limit(&path, layers.cgroup)?,
+        false => speed::free(&path)?,
+    }
     mount(
         &path,
         DISK,
@@ -101,11 +107,11 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     let options = format!("lowerdir={BASE},upperdir={upper},workdir={work}");
     let flags = MountFlags::NODEV | MountFlags::NOSUID;
     mount("overlay", ROOT, "overlay", flags, &options)?;
-    if fs::exists(HYBRID)? {
-        // Not mounted is as good.
-        let _ = rustix::mount::unmount(HYBRID, UnmountFlags::DETACH);
+    match rustix::mount::unmount(HYBRID, UnmountFlags::DETACH) {
+        // Absent, or not a mount point.
+        Ok(()) | Err(Errno::NOENT | Errno::INVAL) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }
 
 /// Writes the disk back and lets go of it, so that the next keeper finds it free. An agent
@@ -162,12 +168,30 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
     let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let found = rustix::fs::openat2(&top, "etc/machine-id", flags, Mode::empty(), inside);
-    let Ok(file) = found.map(File::from) else {
-        return Ok(());
+    let file = match found {
+        // What the owner has put there instead of a file, or a full disk, must not keep the
+        // container from starting.
+        Err(
+            Errno::NOENT
+            | Errno::NOTDIR
+            | Errno::ISDIR
+            | Errno::LOOP
+            | Errno::NXIO
+            | Errno::ACCESS
+            | Errno::PERM
+            | Errno::NAMETOOLONG
+            | Errno::NOSPC,
+        ) => return Ok(()),
+        found => File::from(found?),
     };
     let own = uuid.replace('-', "");
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.len() < own.len() as u64 {
+        return Ok(());
+    }
     let mut known = vec![0; own.len()];
-    if file.read_exact_at(&mut known, 0).is_err() || known == own.as_bytes() {
+    file.read_exact_at(&mut known, 0)?;
+    if known == own.as_bytes() {
         return Ok(());
     }
     file.write_all_at(format!("{own}\n").as_bytes(), 0)?;

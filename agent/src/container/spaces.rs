@@ -24,6 +24,13 @@ pub const fn first_uid(guest_uid: u32) -> u32 {
     FIRST + (guest_uid % RANGES) * UIDS
 }
 
+/// The kernel charges all containers' inotify use to root, who owns their user namespaces.
+/// These limits keep one container from using up the host's.
+const INOTIFY_LIMITS: [(&std::ffi::CStr, &[u8]); 2] = [
+    (c"/proc/sys/user/max_inotify_instances", b"64"),
+    (c"/proc/sys/user/max_inotify_watches", b"65536"),
+];
+
 /// Both namespaces, held open. They end with the last who holds or uses them.
 #[derive(Debug)]
 pub struct Spaces {
@@ -67,6 +74,10 @@ extern "C" fn open_own(opened: *mut libc::c_void) -> libc::c_int {
     let open = |path| rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
     let spaces = open(c"/proc/self/ns/user").and_then(|user| {
         let network = open(c"/proc/self/ns/net")?;
+        for (path, most) in INOTIFY_LIMITS {
+            let file = rustix::fs::open(path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+            rustix::io::write(file, most)?;
+        }
         Ok(Spaces { user, network })
     });
     // SAFETY: `Spaces::create` passes a place of this type, and waits.

@@ -10,10 +10,11 @@ use std::{fs, io};
 use nube_types::limits::{CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_PER_S};
 
 const VERSION_1: &str = "/sys/fs/cgroup/blkio";
+const WRITE_LIMITS: &str = "blkio.throttle.write_bps_device";
 const DEVICES: &str = "/sys/dev/block";
 
 /// Limits the device of a container's disk. `cgroup` is the container's of version 2, and the
-/// limit ends with it. A kernel that cannot do it lets the container run all the same.
+/// limit ends with it.
 pub fn limit(device: &str, cgroup: Option<&Path>) -> io::Result<()> {
     let number = number_of(device)?;
     let (bytes, operations) = (CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_PER_S);
@@ -22,19 +23,30 @@ pub fn limit(device: &str, cgroup: Option<&Path>) -> io::Result<()> {
         let limits = format!("rbps={bytes} wbps={bytes} riops={operations} wiops={operations}");
         return fs::write(file, format!("{number} {limits}"));
     }
+    if !has_version_1()? {
+        return Err(io::Error::other(
+            "cannot limit the container's disk: the kernel has neither io.max nor blkio.throttle",
+        ));
+    }
     free_unused()?;
     write(&number, bytes, operations)
 }
 
 /// Takes the limit from a device that a container may have had before.
 pub fn free(device: &str) -> io::Result<()> {
-    write(&number_of(device)?, 0, 0)
+    match has_version_1()? {
+        true => write(&number_of(device)?, 0, 0),
+        false => Ok(()),
+    }
+}
+
+fn has_version_1() -> io::Result<bool> {
+    fs::exists(Path::new(VERSION_1).join(WRITE_LIMITS))
 }
 
 /// Version 1 keeps the limits of devices that nobody uses any more.
 fn free_unused() -> io::Result<()> {
-    let file = Path::new(VERSION_1).join("blkio.throttle.write_bps_device");
-    let known = fs::read_to_string(file).unwrap_or_default();
+    let known = fs::read_to_string(Path::new(VERSION_1).join(WRITE_LIMITS))?;
     let numbers = known.lines().filter_map(|line| line.split(' ').next());
     for number in numbers.filter(|number| number.starts_with("7:")) {
         if !Path::new(DEVICES).join(number).join("loop").exists() {
@@ -56,14 +68,15 @@ fn write(number: &str, bytes: u64, operations: u64) -> io::Result<()> {
     let top = PathBuf::from(VERSION_1);
     let own = fs::read_to_string("/proc/self/cgroup")?;
     let own = own.lines().find_map(|line| line.split_once(":blkio:/"));
-    let own = own.map(|(_, path)| top.join(path));
+    // In a container of its own, the agent sees its cgroup as the topmost one.
+    let own = own
+        .map(|(_, path)| top.join(path))
+        .filter(|own| own.is_dir());
     for directory in [Some(top), own].into_iter().flatten() {
         for (kind, most) in [("bps", bytes), ("iops", operations)] {
             for way in ["read", "write"] {
                 let file = directory.join(format!("blkio.throttle.{way}_{kind}_device"));
-                if file.exists() {
-                    fs::write(file, format!("{number} {most}"))?;
-                }
+                fs::write(file, format!("{number} {most}"))?;
             }
         }
     }

@@ -119,12 +119,12 @@ mod test {
         let mut process = command.spawn().expect("started");
         let inside = || fs::read_to_string(own.join("cgroup.procs")).expect("read");
         assert_eq!(inside().trim(), process.id().to_string());
-        assert_eq!(cgroups.processes("aa"), [process.id()]);
+        assert_eq!(cgroups.processes("aa").expect("read"), [process.id()]);
         subtree.leave(Pid::from_child(&process)).expect("moved");
         assert_eq!(inside(), "");
         process.kill().and_then(|()| process.wait()).expect("ended");
         cgroups.remove("aa").await.expect("removed");
-        cgroups.remove_node();
+        cgroups.remove_node().expect("removed");
         assert!(Subtree::create(None, 300_000_000).is_err());
     }
 }

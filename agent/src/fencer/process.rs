@@ -23,7 +23,10 @@ use crate::host::clock::boot_time_ms;
 /// Ends the guest at the deadline that standard input names, or ends with it.
 /// The guest is this process's child and nobody else's.
 pub fn run(guest: u32) -> ExitCode {
-    withdraw();
+    if let Err(error) = withdraw() {
+        eprintln!("the fencer cannot lock its memory: {error}");
+        return ExitCode::FAILURE;
+    }
     match fence(guest) {
         Ok(()) => ExitCode::SUCCESS,
         // Nobody reads why: what counts is that this end is the guest's end.
@@ -32,20 +35,22 @@ pub fn run(guest: u32) -> ExitCode {
 }
 
 /// Lets go of what the guest and the agent still use, and stays in memory.
-fn withdraw() {
+fn withdraw() -> io::Result<()> {
     // SAFETY: plain system calls. Descriptors 0 to 2 are open: `spawn` made them.
     unsafe {
-        // The pipe for QEMU's complaints must end with QEMU.
-        libc::dup2(1, 2);
         libc::prctl(libc::PR_SET_NAME, c"nube-fencer".as_ptr());
         // Only its end and the guest's end it; its death would be the guest's.
         for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM] {
             libc::signal(signal, libc::SIG_IGN);
         }
         // Pages that were used once stay: a disk that hangs must not hang this.
-        // What may not be locked is read again, as in any other process.
-        libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT);
+        if libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // The pipe for QEMU's complaints must end with QEMU.
+        libc::dup2(1, 2);
     }
+    Ok(())
 }
 
 fn fence(guest: u32) -> io::Result<()> {

@@ -4,8 +4,7 @@
 //!
 //! The path is `<mount>/nube/<node>/<instance>`. Both versions of cgroups work: version
 //! 1 with a tree per controller, also when version 2 is mounted beside it, and version
-//! 2 with a single tree. Without cgroups, guests run without limits and are found by
-//! their uid alone.
+//! 2 with a single tree. A limit that cannot be set is an error: no guest runs without.
 //!
 //! A container may make cgroups below its own one of version 2, which the kernel bounds
 //! (`container::subtree`).
@@ -13,7 +12,7 @@
 mod gauges;
 
 use std::fs::OpenOptions;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +32,9 @@ const CPU_WEIGHT: u32 = 100;
 const HURRY: u32 = 8;
 /// The last one only counts. Version 2 has it in `cpu`.
 const CONTROLLERS: [&str; 5] = ["memory", "cpu", "pids", "io", "cpuacct"];
+/// The controllers without which no guest starts, in each version.
+const REQUIRED_V1: [&str; 3] = ["memory", "cpu", "pids"];
+const REQUIRED_V2: [&str; 4] = ["memory", "cpu", "pids", "io"];
 /// The tree of version 2 beside those of version 1. It limits nothing there.
 const BESIDE: &str = "beside";
 
@@ -104,6 +106,7 @@ impl Cgroups {
 
     /// Makes the cgroup and sets its limits. Repeating the call is harmless.
     pub fn ensure(&self, instance: &str, limits: &Limits) -> io::Result<()> {
+        self.check_controllers()?;
         if let Layout::Unified(root) = &self.layout {
             delegate(root)?;
             delegate(&root.join(TOP))?;
@@ -113,13 +116,37 @@ impl Cgroups {
             let directory = self.directory(tree, instance);
             std::fs::create_dir_all(&directory)?;
             for (file, value) in settings(controller, limits) {
-                let path = directory.join(file);
-                std::fs::write(&path, value).map_err(|error| {
-                    io::Error::other(format!("write {}: {error}", path.display()))
-                })?;
+                match write(&directory.join(file), &value) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound && is_swap(file) => {
+                        check_without_swap_limit(&std::fs::read_to_string("/proc/meminfo")?)?;
+                    }
+                    written => written?,
+                }
             }
         }
         Ok(())
+    }
+
+    fn check_controllers(&self) -> io::Result<()> {
+        let (required, present): (&[&str], String) = match &self.layout {
+            Layout::Missing => return Err(io::Error::other("no cgroup file system is mounted")),
+            Layout::Unified(root) => {
+                let path = root.join("cgroup.controllers");
+                (&REQUIRED_V2, std::fs::read_to_string(path)?)
+            }
+            Layout::PerController(trees) => {
+                let names: Vec<&str> = trees.iter().map(|(name, _)| *name).collect();
+                (&REQUIRED_V1, names.join(" "))
+            }
+        };
+        let is_missing = |name: &&&str| !present.split_whitespace().any(|has| has == **name);
+        match required.iter().find(is_missing) {
+            None => Ok(()),
+            Some(name) => Err(io::Error::other(format!(
+                "the kernel offers no `{name}` cgroup controller; boot without \
+                 cgroup_disable={name}, or use a kernel that has it"
+            ))),
+        }
     }
 
     /// Gives a guest more of a busy host's processors than the others get, or as much again.
@@ -132,7 +159,7 @@ impl Cgroups {
                 _ => continue,
             };
             let path = self.directory(tree, instance).join(file);
-            std::fs::write(path, (share * times).to_string())?;
+            write(&path, &(share * times).to_string())?;
         }
         Ok(())
     }
@@ -149,19 +176,21 @@ impl Cgroups {
     }
 
     /// The pids of all processes in the cgroup.
-    #[must_use]
-    pub fn processes(&self, instance: &str) -> Vec<u32> {
+    pub fn processes(&self, instance: &str) -> io::Result<Vec<u32>> {
         let mut pids = Vec::new();
         for (_, tree) in self.trees() {
             for directory in with_descendants(self.directory(tree, instance)) {
                 let path = directory.join("cgroup.procs");
-                let text = std::fs::read_to_string(path).unwrap_or_default();
+                let text = match std::fs::read_to_string(path) {
+                    Err(error) if lists_no_processes(&error) => continue,
+                    text => text?,
+                };
                 pids.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));
             }
         }
         pids.sort_unstable();
         pids.dedup();
-        pids
+        Ok(pids)
     }
 
     /// How often the kernel has killed a process in the cgroup because it ran out of
@@ -218,15 +247,30 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Removes the node's own directories if they are empty.
-    pub fn remove_node(&self) {
-        for (_, tree) in self.trees() {
-            // If a directory is not empty, another agent or a guest uses it, and it
-            // stays.
-            let _ = std::fs::remove_dir(self.directory(tree, ""));
-            let _ = std::fs::remove_dir(tree.join(TOP));
-        }
+    /// Removes the node's own directories, unless guests still have cgroups there.
+    pub fn remove_node(&self) -> io::Result<()> {
+        let mut trees = self.trees().into_iter();
+        trees.try_for_each(|(_, tree)| remove_if_unused(&self.directory(tree, "")))
     }
+
+    /// Removes Nube's top directories, unless another node uses them.
+    pub fn remove_top(&self) -> io::Result<()> {
+        let mut trees = self.trees().into_iter();
+        trees.try_for_each(|(_, tree)| remove_if_unused(&tree.join(TOP)))
+    }
+}
+
+fn remove_if_unused(directory: &Path) -> io::Result<()> {
+    match std::fs::remove_dir(directory) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EBUSY)) => Ok(()),
+        removed => removed,
+    }
+}
+
+/// The cgroup is gone, or is a threaded one, whose processes its parent lists.
+fn lists_no_processes(error: &io::Error) -> bool {
+    let number = error.raw_os_error();
+    matches!(number, Some(libc::ENOENT | libc::ENODEV | libc::EOPNOTSUPP))
 }
 
 /// A cgroup and all below it, parents first.
@@ -265,25 +309,60 @@ async fn remove_directory(path: &Path) -> io::Result<()> {
 /// Allows the children of a version 2 cgroup to set limits.
 fn delegate(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    let path = directory.join("cgroup.subtree_control");
-    // The kernel parses each write(2) by itself, so the text must arrive in one.
-    std::fs::write(&path, "+memory +cpu +pids +io")
-        .map_err(|error| io::Error::other(format!("write {}: {error}", path.display())))
+    let controllers = REQUIRED_V2.map(|name| format!("+{name}")).join(" ");
+    write(&directory.join("cgroup.subtree_control"), &controllers)
+}
+
+/// The kernel parses each write(2) by itself, so the value must arrive in one.
+fn write(path: &Path, value: &str) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path);
+    let written = file.and_then(|mut file| file.write_all(value.as_bytes()));
+    written.map_err(|error| {
+        let text = format!("write `{value}` to {}: {error}", path.display());
+        io::Error::new(error.kind(), text)
+    })
+}
+
+fn is_swap(file: &str) -> bool {
+    file.starts_with("memory.swap.") || file.starts_with("memory.memsw.")
+}
+
+/// A kernel without swap accounting will do only as long as the host has no swap.
+fn check_without_swap_limit(meminfo: &str) -> io::Result<()> {
+    let total = meminfo
+        .lines()
+        .find_map(|line| line.strip_prefix("SwapTotal:"));
+    match total.and_then(|total| total.split_whitespace().next()) {
+        None | Some("0") => Ok(()),
+        Some(_) => Err(io::Error::other(
+            "the host has swap but no swap accounting, so one guest could fill it; boot with \
+             swapaccount=1, or run `swapoff -a`",
+        )),
+    }
 }
 
 fn settings(controller: &str, limits: &Limits) -> Vec<(&'static str, String)> {
     let quota_us = u64::from(limits.vcpus) * CPU_PERIOD_US + CPU_OVERHEAD_US;
     match controller {
-        "memory" => vec![("memory.limit_in_bytes", limits.memory_bytes.to_string())],
+        // Memory plus swap may never be less than memory, also while a guest is resized.
+        "memory" => vec![
+            ("memory.memsw.limit_in_bytes", "-1".to_owned()),
+            ("memory.limit_in_bytes", limits.memory_bytes.to_string()),
+            (
+                "memory.memsw.limit_in_bytes",
+                limits.memory_bytes.to_string(),
+            ),
+        ],
         "cpu" => vec![
             ("cpu.cfs_period_us", CPU_PERIOD_US.to_string()),
             ("cpu.cfs_quota_us", quota_us.to_string()),
             ("cpu.shares", CPU_SHARES.to_string()),
         ],
         "pids" => vec![("pids.max", limits.tasks.to_string())],
-        "cpuacct" | BESIDE => Vec::new(),
+        "cpuacct" | "io" | BESIDE => Vec::new(),
         _ => vec![
             ("memory.max", limits.memory_bytes.to_string()),
+            ("memory.swap.max", "0".to_owned()),
             ("cpu.max", format!("{quota_us} {CPU_PERIOD_US}")),
             ("cpu.weight", CPU_WEIGHT.to_string()),
             ("pids.max", limits.tasks.to_string()),
@@ -357,12 +436,40 @@ mod test {
         assert_eq!(parse_layout(""), Layout::Missing);
     }
 
+    #[test]
+    fn a_limit_that_cannot_be_set_is_an_error() {
+        let root = tempfile::tempdir().expect("a directory");
+        std::fs::write(root.path().join("cgroup.controllers"), "cpu io pids\n").expect("written");
+        let limits = Limits {
+            memory_bytes: 64 << 20,
+            vcpus: 1,
+            tasks: 20,
+        };
+        for (layout, cause) in [
+            (Layout::Missing, "no cgroup file system"),
+            (Layout::Unified(root.path().into()), "no `memory` cgroup"),
+            (
+                Layout::PerController(vec![("memory", root.path().into())]),
+                "no `cpu` cgroup",
+            ),
+        ] {
+            let node = "test".to_owned();
+            let error = Cgroups { layout, node }.ensure("aa", &limits);
+            assert!(error.expect_err(cause).to_string().contains(cause));
+        }
+        assert!(check_without_swap_limit("SwapTotal:   0 kB\n").is_ok());
+        let error = check_without_swap_limit("MemFree: 1 kB\nSwapTotal:   998396 kB\n");
+        assert!(
+            error
+                .expect_err("swap")
+                .to_string()
+                .contains("swapaccount=1")
+        );
+    }
+
     #[tokio::test]
     async fn a_cgroup_is_made_twice_and_removed_twice() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let node = format!("test{:08x}", std::process::id());
         let cgroups = Cgroups::detect(node).expect("detected");
         let limits = Limits {
@@ -373,7 +480,12 @@ mod test {
         for _ in 0..2 {
             cgroups.ensure("00000000000000aa", &limits).expect("made");
         }
-        assert!(cgroups.processes("00000000000000aa").is_empty());
+        assert!(
+            cgroups
+                .processes("00000000000000aa")
+                .expect("read")
+                .is_empty()
+        );
         let gauges = cgroups
             .gauges("00000000000000aa")
             .expect("there are cgroups");
@@ -389,7 +501,7 @@ mod test {
         for _ in 0..2 {
             cgroups.remove("00000000000000aa").await.expect("removed");
         }
-        cgroups.remove_node();
+        cgroups.remove_node().expect("removed");
         assert!(cgroups.list().is_empty());
     }
 }

@@ -56,7 +56,9 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         .into_values()
         .flatten()
         .collect();
-    pids.extend(names.iter().flat_map(|name| cgroups.processes(name)));
+    for name in &names {
+        pids.extend(cgroups.processes(name)?);
+    }
     pids.sort_unstable();
     pids.dedup();
     process::kill_all(&pids, &boot_id).await?;
@@ -71,7 +73,8 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
         cgroups.remove(&name).await?;
         removed.push(format!("cgroup {name}"));
     }
-    cgroups.remove_node();
+    cgroups.remove_node()?;
+    cgroups.remove_top()?;
     let beside = ["moments", "blank-disks"].map(|name| target.instances_dir.with_file_name(name));
     for directory in beside.iter().chain([&target.instances_dir]) {
         match std::fs::remove_dir_all(directory) {

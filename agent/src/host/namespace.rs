@@ -191,8 +191,9 @@ fn on_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Resu
 fn share_directory() -> io::Result<()> {
     std::fs::create_dir_all(DIRECTORY)?;
     let shared = MountPropagationFlags::SHARED | MountPropagationFlags::REC;
-    if rustix::mount::mount_change(DIRECTORY, shared).is_ok() {
-        return Ok(());
+    match rustix::mount::mount_change(DIRECTORY, shared) {
+        Err(rustix::io::Errno::INVAL) => {}
+        changed => return Ok(changed?),
     }
     // Not a mount point yet: it becomes one by a bind onto itself.
     rustix::mount::mount_bind_recursive(DIRECTORY, DIRECTORY)?;

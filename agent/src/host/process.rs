@@ -58,7 +58,7 @@ pub fn is_first(pid: u32) -> bool {
 
 /// One for each pid namespace that a process counts in; none when it has ended.
 fn numbers_of(pid: u32) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = read(pid, "status").unwrap_or_default();
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
     numbers.unwrap_or_default().to_owned()
 }
@@ -80,8 +80,21 @@ pub fn started_ms(run: &Run) -> u64 {
     run.start_ticks.saturating_mul(10)
 }
 
+/// A file of a process; `None` when the process is gone. It chooses its own name, which is
+/// in these files and need not be UTF-8.
+fn read(pid: u32, name: &str) -> Option<String> {
+    match std::fs::read(format!("/proc/{pid}/{name}")) {
+        Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => None,
+        Err(error) => {
+            tracing::error!(pid, name, %error, "cannot read a process's file in /proc");
+            None
+        }
+    }
+}
+
 fn start_ticks(pid: u32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let stat = read(pid, "stat")?;
     parse_start_ticks(&stat)
 }
 
@@ -113,7 +126,7 @@ impl Family {
     /// `None` when the process has ended.
     #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let stat = read(pid, "stat")?;
         Self::parse(&stat)
     }
 
@@ -165,7 +178,7 @@ pub fn by_uid(uids: &Range<u32>) -> io::Result<BTreeMap<u32, Vec<u32>>> {
 }
 
 fn real_uid(pid: u32) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let status = read(pid, "status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     line.split_whitespace().next()?.parse().ok()
 }
@@ -235,6 +248,20 @@ pub async fn kill_all(pids: &[u32], host_boot_id: &str) -> io::Result<()> {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn a_process_whose_name_is_not_utf8_is_alive() {
+        let named = std::thread::spawn(|| {
+            rustix::thread::set_name(c"caf\xe9").expect("named");
+            let pid = rustix::thread::gettid()
+                .as_raw_nonzero()
+                .get()
+                .cast_unsigned();
+            assert!(run_of(pid, "boot").is_some());
+            assert!(Family::of(pid).is_some() && real_uid(pid).is_some());
+        });
+        named.join().expect("found");
+    }
 
     #[test]
     fn fields_are_read_past_a_hostile_command_name() {

@@ -107,6 +107,16 @@ pub fn run() -> ExitCode {
         // SAFETY: this process has one thread, so the child may do whatever it wants.
         match unsafe { libc::fork() } {
             0 => return birth.begin(files),
+            -1 => {
+                let number = io::Error::last_os_error()
+                    .raw_os_error()
+                    .unwrap_or(libc::EIO);
+                // The last file is the pipe for failures. If the agent has stopped waiting,
+                // nobody needs the reason.
+                let report = |pipe| rustix::io::write(pipe, &number.to_ne_bytes());
+                files.last().map(report);
+                continue;
+            }
             // It ends as soon as it has a child. Without one the agent sees the end of its
             // pipes.
             // SAFETY: a plain system call.

@@ -66,7 +66,7 @@ impl QemuDriver {
         }
         // Not before this, because a process that could not be ended must stay watched.
         slot.live = None;
-        let mut pids = self.cgroups.processes(&instance.hex());
+        let mut pids = self.cgroups.processes(&instance.hex()).map_err(fault)?;
         if let Some(uid) = uid {
             let by_uid = process::by_uid(&(uid..uid + 1)).map_err(fault)?;
             pids.extend(by_uid.into_values().flatten());

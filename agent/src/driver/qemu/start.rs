@@ -138,7 +138,7 @@ impl QemuDriver {
     ) -> Result<Option<Run>, DriverError> {
         let fault = |error| DriverError::host("adopt", error);
         let instance = record.spec.instance;
-        let mut candidates = self.cgroups.processes(&instance.hex());
+        let mut candidates = self.cgroups.processes(&instance.hex()).map_err(fault)?;
         if candidates.is_empty() && !self.cgroups.is_available() {
             let only = record.uid..record.uid + 1;
             let found = process::by_uid(&only).map_err(fault)?;
@@ -160,7 +160,9 @@ impl QemuDriver {
             if !is_alone {
                 // An earlier agent may have died while it copied the disk, and with it
                 // whoever was to let the container go on.
-                freeze::thaw_left(&run, &self.boot_id);
+                if let Err(error) = freeze::thaw_left(&run, &self.boot_id) {
+                    tracing::error!(%instance, %error, "cannot thaw the container's disk");
+                }
             }
             let context = self.context(instance);
             let greeted = watch::greet(&context.directory).await;

@@ -53,7 +53,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
     );
     let fencer = fencer::test::fencer_of(run.pid);
     let cgroups = Cgroups::detect(bench.config.node.hex()).expect("cgroups");
-    let inside = cgroups.processes(&guest.instance.hex());
+    let inside = cgroups.processes(&guest.instance.hex()).expect("read");
     assert!(
         !inside.contains(&fencer),
         "a throttled guest must not throttle its fencer"
