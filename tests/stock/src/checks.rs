@@ -1,0 +1,8 @@
+//! What the tests check on a host, by subject.
+
+pub mod containers;
+pub mod firewall;
+pub mod guests;
+pub mod init;
+pub mod join;
+pub mod power;

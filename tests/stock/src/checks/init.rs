@@ -1,0 +1,57 @@
+//! `cloudctl init` when it is repeated, interrupted or cannot finish.
+
+use anyhow::{Result, ensure};
+
+use crate::cluster;
+use crate::host::Host;
+
+/// Configuration, keys and the services' processes. Guests' files are left out.
+const FINGERPRINT: &str = r"
+    find /var/lib/nube ~/.config -name data -prune -o -type f \
+        -regex '.*\.\(toml\|pem\|key\|secret\)' -print0 | sort -z | xargs -0 sha256sum
+    systemctl show -p MainPID -p InvocationID cloud-controller cloud-agent";
+
+pub fn second_run_changes_nothing(host: &Host) -> Result<()> {
+    let before = host.run(FINGERPRINT)?;
+    ensure!(before.contains("agent.toml"), "{before}");
+    host.run("cloudctl init")?;
+    let after = host.run(FINGERPRINT)?;
+    ensure!(after == before, "before:\n{before}\nafter:\n{after}");
+    cluster::wait_for_nodes(host, 1, "kvm")
+}
+
+pub fn taken_port_is_reported(host: &Host, init: &str) -> Result<()> {
+    host.run("systemd-run --unit listener --socket-property ListenStream=0.0.0.0:7101 true")?;
+    let output = host.try_run(init);
+    host.run("systemctl stop listener.socket")?;
+    let message = output?.failure()?;
+    println!("{message}");
+    ensure!(message.contains("7101"), "the message omits the port");
+    let left = host.run("find /var/lib/nube -type f")?;
+    ensure!(left.is_empty(), "the failed run left:\n{left}");
+    Ok(())
+}
+
+/// Kills `init` at three stages; each run continues from the one before.
+pub fn interrupted_runs_are_finished(host: &Host, init: &str) -> Result<()> {
+    for stage in [
+        "[ -n \"$(find /var/lib/nube -type f)\" ]",
+        "[ -e /var/lib/nube/controller/controller.toml ]",
+        "[ -e /var/lib/nube/agent/agent.toml ]",
+    ] {
+        // As a session leader, `init` is killed together with its children.
+        let output = host.try_run(&format!(
+            "setsid {init} & pid=$!
+             until {stage} || ! kill -0 $pid; do sleep 0.05; done
+             kill -KILL -- -$pid || true; wait $pid"
+        ))?;
+        ensure!(
+            output.code == Some(137),
+            "`init` exited with {:?} before the kill at {stage}\n{}",
+            output.code,
+            output.text()
+        );
+    }
+    println!("{}", host.run(init)?);
+    cluster::wait_for_nodes(host, 1, "kvm")
+}
