@@ -9,7 +9,7 @@ use nube_telemetry::log::Format;
 
 /// Nube's agent: runs guests on this host.
 #[derive(Debug, Parser)]
-#[command(name = "cloud-agent", version)]
+#[command(name = "cloud-agent", version = nube_os::version::text())]
 pub struct Args {
     /// How log lines look.
     #[arg(long, value_enum, default_value = "text", global = true)]
@@ -34,6 +34,12 @@ pub enum Command {
     /// Try KVM with a small guest and exit. Runs in a child of the agent,
     /// because a broken KVM hangs its process.
     KvmProbe,
+    /// Try what guests need of this host, and print the problems as JSON. Needs root.
+    Check {
+        /// The QEMU to try.
+        #[arg(long, default_value = "/usr/bin/qemu-system-x86_64")]
+        qemu: PathBuf,
+    },
     /// End a leased guest when the lease of its host ends. Started beside the
     /// guest by the agent, with the deadline as standard input.
     #[command(hide = true)]
@@ -87,9 +93,17 @@ pub enum Command {
         /// The network namespace that the agent ran in, if any.
         #[arg(long)]
         netns: Option<String>,
-        /// Only switch the guests off: power button, and a power cut after 15 s.
+        /// Only switch the guests off: power button, and a power cut after --grace.
         #[arg(long)]
         keep_disks: bool,
+        /// How long guests get to shut down.
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            default_value_t = 15,
+            requires = "keep_disks"
+        )]
+        grace: u16,
     },
 }
 

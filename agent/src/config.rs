@@ -76,8 +76,8 @@ pub struct Config {
     /// Disk to offer. Default: free space under `data_dir` minus a reserve.
     pub disk_mib: Option<u64>,
     /// Room for image files; the rest of the disk belongs to guests.
-    #[serde(default = "image_cache_mib_default")]
-    pub image_cache_mib: u64,
+    /// Default: see [`Config::image_cache_mib`].
+    pub image_cache_mib: Option<u64>,
     /// Virtual CPUs that may be promised per thread, in percent.
     #[serde(default = "vcpu_overcommit_percent_default")]
     pub vcpu_overcommit_percent: u32,
@@ -186,6 +186,13 @@ impl Config {
         Ok(config)
     }
 
+    /// As configured, or 20 GiB but at most a quarter of the disk, which must hold guests too.
+    #[must_use]
+    pub fn image_cache_mib(&self, disk_mib: u64) -> u64 {
+        self.image_cache_mib
+            .unwrap_or((disk_mib / 4).min(20 * 1024))
+    }
+
     fn check(&self) -> Result<(), String> {
         Name::new(&self.name).map_err(|e| format!("name: {e}"))?;
         Name::new(&self.zone).map_err(|e| format!("zone: {e}"))?;
@@ -254,9 +261,6 @@ fn qemu_default() -> PathBuf {
 }
 fn containers_default() -> bool {
     true
-}
-fn image_cache_mib_default() -> u64 {
-    20 * 1024
 }
 fn vcpu_overcommit_percent_default() -> u32 {
     400

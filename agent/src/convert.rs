@@ -111,6 +111,7 @@ fn guest(
         metadata_only,
         cold: spec.cold,
         without_token,
+        requires_kvm: spec.requires_kvm,
     })
 }
 

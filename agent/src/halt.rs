@@ -1,5 +1,5 @@
 //! Switches all guests of this node off and keeps their disks: `clean
-//! --keep-disks`, for `cloudctl down`. The agent must be stopped. The next agent
+//! --keep-disks`, for `cloudctl down` and host shutdown. The agent must be stopped. The next agent
 //! finds them dead and boots those that should run.
 
 use std::collections::BTreeSet;
@@ -15,19 +15,19 @@ use crate::driver::{Driver, Recovered};
 use crate::host::accelerator::Accelerator;
 use crate::host::clean;
 
-/// A guest that ignores the power button for this long is cut off. Shorter than
-/// for a single stop: somebody waits at a terminal.
-const GRACE: Duration = Duration::from_secs(15);
-
 /// Presses every power button, waits, and cuts off who stays. The caller holds
 /// the lock of the data directory. Says what was switched off.
-pub async fn halt(config: &Config, netns: Option<String>) -> anyhow::Result<Vec<String>> {
+pub async fn halt(
+    config: &Config,
+    netns: Option<String>,
+    grace: Duration,
+) -> anyhow::Result<Vec<String>> {
     let driver = QemuDriver::open(QemuConfig {
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),
         qemu: config.qemu.clone(),
         // Nothing is started here.
-        accelerator: Accelerator::Tcg,
+        accelerator: tokio::sync::watch::channel(Accelerator::Tcg).1,
         uid_base: config.uid_base,
         host_namespace: netns,
         closed: Vec::new(),
@@ -47,14 +47,22 @@ pub async fn halt(config: &Config, netns: Option<String>) -> anyhow::Result<Vec<
             }
         }
     }
-    let said = running.iter().map(|id| format!("{id} is off")).collect();
-    let deadline = Instant::now() + GRACE;
+    let all = running.clone();
+    let deadline = Instant::now() + grace;
     while !running.is_empty() {
         match timeout_at(deadline, ended.recv()).await {
             Ok(Some(end)) => drop(running.remove(&end.instance)),
             Ok(None) | Err(_) => break,
         }
     }
+    let line = |id: &InstanceId| match running.contains(id) {
+        true => format!(
+            "{id} did not shut down within {} s and was cut off",
+            grace.as_secs()
+        ),
+        false => format!("{id} is off"),
+    };
+    let said = all.iter().map(line).collect();
     for instance in running {
         driver
             .power_cut(instance)

@@ -18,6 +18,7 @@ pub mod convert;
 pub mod driver;
 pub mod fencer;
 pub mod halt;
+pub mod health;
 pub mod host;
 pub mod image;
 pub mod instance;

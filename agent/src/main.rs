@@ -7,6 +7,7 @@
 #![deny(unsafe_op_in_unsafe_fn)]
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -17,6 +18,7 @@ use nube_telemetry::trace::Exporter;
 use nube_agent::args::{Args, Command, Testbed};
 use nube_agent::config::Config;
 use nube_agent::driver::qemu::{guest_agent, nursery};
+use nube_agent::health::check;
 use nube_agent::log::FILTER;
 use nube_agent::{container, fencer, host, log, run};
 
@@ -76,12 +78,20 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
             config,
             netns,
             keep_disks,
+            grace,
         } => {
+            let keep_disks = keep_disks.then_some(Duration::from_secs(grace.into()));
             drop(lines());
             let config = Config::load(&config)?;
             for line in block_on(run::clean(&config, netns, keep_disks))? {
                 println!("{line}");
             }
+            Ok(())
+        }
+        Command::Check { qemu } => {
+            drop(lines());
+            let problems = block_on(async { Ok(check::host(&qemu, false).await) })?;
+            println!("{}", serde_json::to_string_pretty(&problems)?);
             Ok(())
         }
         Command::Testbed(command) => {

@@ -34,6 +34,8 @@ use nube_types::InstanceId;
 use nube_types::limits::LEASE_MS;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::WatchStream;
 
 use self::core::{Core, Input, Output};
 use crate::driver::{Driver, DriverError, GuestEnded};
@@ -137,6 +139,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
     /// Runs until the sender of events is gone. Guests stay as they are.
     pub async fn run(mut self, mut events: mpsc::Receiver<Event>) {
         self.feed(Input::Started);
+        let mut paused = WatchStream::new(self.driver.paused());
         loop {
             let sleep = self.sleep();
             tokio::select! {
@@ -145,6 +148,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                     tracing::info!(instance = %ended.instance, run = %ended.run.id(), exit = ?ended.exit, "guest ended");
                     self.feed(Input::GuestEnded(ended));
                 }
+                Some(paused) = paused.next() => self.feed(Input::Paused(paused)),
                 // Every end, an aborted fetch's too: a pattern that did not match it
                 // would switch this branch off, and the next verb's end would be
                 // noticed only at the next event.

@@ -22,7 +22,8 @@ use crate::driver::qemu::{Fence, QemuConfig, QemuDriver};
 use crate::driver::simulated::SimulatedDriver;
 use crate::fencer::{self, Deadline};
 use crate::halt::halt;
-use crate::host::accelerator::{self, Accelerator, Answer};
+use crate::health::Health;
+use crate::host::accelerator::{Accelerator, Answer, Probe};
 use crate::host::clean;
 use crate::host::clock::{Clock, unix_now_s};
 use crate::host::fingerprint::Fingerprint;
@@ -39,7 +40,7 @@ use crate::network::store::Store;
 use crate::network::task::{Parts, Task};
 use crate::reconciler::Reconciler;
 use crate::renew;
-use crate::service::{self, Services};
+use crate::service::Services;
 use crate::session::roster::{self, Roster};
 use crate::session::{HubTask, Networking, blobs::Controllers, link};
 use crate::stream::Streams;
@@ -71,17 +72,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             serve(config, driver, &facts, &answer, deadline, None).await
         }
         DriverKind::Qemu => {
-            let answer = choose_accelerator(&config, &facts).await?;
-            tracing::info!(
-                accelerator = answer.accelerator.name(),
-                reason = answer.reason,
-                "guests run"
-            );
+            let probe = probe(&config, &facts)?;
+            let answer = choose_accelerator(&config, probe.as_ref()).await?;
+            let accelerator = watch::Sender::new(answer.accelerator);
             let driver = QemuDriver::open(QemuConfig {
                 node: clean::local_id(config.node_id, &config.data_dir),
                 instances_dir: config.data_dir.join("instances"),
                 qemu: config.qemu.clone(),
-                accelerator: answer.accelerator,
+                accelerator: accelerator.subscribe(),
                 uid_base: config.uid_base,
                 // This process has entered it already, if there is one.
                 host_namespace: None,
@@ -106,7 +104,21 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 keys,
                 store,
             };
-            serve(config, driver, &facts, &answer, deadline, Some(networks)).await
+            let health = Health {
+                qemu: config.qemu.clone(),
+                accelerator,
+                probe,
+                starts: driver.starts(),
+            };
+            serve(
+                config,
+                driver,
+                &facts,
+                &answer,
+                deadline,
+                Some((networks, health)),
+            )
+            .await
         }
     }
 }
@@ -128,9 +140,9 @@ impl TenantNetworks {
         tell: mpsc::Sender<agent_message::Message>,
         greeting: watch::Sender<Option<PublicKeys>>,
     ) -> Task {
-        // This process has entered its host's namespace already, if it has one.
-        let host = Namespace::of(None);
-        let resolvers = service::dns::host_resolvers();
+        // A resolver on loopback, such as systemd-resolved, exists only in the machine's own
+        // namespace.
+        let (host, resolvers) = (Namespace::outer(), "/etc/resolv.conf".into());
         Task::new(Parts {
             networks: self.networks,
             guests: self.guests,
@@ -170,15 +182,16 @@ async fn serve<D: Driver>(
     facts: &Fingerprint,
     answer: &Answer,
     deadline: Deadline,
-    networks: Option<TenantNetworks>,
+    real_host: Option<(TenantNetworks, Health)>,
 ) -> anyhow::Result<()> {
+    let (networks, health) = real_host.unzip();
     let tls = Tls::load(&config).context("cannot prove who this node is")?;
     let journal = Journal::open(&config.data_dir)?;
     let agent_epoch = journal.next_agent_epoch()?;
     let obeyed_term = journal.leader_term()?;
     let driver = Arc::new(driver);
     let controllers = Controllers::new();
-    let room = config.image_cache_mib << 20;
+    let room = config.image_cache_mib(facts.disk_mib) << 20;
     let images = Cache::open(&config.data_dir, room, controllers.clone())
         .context("cannot open the image cache")?;
     let images = Arc::new(images);
@@ -210,9 +223,16 @@ async fn serve<D: Driver>(
     );
     metrics::start(&config, view.clone());
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
-    let known = (facts, answer);
+    let hello = hello(
+        &config,
+        (facts, answer),
+        driver.name(),
+        agent_epoch,
+        overlay,
+    );
+    let hello = watch::Sender::new(hello);
     let shared = Arc::new(link::Shared {
-        hello: hello(&config, known, driver.name(), agent_epoch, overlay),
+        hello: hello.subscribe(),
         keys,
         tls: tls.clone(),
         view,
@@ -221,12 +241,11 @@ async fn serve<D: Driver>(
         streams: Arc::new(Streams::new(driver, images)),
     });
     let mut tasks = JoinSet::new();
-    if let Some(task) = network_task {
-        tasks.spawn(task.run());
-    }
+    network_task.map(|task| tasks.spawn(task.run()));
+    health.map(|health| tasks.spawn(health.run(hello)));
     tasks.spawn(reconciler.run(for_reconciler));
     tasks.spawn(hub.run(for_hub));
-    tasks.spawn(renew::run(tls.identity().clone(), controllers));
+    tasks.spawn(renew::run(tls, controllers));
     tasks.spawn(roster::run(shared, wanted));
     until_asked(tasks).await
 }
@@ -246,15 +265,15 @@ async fn until_asked(mut tasks: JoinSet<()>) -> anyhow::Result<()> {
 }
 
 /// Removes all guests of this node and what the agent remembers of them; with
-/// `keep_disks` they are only switched off.
+/// `keep_disks` they are only switched off, and get that long to shut down.
 pub async fn clean(
     config: &Config,
     netns: Option<String>,
-    keep_disks: bool,
+    keep_disks: Option<Duration>,
 ) -> anyhow::Result<Vec<String>> {
     let _lock = lock(config)?;
-    if keep_disks {
-        return halt(config, netns).await;
+    if let Some(grace) = keep_disks {
+        return halt(config, netns, grace).await;
     }
     let target = clean::Target {
         node: clean::local_id(config.node_id, &config.data_dir),
@@ -295,21 +314,31 @@ fn lock(config: &Config) -> anyhow::Result<File> {
     }
 }
 
-async fn choose_accelerator(config: &Config, facts: &Fingerprint) -> anyhow::Result<Answer> {
-    if config.accelerator == config::Accelerator::Tcg {
-        let reason = "chosen in the agent's configuration".to_owned();
-        return Ok(Answer {
+/// `None` if the configuration chooses emulation.
+fn probe(config: &Config, facts: &Fingerprint) -> anyhow::Result<Option<Probe>> {
+    let probe = Probe {
+        agent: std::env::current_exe().context("cannot find this program")?,
+        qemu: config.qemu.clone(),
+        memory: config.data_dir.join("accelerator.json"),
+        boot_id: facts.boot_id.clone(),
+    };
+    Ok((config.accelerator != config::Accelerator::Tcg).then_some(probe))
+}
+
+async fn choose_accelerator(config: &Config, probe: Option<&Probe>) -> anyhow::Result<Answer> {
+    let answer = match probe {
+        Some(probe) => probe.first().await,
+        None => Answer {
             accelerator: Accelerator::Tcg,
-            reason,
-        });
-    }
-    let agent = std::env::current_exe().context("cannot find this program")?;
-    let memory = config.data_dir.join("accelerator.json");
-    let answer = accelerator::detect(&agent, &config.qemu, &memory, &facts.boot_id).await;
+            reason: "chosen in the agent's configuration".to_owned(),
+        },
+    };
     let wanted = config.accelerator == config::Accelerator::Kvm;
     if wanted && answer.accelerator != Accelerator::Kvm {
         bail!("the configuration asks for KVM, but: {}", answer.reason);
     }
+    let accelerator = answer.accelerator.name();
+    tracing::info!(accelerator, reason = answer.reason, "guests run");
     Ok(answer)
 }
 
@@ -351,14 +380,14 @@ fn hello(
     let memory_mib = facts.memory_mib;
     let memory_mib = memory_mib.saturating_sub(reserve(memory_mib).max(MEMORY_RESERVE_MIB_MIN));
     let disk_mib = facts.disk_mib;
-    let disk_mib = disk_mib.saturating_sub(reserve(disk_mib) + config.image_cache_mib);
+    let disk_mib = disk_mib.saturating_sub(reserve(disk_mib) + config.image_cache_mib(disk_mib));
     Hello {
         node_id: config.node_id.to_string(),
         node_name: config.name.clone(),
         zone: config.zone.clone(),
         agent_epoch,
         boot_id: facts.boot_id.clone(),
-        agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+        agent_version: nube_os::version::text().to_owned(),
         hypervisor_version: facts.hypervisor_version.clone(),
         kernel_version: facts.kernel_version.clone(),
         vcpus: config.vcpus.unwrap_or(facts.vcpus),
@@ -375,5 +404,7 @@ fn hello(
         // Filled in at each greeting.
         overlay_key: Bytes::new(),
         overlay_key_next: Bytes::new(),
+        problems: Vec::new(),
+        capabilities: nube_proto::host::CAPABILITIES.map(str::to_owned).into(),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_tls::{Dialer, Files, Identity};
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::Config;
@@ -14,6 +15,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// of the two. Shorter cuts sessions of a busy host.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// A ping waits behind the data that is under way.
+const TRANSFER_PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Room for image chunks of several fetches and tunnels on one connection.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
@@ -22,6 +25,7 @@ const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub struct Tls {
     identity: Arc<Identity>,
     dialer: Dialer,
+    renewal: Arc<Mutex<()>>,
 }
 
 impl Tls {
@@ -34,7 +38,11 @@ impl Tls {
             key: config.key.clone(),
         })?;
         let dialer = Dialer::new(&identity)?;
-        Ok(Self { identity, dialer })
+        Ok(Self {
+            identity,
+            dialer,
+            renewal: Arc::default(),
+        })
     }
 
     /// The shared cell; a renewed certificate is used from the next connection.
@@ -47,6 +55,19 @@ impl Tls {
     pub async fn connect(&self, controller: &str) -> Result<Channel, tonic::transport::Error> {
         let endpoint = tuned(Dialer::endpoint(controller)?);
         self.dialer.connect(&endpoint).await
+    }
+
+    /// A second connection, made at its first use, for images and disks. On a slow link they
+    /// would delay the session's heartbeats and pings until it breaks.
+    pub fn for_transfers(&self, controller: &str) -> Result<Channel, tonic::transport::Error> {
+        let endpoint = Dialer::endpoint(controller)?;
+        let endpoint = tuned(endpoint).keep_alive_timeout(TRANSFER_PING_TIMEOUT);
+        Ok(self.dialer.lazy(&endpoint))
+    }
+
+    /// Held while the certificate is renewed, so that its files are written by one task.
+    pub async fn renewal(&self) -> MutexGuard<'_, ()> {
+        self.renewal.lock().await
     }
 }
 

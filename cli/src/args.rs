@@ -12,6 +12,7 @@ pub mod doctor;
 pub mod event;
 pub mod exec;
 pub mod image;
+pub mod init;
 pub mod instance;
 pub mod join;
 pub mod load_balancer;
@@ -48,7 +49,8 @@ Exit codes:
 `exec` ends with the code of its command; 127: there is none of that name.
 
 First steps:
-  cloudctl up                      a whole cloud on this machine
+  cloudctl init                    a cluster on this host, from the package
+  cloudctl up                      or a trial cluster with emulated hosts
   cloudctl ssh-key generate me     a key to log in with
   cloudctl image build micro       something to boot
   cloudctl launch micro --name web
@@ -57,7 +59,7 @@ First steps:
 
 /// Nube: a cloud whose state and whose bill you can check.
 #[derive(Debug, Parser)]
-#[command(name = "cloudctl", version, after_help = EXIT_CODES)]
+#[command(name = "cloudctl", version = nube_os::version::text(), after_help = EXIT_CODES)]
 #[command(disable_help_subcommand = true, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]

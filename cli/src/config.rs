@@ -104,7 +104,7 @@ impl Locations {
                     format!("no cloud is known: {what} does not exist"),
                 )
                 .hint(
-                    "`cloudctl up` makes a cloud on this machine; `cloudctl context add` names \
+                    "`cloudctl init` or `up` makes one on this machine; `cloudctl context add` names \
                      another one, --config and --dir point at its client.toml",
                 ));
             }

@@ -37,6 +37,8 @@ pub struct Caller {
     pub source: Option<String>,
     /// The key it came with; absent for certificates.
     pub access_key: Option<AccessKeyId>,
+    /// The number of the operator certificate it came with.
+    pub certificate: Option<u64>,
     /// Whose key.
     pub principal: Option<PrincipalId>,
     /// Role in the cell.
@@ -123,6 +125,9 @@ impl Denied {
 }
 
 const BAD_KEY: &str = "this access key is unknown, expired or deleted";
+/// For an operator certificate.
+pub const REVOKED: &str = "this operator certificate was revoked; `cloud-controller \
+                           certify-operator` on a controller's host issues a new one";
 /// Said only to who has the secret.
 const ASLEEP: &str = "this access key came with the backup that this cloud was restored from: an \
                       admin of the cell has to confirm it (cloudctl access-key confirm)";
@@ -140,6 +145,7 @@ pub fn judge(
         actor: String::new(),
         source,
         access_key: None,
+        certificate: None,
         principal: None,
         cell_role: None,
         project: default,
@@ -157,6 +163,10 @@ pub fn judge(
                 let text = format!("role {} may not call this", identity.role.word());
                 return Err(Denied::Forbidden(text));
             }
+            if !nube_state::operator::is_valid(state, identity.installation) {
+                return Err(Denied::Unauthenticated(REVOKED));
+            }
+            caller.certificate = Some(identity.installation);
             caller.actor = identity.actor();
             caller.cell_role = Some(AccessRole::Admin);
             None
@@ -260,9 +270,6 @@ pub fn guarded<T: Send + 'static>(
 ) -> futures::stream::BoxStream<'static, Result<T, Status>> {
     use futures::StreamExt;
     const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
-    if caller.access_key.is_none() {
-        return stream;
-    }
     Box::pin(async_stream::try_stream! {
         let mut look = tokio::time::interval(EVERY);
         loop {

@@ -147,7 +147,11 @@ pub(crate) fn write(args: &Args, cluster: &Cluster, hosts: &[Host]) -> anyhow::R
     fs::create_dir_all(&fresh)?;
     write_public(&fresh.join("ca.pem"), cluster.issuer.ca_pem())?;
     write_secret(&fresh.join("ca.key"), &cluster.issuer.ca_key_pem())?;
-    write_leaf(&cluster.leaf(Role::Operator, "admin")?, &fresh, "operator")?;
+    write_leaf(
+        &cluster.leaf(Role::Operator, &identity::new_operator_name())?,
+        &fresh,
+        "operator",
+    )?;
     for id in 1..=args.controllers {
         write_controller(args, cluster, id)?;
     }

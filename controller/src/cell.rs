@@ -52,6 +52,8 @@ pub struct Cell {
     pub history: History,
     /// The scheduler's index of hosts.
     pub hosts: Hosts,
+    /// Which programs the controllers run.
+    pub versions: crate::peer::versions::Versions,
     /// Limits the watch streams of each caller.
     pub watchers: Shares<String>,
     /// Limits the requests per second of each caller.

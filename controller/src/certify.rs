@@ -1,10 +1,10 @@
-//! `certify`: new certificates for nodes of a cluster made by `bootstrap`, from
-//! its CA's key. An agent that was off for longer than its certificate lives
-//! cannot ask for the next one. Controllers need no help: they hold the key.
+//! `certify` and `certify-operator`: new certificates from the CA's key, without a running
+//! cluster.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use nube_tls::files::{PUBLIC, SECRET, replace};
 use nube_tls::{Files, Identity};
 use nube_types::NodeId;
 
@@ -22,6 +22,51 @@ pub struct Args {
     /// The nodes, as `node-1`. Their agents must not run meanwhile.
     #[arg(required = true)]
     pub nodes: Vec<String>,
+}
+
+/// Issues an operator certificate.
+#[derive(Debug, clap::Args)]
+pub struct OperatorArgs {
+    /// `controller.toml` of any controller; it names the CA's key.
+    #[arg(long, default_value = "/var/lib/nube/controller/controller.toml")]
+    pub config: PathBuf,
+    /// Directory that gets `ca.pem`, `operator.pem` and `operator.key`.
+    #[arg(long, default_value = "/var/lib/nube/pki")]
+    pub out: PathBuf,
+    /// Keep a certificate there that has more than a third of its life left.
+    #[arg(long)]
+    pub if_due: bool,
+}
+
+/// Writes the operator's files.
+pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
+    let config =
+        Config::load(&args.config).with_context(|| format!("reading {}", args.config.display()))?;
+    let issuer = Issuer::load(&config.ca, &config.ca_key)?;
+    let files = Files {
+        ca: args.out.join("ca.pem"),
+        certificate: args.out.join("operator.pem"),
+        key: args.out.join("operator.key"),
+    };
+    let is_fresh =
+        |known: std::sync::Arc<Identity>| !known.life().is_due(crate::clock::wall().seconds(), 0.0);
+    if args.if_due && Identity::load(files.clone()).is_ok_and(is_fresh) {
+        return Ok(());
+    }
+    let name = identity::new_operator_name();
+    let leaf = issuer.issue_with_key(&config.cluster_id, Role::Operator, &name)?;
+    let write = || {
+        std::fs::create_dir_all(&args.out)?;
+        replace(&files.ca, issuer.ca_pem().as_bytes(), PUBLIC)?;
+        replace(&files.key, leaf.key.as_bytes(), SECRET)?;
+        replace(&files.certificate, leaf.certificate.as_bytes(), PUBLIC)
+    };
+    write().with_context(|| format!("writing to {}", args.out.display()))?;
+    println!(
+        "{} is a new operator certificate",
+        files.certificate.display()
+    );
+    Ok(())
 }
 
 /// What is needed of `agent.toml`.

@@ -18,8 +18,11 @@ pub struct Identity {
     pub role: Role,
     /// As in the certificate; goes into the audit.
     pub name: String,
-    /// Agents: which installation of the host; zero when it came with the cell.
+    /// Agents: which installation of the host; zero when it came with the cell. Operators:
+    /// the certificate's number (`nube_state::operator`).
     pub installation: u64,
+    /// When the certificate ends, in seconds since the epoch.
+    pub expires_s: u64,
 }
 
 /// What a certificate was made for.
@@ -55,6 +58,12 @@ impl Role {
 }
 
 impl Identity {
+    /// Only an agent's expired certificate passes the handshake, and only to be renewed.
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        self.expires_s < crate::clock::wall().seconds()
+    }
+
     /// As in logs and the audit.
     #[must_use]
     pub fn actor(&self) -> String {
@@ -71,6 +80,19 @@ pub fn agent_name(node: &str, installation: u64) -> String {
     }
 }
 
+/// The name in an operator certificate of this number.
+#[must_use]
+pub fn operator_name(number: u64) -> String {
+    format!("admin.{number:016x}")
+}
+
+/// The name in an operator certificate that is issued now, without the cluster.
+#[must_use]
+pub fn new_operator_name() -> String {
+    let now_s = crate::clock::wall().seconds();
+    operator_name(nube_state::operator::number(now_s, rand::random()))
+}
+
 /// The SAN of a certificate.
 #[must_use]
 pub fn uri(cluster_id: &str, role: Role, name: &str) -> String {
@@ -85,7 +107,7 @@ fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
     let role = Role::parse(parts.next()?)?;
     let name = parts.next().filter(|name| !name.is_empty())?;
     let (name, installation) = match name.split_once('.') {
-        Some((node, digits)) if role == Role::Agent => {
+        Some((node, digits)) if role != Role::Controller => {
             (node, u64::from_str_radix(digits, 16).ok()?)
         }
         _ => (name, 0),
@@ -94,6 +116,7 @@ fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
         role,
         name: name.to_owned(),
         installation,
+        expires_s: u64::MAX,
     })
 }
 
@@ -103,18 +126,25 @@ pub fn of_file(path: &Path, cluster_id: &str) -> Option<Identity> {
     from_certificate(&der, cluster_id)
 }
 
-fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
+/// Who a certificate was made for; not verified.
+#[must_use]
+pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
     use x509_parser::extensions::GeneralName;
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let names = certificate.subject_alternative_name().ok()??;
-    names
+    let identity = names
         .value
         .general_names
         .iter()
         .find_map(|name| match name {
             GeneralName::URI(uri) => parse(uri, cluster_id),
             _ => None,
-        })
+        })?;
+    let expires_s = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
+    Some(Identity {
+        expires_s,
+        ..identity
+    })
 }
 
 /// Of the leaf of a verified chain, if it is this cluster's.

@@ -11,7 +11,7 @@ use nube_telemetry::trace::Exporter;
 
 /// One replica of Nube's control plane.
 #[derive(Parser)]
-#[command(name = "cloud-controller", version, about)]
+#[command(name = "cloud-controller", version = nube_os::version::text(), about)]
 struct Args {
     #[command(subcommand)]
     command: Command,
@@ -38,8 +38,11 @@ enum Command {
     /// Makes a new cluster's CA, certificates, secrets and config files.
     Bootstrap(bootstrap::Args),
     /// Gives nodes of a bootstrapped cluster new certificates, if theirs have
-    /// expired: for hosts that were off for longer than a certificate lives.
+    /// expired. A running agent renews its own.
     Certify(certify::Args),
+    /// Issues an operator certificate from the CA's key: when the last one has expired, or
+    /// was lost or revoked.
+    CertifyOperator(certify::OperatorArgs),
     /// Makes a new cluster that begins with a backup.
     Restore(restore::Args),
     /// Makes a backup file from the data of a stopped controller, for the case
@@ -81,6 +84,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Bootstrap(args) => bootstrap::run(&args),
         Command::Certify(args) => certify::run(&args),
+        Command::CertifyOperator(args) => certify::operator(&args),
         Command::Restore(args) => restore::run(&args),
         Command::BackupOffline(args) => backup::offline(&args),
         Command::BackupShow { file } => restore::show(&file),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nube_consensus::{Handle, Member, ProposeError};
 use nube_proto::peer::v1::ProposeRequest;
 use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
-use nube_state::{Command, Envelope, Outcome, Request, codec};
+use nube_state::{Command, Envelope, Outcome, Request, codec, version};
 use nube_telemetry::trace;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -46,6 +46,9 @@ pub enum Error {
     /// Nobody was there to take it.
     #[error("this controller knows no leader; nothing was changed, try again or ask another one")]
     NoLeader,
+    /// An older controller would stop at this entry.
+    #[error("this needs cluster version {0}: upgrade every controller first (`cloudctl status`)")]
+    TooNew(u32),
     /// It was not taken.
     #[error("{0}")]
     Refused(ProposeError),
@@ -111,6 +114,10 @@ impl Proposer {
         request: Option<Request>,
         command: Command,
     ) -> Result<Committed, Error> {
+        let needed = version::needed(&command);
+        if needed > version::of(&self.views.now()) {
+            return Err(Error::TooNew(needed));
+        }
         let envelope = Envelope {
             source,
             request,

@@ -74,6 +74,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let mut loops = JoinSet::new();
     loops.spawn(clock::sample::run(Arc::clone(&cell)));
     loops.spawn(reconcile::run(Arc::clone(&cell)));
+    loops.spawn(peer::versions::run(Arc::clone(&cell)));
     loops.spawn(collect::run(Arc::clone(&cell)));
     loops.spawn(copies::run(Arc::clone(&cell)));
     loops.spawn(reconcile::member::run(Arc::clone(&cell)));
@@ -255,6 +256,7 @@ async fn start(
         views,
         history,
         hosts: Hosts::default(),
+        versions: peer::versions::Versions::default(),
         watchers: Shares::new(WATCHERS_MAX, WATCHERS_MAX),
         rates: Rates::default(),
         agents: Agents::default(),

@@ -2,6 +2,8 @@
 //! that may be renewed while connections stand. TLS 1.3 only; servers are known
 //! by one name, whatever address they are reached at.
 
+mod late;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::Channel;
 
+use self::late::LateAgents;
 use crate::config::Config;
 
 /// This controller's identity, and what is made of it.
@@ -31,7 +34,7 @@ impl Tls {
             key: config.key.clone(),
         })?;
         Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(server(&identity)?)),
+            acceptor: TlsAcceptor::from(Arc::new(server(&identity, &config.cluster_id)?)),
             dialer: Dialer::new(&identity)?,
             identity,
         })
@@ -63,13 +66,17 @@ impl Tls {
 
 /// A caller may come without a certificate: newcomers and holders of access
 /// keys have none, and the gate decides. A certificate that is shown must be
-/// the CA's, made for clients, and in force.
-fn server(identity: &Arc<Identity>) -> anyhow::Result<ServerConfig> {
+/// the CA's, made for clients, and in force, but see [`LateAgents`].
+fn server(identity: &Arc<Identity>, cluster_id: &str) -> anyhow::Result<ServerConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(identity.ca().clone())?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
         .allow_unauthenticated()
         .build()?;
+    let verifier = Arc::new(LateAgents {
+        strict: verifier,
+        cluster_id: cluster_id.to_owned(),
+    });
     let resolver = Arc::clone(identity);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?

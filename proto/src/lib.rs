@@ -7,6 +7,7 @@
 pub mod application;
 pub mod backup;
 pub mod files;
+pub mod host;
 pub mod machine;
 
 /// The public API.

@@ -99,6 +99,20 @@ impl Fleet {
         self.host(id).map(|host| (id, score(host, request, census)))
     }
 
+    /// Runs `work` while some hosts count as not ready.
+    pub fn without<T>(&mut self, hosts: &[NodeId], work: impl FnOnce(&Self) -> T) -> T {
+        let is_ready = |id: &NodeId| self.host(*id).is_some_and(|host| host.ready);
+        let ready: Vec<NodeId> = hosts.iter().copied().filter(is_ready).collect();
+        for id in &ready {
+            self.change(*id, |host| host.ready = false);
+        }
+        let result = work(self);
+        for id in &ready {
+            self.change(*id, |host| host.ready = true);
+        }
+        result
+    }
+
     /// The same choice with all scores and refusals. It looks at every host.
     #[must_use]
     pub fn explain(&self, request: &Request) -> Decision {

@@ -10,6 +10,7 @@ pub mod exec;
 pub mod qemu;
 pub mod simulated;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::future::Future;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -21,7 +22,7 @@ use futures::stream::BoxStream;
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
 use nube_types::{InstanceId, NetworkId, PlacementEpoch};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use self::exec::{Failed, Running};
 
@@ -60,6 +61,9 @@ pub struct GuestSpec {
     /// The image reads NoCloud over HTTP, which knows no tokens. No seed is attached.
     #[serde(default)]
     pub without_token: bool,
+    /// It was placed with hardware isolation or KVM as a condition, and is never emulated.
+    #[serde(default)]
+    pub requires_kvm: bool,
 }
 
 impl GuestSpec {
@@ -393,6 +397,11 @@ pub trait Driver: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), DriverError>> + Send {
         let _ = (instance, epoch, disk_mib);
         std::future::ready(Ok(()))
+    }
+
+    /// The guests that are paused because the host's disk is full.
+    fn paused(&self) -> watch::Receiver<BTreeSet<InstanceId>> {
+        watch::channel(BTreeSet::new()).1
     }
 
     /// Reports the end of each run, in order. Only the first caller gets the reports.

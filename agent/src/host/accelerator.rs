@@ -4,25 +4,34 @@
 //! passes that test and then hangs real kernels. So a child process runs SSE
 //! code, then a million instructions against the clock; only if both pass,
 //! QEMU boots a sector with it. The child may hang: it is killed at a deadline.
-//! The answer holds until the host's next boot and is kept in a file.
+//! A "yes" holds until the host's next boot and is kept in a file. A "no" may come from a
+//! module that is still loading or a busy host, so the probe is repeated.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use super::{durable, kvm};
 
-/// Both stages take milliseconds where KVM works.
-const CHILD_DEADLINE: Duration = Duration::from_secs(2);
-/// Firmware and one sector take a fraction of a second where KVM works.
-const QEMU_DEADLINE: Duration = Duration::from_secs(3);
+/// Both stages take milliseconds where KVM works, and seconds on a host that is booting.
+const CHILD_DEADLINE: Duration = Duration::from_secs(15);
+/// Firmware and one sector take a fraction of a second where KVM works, but QEMU loads
+/// slowly on a host that is booting.
+const QEMU_DEADLINE: Duration = Duration::from_secs(30);
+/// How long a starting agent repeats the probe on a processor with virtualization, before
+/// it starts guests under emulation.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// First and longest pause between probes.
+const RETRY_FIRST: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A processor does the million loops in about one millisecond; emulation of
 /// single instructions needs hundreds.
 const SPEED_MAX: Duration = Duration::from_millis(50);
+const SPEED_RUNS: u32 = 5;
 /// `pxor xmm0, xmm0; hlt`.
 const SSE_CODE: [u8; 5] = [0x66, 0x0f, 0xef, 0xc0, 0xf4];
 /// `mov ecx, 1000000; dec ecx; jnz -4; hlt`.
@@ -79,28 +88,81 @@ struct Remembered {
     answer: Answer,
 }
 
-/// The answer of this boot, from the file or by the probe. `agent` is a program
-/// that runs [`probe_child`] when called with `kvm-probe`.
-pub async fn detect(agent: &Path, qemu: &Path, memory: &Path, boot_id: &str) -> Answer {
-    if let Some(answer) = recall(memory, boot_id) {
-        return answer;
-    }
-    let answer = probe(agent, qemu).await;
-    let remembered = Remembered {
-        boot_id: boot_id.to_owned(),
-        answer: answer.clone(),
-    };
-    // Not remembered costs two seconds at the next start, nothing else.
-    if let Ok(bytes) = serde_json::to_vec(&remembered) {
-        let _ = durable::replace(memory, &bytes, 0o644);
-    }
-    answer
+/// How to find out.
+#[derive(Debug, Clone)]
+pub struct Probe {
+    /// A program that runs [`probe_child`] when called with `kvm-probe`.
+    pub agent: PathBuf,
+    pub qemu: PathBuf,
+    /// The file that keeps a "yes".
+    pub memory: PathBuf,
+    pub boot_id: String,
 }
 
+impl Probe {
+    /// The answer for an agent that starts.
+    pub async fn first(&self) -> Answer {
+        let begun = Instant::now();
+        loop {
+            let answer = self.once().await;
+            let is_final = answer.accelerator == Accelerator::Kvm || begun.elapsed() > PATIENCE;
+            if is_final || !has_virtualization() {
+                return answer;
+            }
+            tokio::time::sleep(RETRY_FIRST).await;
+        }
+    }
+
+    /// Returns when KVM works; on some hosts never.
+    pub async fn until_kvm(&self) -> Answer {
+        let mut pause = RETRY_FIRST;
+        loop {
+            tokio::time::sleep(pause).await;
+            let answer = self.once().await;
+            if answer.accelerator == Accelerator::Kvm {
+                return answer;
+            }
+            pause = RETRY_MAX.min(pause * 4);
+        }
+    }
+
+    async fn once(&self) -> Answer {
+        if let Some(answer) = recall(&self.memory, &self.boot_id) {
+            return answer;
+        }
+        let answer = probe(&self.agent, &self.qemu).await;
+        if answer.accelerator == Accelerator::Kvm
+            && let Err(error) = self.remember(&answer)
+        {
+            tracing::warn!(%error, "cannot save the KVM probe's result; the next start repeats it");
+        }
+        answer
+    }
+
+    fn remember(&self, answer: &Answer) -> io::Result<()> {
+        let remembered = Remembered {
+            boot_id: self.boot_id.clone(),
+            answer: answer.clone(),
+        };
+        durable::replace(&self.memory, &serde_json::to_vec(&remembered)?, 0o644)
+    }
+}
+
+/// Whether the processor has VT-x or AMD-V. Without, waiting for KVM is pointless.
+fn has_virtualization() -> bool {
+    let text = std::fs::read_to_string("/proc/cpuinfo");
+    text.is_ok_and(|text| {
+        text.split_whitespace()
+            .any(|flag| matches!(flag, "vmx" | "svm"))
+    })
+}
+
+/// Earlier releases also saved a "no".
 fn recall(memory: &Path, boot_id: &str) -> Option<Answer> {
     let bytes = std::fs::read(memory).ok()?;
     let remembered: Remembered = serde_json::from_slice(&bytes).ok()?;
-    (remembered.boot_id == boot_id).then_some(remembered.answer)
+    let is_yes = remembered.answer.accelerator == Accelerator::Kvm;
+    (is_yes && remembered.boot_id == boot_id).then_some(remembered.answer)
 }
 
 async fn probe(agent: &Path, qemu: &Path) -> Answer {
@@ -108,6 +170,9 @@ async fn probe(agent: &Path, qemu: &Path) -> Answer {
         accelerator: Accelerator::Tcg,
         reason,
     };
+    if !Path::new("/dev/kvm").exists() {
+        return no("/dev/kvm does not exist".to_owned());
+    }
     match probe_by_child(agent).await {
         Err(error) => return no(format!("the KVM probe could not run: {error}")),
         Ok(verdict) if verdict != PASSED => return no(verdict),
@@ -170,7 +235,12 @@ pub fn probe_child() -> ExitCode {
         return ExitCode::FAILURE;
     }
     println!("a loop of a million instructions");
-    match kvm::run(&SPEED_CODE) {
+    // A busy host delays single runs.
+    let again = |best: io::Result<Duration>, _| match best? {
+        took if took > SPEED_MAX => Ok(took.min(kvm::run(&SPEED_CODE)?)),
+        took => Ok(took),
+    };
+    match (1..SPEED_RUNS).fold(kvm::run(&SPEED_CODE), again) {
         Err(error) => println!("KVM does not run a loop: {error}"),
         Ok(took) if took > SPEED_MAX => println!(
             "KVM is emulated: a million instructions took {} ms",
@@ -230,10 +300,18 @@ mod test {
     }
 
     #[tokio::test]
-    async fn a_probe_that_cannot_start_means_emulation() {
-        let missing = Path::new("/nonexistent/agent");
-        let answer = probe(missing, missing).await;
+    async fn a_failed_probe_means_emulation_and_is_neither_saved_nor_recalled() {
+        let directory = tempfile::tempdir().expect("directory");
+        let probe = Probe {
+            agent: "/nonexistent/agent".into(),
+            qemu: "/nonexistent/qemu".into(),
+            memory: directory.path().join("accelerator.json"),
+            boot_id: "boot-1".to_owned(),
+        };
+        let answer = probe.once().await;
         assert_eq!(answer.accelerator, Accelerator::Tcg);
-        assert!(answer.reason.contains("could not run"));
+        assert!(!probe.memory.exists());
+        probe.remember(&answer).expect("as an earlier release did");
+        assert_eq!(recall(&probe.memory, "boot-1"), None);
     }
 }

@@ -17,10 +17,11 @@ use nube_types::net::{Ipv4Prefix, LINK_LOCAL};
 use serde_json::{Value, json};
 
 use super::nft::word::{
-    accept, back, concat, count, differs, drop, established, from_link, jump, masquerade, matches,
-    meta, payload, raw, text, to_link,
+    accept, back, concat, count, differs, direction, drop, established, from_link, jump,
+    masquerade, matches, meta, payload, raw, text, to_link,
 };
 use super::nft::{Rules, Table};
+use crate::network::rules::UPLINK;
 
 /// Links from the host namespace into networks begin with this.
 pub const UPLINK_PATTERN: &str = "nl-*";
@@ -87,6 +88,39 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], wish: &HostWish) -> Table 
     rules.rule("input", vec![port, count("overlay"), drop()]);
     rules.base_chain("postrouting", "nat", "postrouting", 100, "accept");
     rules.rule("postrouting", vec![from(&[UPLINK_PREFIX]), masquerade()]);
+    rules.finish()
+}
+
+/// Where guests may not begin a flow, for the rules inside of each network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Closed {
+    pub ranges: Vec<Ipv4Prefix>,
+    /// Elastic addresses on this host, which are open also within those ranges.
+    pub except: BTreeSet<Ipv4Addr>,
+}
+
+/// Closes the host a second time, from inside a network's namespace. `nft flush ruleset`
+/// on the host, which Debian's nftables.service runs, does not reach there.
+#[must_use]
+pub fn guard_rules(closed: &Closed) -> Table {
+    let mut rules = Rules::replacing("inet", "nube_guard");
+    rules.set(
+        "elastic",
+        &["ipv4_addr"],
+        closed.except.iter().map(text).collect(),
+    );
+    rules.base_chain("forward", "filter", "forward", -10, "accept");
+    let ranges = [&closed.ranges[..], &[LINK_LOCAL, MULTICAST_AND_ABOVE]].concat();
+    rules.rule(
+        "forward",
+        vec![
+            to_link(UPLINK),
+            direction("original"),
+            to(&outermost(ranges)),
+            differs(payload("ip", "daddr"), json!("@elastic")),
+            drop(),
+        ],
+    );
     rules.finish()
 }
 

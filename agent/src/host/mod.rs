@@ -10,6 +10,7 @@
 
 pub mod accelerator;
 pub mod cgroup;
+pub mod changes;
 pub mod clean;
 pub mod clock;
 pub mod copy;

@@ -10,8 +10,9 @@
 use std::fs::File;
 use std::future::Future;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
@@ -20,6 +21,9 @@ use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space}
 pub const DIRECTORY: &str = "/run/netns";
 /// `statfs` of a file that is a namespace, not a leftover plain file.
 const NSFS_MAGIC: u64 = 0x6e73_6673;
+
+/// The namespace that [`enter`] has left.
+static OUTER: OnceLock<OwnedFd> = OnceLock::new();
 
 /// A network namespace by name; `None` as a name means the process's own.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +46,16 @@ impl Namespace {
     pub fn of(name: Option<&str>) -> Self {
         Self {
             name: name.map(str::to_owned),
+        }
+    }
+
+    /// The one that the process was started in: the machine's, also for an emulated host.
+    #[must_use]
+    pub fn outer() -> Self {
+        // An absolute name is a path by itself.
+        let path = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
+        Self {
+            name: OUTER.get().map(path),
         }
     }
 
@@ -150,6 +164,8 @@ pub fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
 /// Moves the calling thread, and threads it starts later, into a named
 /// namespace: call it first in `main`, before the runtime has threads.
 pub fn enter(name: &str) -> io::Result<()> {
+    let outer = Namespace::of(None).open()?;
+    OUTER.get_or_init(|| outer);
     move_into(&Namespace::named(name).open()?)
 }
 

@@ -72,13 +72,20 @@ pub async fn ensure_host_rules(
     if wish.is_none() && standing.has("inet", &table) {
         return Ok(0);
     }
+    closed.extend(own_ranges().await?);
+    let rules = firewall::host_rules(&table, &closed, &wish.unwrap_or_default());
+    nft::replace(&standing, &[rules])
+}
+
+/// The subnets of the current namespace's addresses, without the links into networks.
+pub async fn own_ranges() -> io::Result<Vec<Ipv4Prefix>> {
     let own = Links::open()?.addresses().await?;
     let own = own
         .iter()
         .map(|(_, address, length)| Ipv4Prefix::around(*address, *length));
-    closed.extend(own.filter(|prefix| !UPLINK_PREFIX.contains(*prefix)));
-    let rules = firewall::host_rules(&table, &closed, &wish.unwrap_or_default());
-    nft::replace(&standing, &[rules])
+    Ok(own
+        .filter(|prefix| !UPLINK_PREFIX.contains(*prefix))
+        .collect())
 }
 
 /// In the host namespace: forwarding, and the link into the network. Returns the

@@ -28,8 +28,8 @@ use super::link::Links;
 use super::namespace::{self, Namespace};
 use super::network::{
     ensure_host, ensure_host_rules, ensure_inside, ensure_ports, has_taps, host_table,
-    namespace_name, namespace_prefix, remove_overlay, remove_tap, tap_name, uplink_address,
-    uplink_name,
+    namespace_name, namespace_prefix, own_ranges, remove_overlay, remove_tap, tap_name,
+    uplink_address, uplink_name,
 };
 use super::tap;
 use super::veth::Unplugged;
@@ -109,6 +109,23 @@ impl Networks {
         self.host
             .run_async(move || ensure_host_rules(closed, table, wish))
             .await
+    }
+
+    /// The ranges that guests may not reach, as the host's addresses are now.
+    pub async fn closed(&self) -> io::Result<Vec<Ipv4Prefix>> {
+        let mut closed = self.closed.clone();
+        closed.extend(self.host.run_async(own_ranges).await?);
+        let machine = Namespace::outer();
+        if machine != Namespace::of(None) {
+            // This host is emulated, and the machine around it is closed too.
+            let own = machine.run_async(|| async { Links::open()?.addresses().await });
+            closed.extend(
+                own.await?
+                    .iter()
+                    .map(|(_, own, _)| Ipv4Prefix::around(*own, 32)),
+            );
+        }
+        Ok(closed)
     }
 
     /// The host's address on its link into a network, if the network is here.

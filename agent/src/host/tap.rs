@@ -71,3 +71,12 @@ fn set_persistent(file: &File) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Opens the device for one guest's vhost-net.
+pub fn open_vhost() -> io::Result<OwnedFd> {
+    let device = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open("/dev/vhost-net");
+    device.map(OwnedFd::from)
+}

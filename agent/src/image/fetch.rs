@@ -15,7 +15,7 @@ use super::{BlobSource, Cache, Error, Wanted, header};
 /// A source that sends nothing for this long is given up. Longer keeps a launch
 /// waiting for a stuck controller; shorter gives up on a busy one.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Streams that may break before the caller is told; each continues the last.
+/// Streams in a row that may break without progress; each continues the last.
 const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -25,7 +25,8 @@ impl<S: BlobSource> Cache<S> {
         let part = self.part(wanted.sha256);
         self.make_room(wanted.sha256, wanted.size_bytes)?;
         let mut last = String::new();
-        for attempt in 0..ATTEMPTS_MAX {
+        let (mut attempt, mut length) = (0, 0);
+        while attempt < ATTEMPTS_MAX {
             if attempt > 0 {
                 tokio::time::sleep(PAUSE * attempt).await;
             }
@@ -39,6 +40,8 @@ impl<S: BlobSource> Cache<S> {
                 }
             }
             tracing::warn!(sha256 = wanted.sha256, cause = %last, "image fetch broke off");
+            let before = std::mem::replace(&mut length, fs::metadata(&part)?.len());
+            attempt = if length > before { 1 } else { attempt + 1 };
         }
         Err(Error::Source {
             sha256: wanted.sha256.to_owned(),

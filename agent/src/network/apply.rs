@@ -19,7 +19,7 @@ use super::plan::plan;
 use super::rules::{self, OVERLAY, Policy, overlay};
 use super::spec::NetworkSpec;
 use crate::driver::PortSpec;
-use crate::host::firewall::{HostWish, OVERLAY_PORT};
+use crate::host::firewall::{Closed, HostWish, OVERLAY_PORT, guard_rules};
 use crate::host::link::{Links, fault};
 use crate::host::network::tap_name;
 use crate::host::nft::{self, Standing, Table};
@@ -42,6 +42,7 @@ impl Networks {
         spec: Option<&NetworkSpec>,
         overlay: Option<Ipv4Addr>,
         guests: &BTreeMap<InstanceId, PortSpec>,
+        closed: &Closed,
     ) -> io::Result<Changes> {
         let turn = self.turn().await;
         let namespace = self.namespace(number);
@@ -65,7 +66,7 @@ impl Networks {
                 overlay,
                 guests: &present,
             };
-            tables = vec![rules::table(&policy)];
+            tables = vec![guard_rules(closed), rules::table(&policy)];
             device = overlay::table(&policy).zip(overlay).map(|(table, own)| {
                 let mtu = spec.mtu;
                 Overlay {
@@ -76,35 +77,46 @@ impl Networks {
                 }
             });
         }
-        let mut changes = Changes::new();
-        if let Some(device) = device {
-            if !self.has_overlay(number, device.own).await? {
-                let inside = namespace.open()?;
-                let (vni, own) = (number, device.own);
-                let outside = self.wireguard().namespace();
-                outside.create()?;
-                outside
-                    .run_async(move || async move { make(vni, own, inside.as_fd()).await })
-                    .await?;
-                changes.insert("device", 1);
+        let made = async {
+            let mut changes = Changes::new();
+            if let Some(device) = device {
+                let table = device.table.clone();
+                changes.extend(self.ensure_overlay(device).await?);
+                tables.push(table);
             }
-            tables.push(device.table.clone());
-            let shaped = namespace.run_async(move || async move { device.switch_on().await });
-            let _: () = shaped.await?;
-        }
-        let made = namespace.run_async(move || async move { kernel::apply(&plan).await });
-        changes.extend(made.await?);
+            let made = namespace.run_async(move || async move { kernel::apply(&plan).await });
+            changes.extend(made.await?);
+            io::Result::Ok(changes)
+        };
+        // Its error waits: a rule that was revoked goes even if a device or route fails.
+        let made = made.await;
         // Rules take longest, and nobody else changes those of a network that stands. So a
         // guest that begins does not wait for them.
         drop(turn);
         let replaced = namespace.run(move || nft::replace(&Standing::read()?, &tables));
-        match replaced.await {
-            Ok(replaced) => changes.extend(counted("rules", replaced)),
+        let replaced = match replaced.await {
             // Its last guest has left meanwhile.
-            Err(_) if self.uplink(number).await?.is_none() => {}
-            Err(error) => return Err(error),
-        }
+            Err(_) if self.uplink(number).await?.is_none() => 0,
+            replaced => replaced?,
+        };
+        let mut changes = made?;
+        changes.extend(counted("rules", replaced));
         Ok(changes)
+    }
+
+    async fn ensure_overlay(&self, device: Overlay) -> io::Result<Changes> {
+        let (number, own) = (device.number, device.own);
+        let namespace = self.namespace(number);
+        let is_there = self.has_overlay(number, own).await?;
+        if !is_there {
+            let inside = namespace.open()?;
+            let outside = self.wireguard().namespace();
+            outside.create()?;
+            let made = move || async move { make(number, own, inside.as_fd()).await };
+            outside.run_async(made).await?;
+        }
+        namespace.run_async(move || device.switch_on()).await?;
+        Ok(counted("device", u64::from(!is_there)))
     }
 
     async fn has_overlay(&self, number: u32, own: Ipv4Addr) -> io::Result<bool> {

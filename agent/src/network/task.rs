@@ -2,7 +2,8 @@
 //! are here come in; devices, rules, services and reports go out.
 //!
 //! A network is touched when its wish or its guests changed, and looked at again
-//! every minute: what somebody else changed on the host is put back.
+//! every minute: what somebody else changed on the host is put back. The host's own rules
+//! are put back as soon as the kernel reports a change of rules or addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,9 +23,10 @@ use super::meter::Owners;
 use super::spec::{self, NetworkSpec};
 use super::store::Store;
 use crate::driver::PortSpec;
-use crate::host::clock;
+use crate::host::firewall::Closed;
 use crate::host::network::tap_name;
 use crate::host::port::Networks;
+use crate::host::{self, clock};
 use crate::metrics;
 use crate::service::{LocalPort, Services, Site};
 
@@ -38,6 +40,8 @@ const REST_MAX: Duration = Duration::from_millis(500);
 /// For how long new rules wait for the guest of a new port. One whose image is here needs a few
 /// milliseconds.
 const GUEST_WAIT: Duration = Duration::from_millis(30);
+/// Changes of the host's firewall come in bursts.
+const CHANGES_SETTLE: Duration = Duration::from_millis(10);
 const REPAIR: Duration = Duration::from_secs(60);
 const METER: Duration = Duration::from_secs(10);
 const HEALTH: Duration = Duration::from_secs(5);
@@ -68,6 +72,7 @@ pub struct Parts {
 struct Made {
     spec: Option<NetworkSpec>,
     guests: Present,
+    closed: Closed,
 }
 
 /// The task.
@@ -119,6 +124,7 @@ impl Task {
         let mut traffic = every(self.parts.traffic_report);
         let mut health = every(HEALTH);
         let counted = self.parts.networks.meter().clone();
+        let mut changes = host::changes::Changes::of(self.parts.networks.host()).await;
         let mut whole = self.settle().await;
         let mut rested = Instant::now();
         loop {
@@ -141,6 +147,11 @@ impl Task {
                     }
                     Err(_) => return,
                 },
+                () = changes.next() => {
+                    tokio::time::sleep(CHANGES_SETTLE).await;
+                    self.host = None;
+                    whole = self.settle().await;
+                }
                 () = tokio::time::sleep(RETRY), if !whole => whole = self.settle().await,
                 _ = repair.tick() => whole = self.repair(clock::unix_now_s()).await,
                 _ = meter.tick() => self.read_meters().await,
@@ -261,9 +272,7 @@ impl Task {
             let withdrawn = self.parts.networks.withdraw(&host).await;
             whole &= self.done("withdraw elastic addresses", withdrawn);
         }
-        for (number, guests) in &by_number {
-            whole &= self.settle_network(*number, guests).await;
-        }
+        whole &= self.settle_networks(&by_number, &host).await;
         if self.host.as_ref() != Some(&host) {
             let announced = self.parts.networks.announce(&host).await;
             match self.done("announce elastic addresses", announced) {
@@ -275,10 +284,30 @@ impl Task {
         whole
     }
 
-    async fn settle_network(&mut self, number: u32, guests: &Present) -> bool {
+    async fn settle_networks(
+        &mut self,
+        by_number: &BTreeMap<u32, Present>,
+        host: &HostPlan,
+    ) -> bool {
+        let closed = match self.parts.networks.closed().await {
+            Ok(ranges) => Closed {
+                ranges,
+                except: host.elastic.keys().copied().collect(),
+            },
+            Err(error) => return self.done("read the host's addresses", Err(error)),
+        };
+        let mut whole = true;
+        for (number, guests) in by_number {
+            whole &= self.settle_network(*number, guests, &closed).await;
+        }
+        whole
+    }
+
+    async fn settle_network(&mut self, number: u32, guests: &Present, closed: &Closed) -> bool {
         let made = Made {
             spec: self.specs.get(&number).cloned(),
             guests: guests.clone(),
+            closed: closed.clone(),
         };
         if self.made.get(&number) == Some(&made) {
             return true;
@@ -289,7 +318,13 @@ impl Task {
             .collect();
         let networks = Arc::clone(&self.parts.networks);
         let applied = networks
-            .apply(number, made.spec.as_ref(), self.parts.hosts.own(), &ports)
+            .apply(
+                number,
+                made.spec.as_ref(),
+                self.parts.hosts.own(),
+                &ports,
+                closed,
+            )
             .await;
         if !self.done("make network", applied) {
             return false;

@@ -48,6 +48,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         metadata_only: false,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 

@@ -43,6 +43,7 @@ pub struct Core {
     /// Whether the leader's list has come.
     listed: bool,
     terms: Terms,
+    paused: BTreeSet<InstanceId>,
     next_token: u64,
     /// As shown so far.
     view: View,
@@ -103,6 +104,7 @@ impl Core {
             unexplained,
             listed: false,
             terms: Terms::default(),
+            paused: BTreeSet::new(),
             next_token: 0,
             view,
             now_ms: 0,
@@ -144,6 +146,11 @@ impl Core {
                 self.settle_leased();
             }
             Input::Told(ids) => self.told(ids),
+            Input::Paused(paused) => {
+                let changed = &paused ^ &self.paused;
+                self.paused = paused;
+                changed.into_iter().for_each(|id| self.show(id));
+            }
             Input::GuestEnded(ended) => self.guest_ended(ended),
             Input::VerbFinished {
                 instance,

@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,13 +130,13 @@ pub struct Services {
 
 impl Services {
     /// `host` is where the world is reached from (names outside of the cloud are
-    /// asked there), `resolvers` whom to ask, `zone` the host's availability zone.
+    /// asked there), `resolv_conf` whom to ask, `zone` the host's availability zone.
     #[must_use]
-    pub fn new(host: Namespace, resolvers: Vec<IpAddr>, zone: Option<String>) -> Self {
+    pub fn new(host: Namespace, resolv_conf: PathBuf, zone: Option<String>) -> Self {
         let shared = Shared {
             tokens: Tokens::new(&rand::random()),
             zone: zone.filter(|zone| !zone.is_empty()),
-            upstream: Upstream::new(host, resolvers),
+            upstream: Upstream::new(host, resolv_conf),
         };
         Self {
             shared: Arc::new(shared),

@@ -45,6 +45,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         metadata_only: true,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 
@@ -349,8 +350,10 @@ async fn resolve(world: &World, name: &str) -> (u8, [u8; 4]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_is_told_everything_over_its_network() {
     let world = World::new().await;
-    let resolvers = vec![Ipv4Addr::LOCALHOST.into()];
-    let services = Services::new(world.host.clone(), resolvers, None);
+    let resolv_conf = tempfile::NamedTempFile::new().expect("a file");
+    let name_resolver = |address| std::fs::write(&resolv_conf, format!("nameserver {address}\n"));
+    name_resolver("127.0.0.9").expect("written");
+    let services = Services::new(world.host.clone(), resolv_conf.path().into(), None);
     services.update(9, world.site(false, guest(5))).await;
     gets_an_address(&world).await;
     reads_metadata(&world).await;
@@ -373,6 +376,12 @@ async fn a_guest_is_told_everything_over_its_network() {
         resolve(&world, "other.net.internal").await,
         (0, [10, 0, 0, 5])
     );
+    assert_eq!(
+        resolve(&world, "example.org").await.0,
+        2,
+        "no resolver there"
+    );
+    name_resolver("127.0.0.1").expect("written");
     assert_eq!(
         resolve(&world, "example.org").await.0,
         3,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
-use nube_proto::agent::v1::{AgentMessage, Hello, agent_message, controller_message};
+use nube_proto::agent::v1::{AgentMessage, Hello, agent_message, controller_message, open_stream};
 use nube_types::limits::MESSAGE_BYTES_MAX;
 use rand::Rng;
 use tokio::sync::{mpsc, watch};
@@ -19,10 +19,10 @@ use super::rules::LinkId;
 use crate::driver::Driver;
 use crate::host::wireguard::key::{PublicKey, PublicKeys};
 use crate::log::chain;
-use crate::metrics;
 use crate::report::View;
 use crate::stream::Streams;
 use crate::tls::Tls;
+use crate::{metrics, renew};
 
 /// First and longest pause between attempts, each drawn from the upper half:
 /// agents of a whole cell do not come back in step.
@@ -37,8 +37,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Shared<D> {
     /// For certificates.
     pub tls: Tls,
-    /// Who this is, but for what changes.
-    pub hello: Hello,
+    /// Who this is and how the host is; without keys and unknown resources.
+    pub hello: watch::Receiver<Hello>,
     /// For the hello: the keys of this host's packets. Absent where guests are simulated.
     pub keys: watch::Receiver<Option<PublicKeys>>,
     /// For what the hello says of unknown things.
@@ -56,6 +56,8 @@ pub struct Shared<D> {
 enum Ended {
     #[error("cannot connect")]
     Connect(#[source] tonic::transport::Error),
+    #[error("this node's certificate has expired and was not renewed: {0}")]
+    Expired(String),
     #[error("the controller did not open the session in time")]
     Timeout,
     #[error("refused: {}", .0.message())]
@@ -124,21 +126,28 @@ async fn talk<D: Driver>(
     controller: &str,
     greeted: &mut bool,
 ) -> Result<std::convert::Infallible, Ended> {
+    let renewed = renew::if_expired(&shared.tls, controller).await;
+    renewed.map_err(Ended::Expired)?;
     let channel = shared.tls.connect(controller).await;
-    let channel = channel.map_err(Ended::Connect)?;
-    let mut client = client(channel.clone());
+    let mut client = client(channel.map_err(Ended::Connect)?);
+    let transfers = shared.tls.for_transfers(controller);
+    let transfers = transfers.map_err(Ended::Connect)?;
     let (up, queue) = mpsc::channel(QUEUE_MAX);
-    let mut keys = shared.keys.clone();
+    let (mut keys, mut hello) = (shared.keys.clone(), shared.hello.clone());
     greet(shared, &up, &mut keys).await?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(ReceiverStream::new(queue)));
     let mut down = opened.await.map_err(|_| Ended::Timeout)??.into_inner();
-    shared.controllers.insert(link, channel.clone());
+    shared.controllers.insert(link, transfers.clone());
     let _open = metrics::events().session_open(link);
     tell(shared, link, LinkEvent::Up(up.clone())).await?;
     loop {
         let message = tokio::select! {
             message = down.next() => message.ok_or(Ended::Closed)??,
             Ok(()) = keys.changed() => {
+                greet(shared, &up, &mut keys).await?;
+                continue;
+            }
+            Ok(()) = hello.changed() => {
                 greet(shared, &up, &mut keys).await?;
                 continue;
             }
@@ -149,7 +158,11 @@ async fn talk<D: Driver>(
         }
         match message.message {
             Some(controller_message::Message::OpenStream(open)) => {
-                shared.streams.clone().open(client.clone(), open);
+                let client = match open.kind {
+                    Some(open_stream::Kind::Disk(_)) => self::client(transfers.clone()),
+                    _ => client.clone(),
+                };
+                shared.streams.clone().open(client, open);
             }
             Some(message) => tell(shared, link, LinkEvent::Said(message)).await?,
             // A newer controller says more than this agent knows.
@@ -181,7 +194,7 @@ async fn greet<D>(
             .and_then(|keys| keys.next)
             .map(bytes)
             .unwrap_or_default(),
-        ..shared.hello.clone()
+        ..shared.hello.borrow().clone()
     };
     send(up, agent_message::Message::Hello(hello)).await
 }

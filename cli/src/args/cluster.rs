@@ -46,6 +46,18 @@ pub enum Cluster {
         #[arg(value_name = "MEMBER")]
         member: u64,
     },
+    /// Replace the operator certificate in use with a new one, valid for 397 days.
+    ///
+    /// After it has expired, run `cloud-controller certify-operator` on a controller's host.
+    RenewCertificate,
+    /// Revoke all operator certificates, and give this client a new one.
+    ///
+    /// Every copy stops working within seconds. With an access key of an admin, no
+    /// certificate stays valid. Access keys are not affected.
+    RevokeCertificates {
+        #[command(flatten)]
+        confirm: super::Confirm,
+    },
     Backup(Backup),
     Restore(Restore),
 }

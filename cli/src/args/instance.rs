@@ -94,6 +94,10 @@ pub struct Launch {
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
 
+    /// Only this host; for operators.
+    #[arg(long, value_name = "NODE", add = complete::names("node"))]
+    pub node: Option<String>,
+
     /// Prefer the emptiest host (spread) or the fullest that fits (pack).
     #[arg(long, value_enum, default_value_t)]
     pub strategy: Strategy,

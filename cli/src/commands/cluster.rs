@@ -2,6 +2,7 @@
 //! `cluster/backup.rs`, and `up/restore.rs`.
 
 mod backup;
+mod certificate;
 
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
@@ -27,6 +28,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             app.output.message(&cluster, |look| view(look, &cluster))
         }
+        Verb::RenewCertificate => certificate::renew(app).await,
+        Verb::RevokeCertificates { confirm } => certificate::revoke(app, confirm).await,
         Verb::Backup(args) => backup::run(app, &args).await,
         Verb::Restore(args) => super::up::restore(app, args).await,
         Verb::Members => {

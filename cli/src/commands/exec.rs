@@ -172,6 +172,15 @@ async fn open_once(
 
 /// What a command says, which needs no input.
 pub(super) async fn ask(client: &Client, instance: &str, command: &[&str]) -> Result<String> {
+    Ok(capture(client, instance, command).await?.1)
+}
+
+/// The exit code and standard output of a command that needs no input.
+pub(super) async fn capture(
+    client: &Client,
+    instance: &str,
+    command: &[&str],
+) -> Result<(u32, String)> {
     let mut open = open(client, instance).await?;
     let command = ExecCommand {
         arguments: command.iter().map(|word| (*word).to_owned()).collect(),
@@ -181,18 +190,18 @@ pub(super) async fn ask(client: &Client, instance: &str, command: &[&str]) -> Re
     let _ = open.to_guest.send(request(Asked::Command(command))).await;
     drop(open.to_guest);
     let mut said = Vec::new();
-    loop {
+    let code = loop {
         let message = open.from_guest.message().await;
         let message = message.map_err(|status| broken(&status))?;
         match message.and_then(|message| message.message) {
             Some(Answer::Output(data)) if said.len() < CHUNK_BYTES => said.extend_from_slice(&data),
-            Some(Answer::Exit(exit)) if exit.reason.is_empty() => break,
+            Some(Answer::Exit(exit)) if exit.reason.is_empty() => break exit.code,
             Some(Answer::Exit(exit)) => return Err(Error::failed(exit.reason)),
             Some(_) => {}
             None => return Err(Error::failed("exec: the command said no end")),
         }
-    }
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    };
+    Ok((code, String::from_utf8_lossy(&said).into_owned()))
 }
 
 /// Prints both outputs until the command has ended, or nobody reads any more (`| head`):

@@ -145,7 +145,7 @@ pub async fn change(app: &App, wish: Wish, args: Change, force: bool) -> Result<
     }
 }
 
-async fn ask(client: &Client, wish: Wish, request: ChangeInstanceRequest) -> Result<Instance> {
+pub async fn ask(client: &Client, wish: Wish, request: ChangeInstanceRequest) -> Result<Instance> {
     let change = |channel| {
         let request = request.clone();
         async move {
@@ -176,6 +176,9 @@ async fn settle(
 
 /// The state as a word with its colour.
 pub fn state_value(instance: &Instance) -> Value {
+    if is_paused(instance) {
+        return Value::new("paused", Tone::Bad);
+    }
     let state = instance.state();
     let word = enum_word(state.as_str_name(), "INSTANCE_STATE");
     let tone = match state {
@@ -191,6 +194,11 @@ pub fn state_value(instance: &Instance) -> Value {
     // A silent host: the guest is believed to run, and the word says so.
     let doubt = state == InstanceState::Running && !instance.node_reachable;
     Value::new(if doubt { format!("{word}?") } else { word }, tone)
+}
+
+/// The API reports a paused VM as running, with a stage of its own.
+pub fn is_paused(instance: &Instance) -> bool {
+    instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
 }
 
 /// The list for people.
@@ -285,6 +293,9 @@ fn details(i: &Instance) -> String {
 }
 
 fn state_line(i: &Instance) -> String {
+    if is_paused(i) {
+        return "paused".to_owned();
+    }
     let mut line = enum_word(i.state().as_str_name(), "INSTANCE_STATE");
     let moving = matches!(i.state(), InstanceState::Pending | InstanceState::Starting);
     if moving && i.stage() != InstanceStage::Unspecified {

@@ -142,6 +142,7 @@ pub fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> 
         labels: args.labels.into_iter().collect(),
         count: args.count,
         zone: args.zone.unwrap_or_default(),
+        node: args.node.unwrap_or_default(),
         strategy: strategy as i32,
         isolation: isolation as i32,
         accelerator: accelerator.to_owned(),
@@ -229,6 +230,7 @@ impl<'a> Stages<'a> {
             InstanceStage::Prepare => self.track.done("prepare"),
             InstanceStage::Boot => self.track.done("boot"),
             InstanceStage::Running => self.track.done("running"),
+            InstanceStage::Paused => self.track.done("paused: its host's disk is full"),
             InstanceStage::Continued => self.track.done("running, instant start"),
         }
     }

@@ -8,7 +8,7 @@ use nube_proto::v1::{
 use super::App;
 use crate::client::Client;
 use crate::error::Result;
-use crate::output::text::{escape, time};
+use crate::output::text::{shell_word, time};
 
 /// Makes a token and says how to use it.
 pub async fn add(
@@ -18,43 +18,41 @@ pub async fn add(
     name: &str,
     ceiling: Option<NodeCeiling>,
 ) -> Result<()> {
+    let token = token(client, role, name, ceiling).await?;
+    app.output.message(&token, |_| view(&token, role))
+}
+
+pub async fn token(
+    client: &Client,
+    role: JoinRole,
+    name: &str,
+    ceiling: Option<NodeCeiling>,
+) -> Result<CreateJoinTokenResponse> {
     let request = CreateJoinTokenRequest {
         request_id: client.request_id(),
         role: role.into(),
         name: name.to_owned(),
         ceiling,
     };
-    let create = |channel| {
-        let request = request.clone();
-        async move {
-            ClusterServiceClient::new(channel)
-                .create_join_token(request)
-                .await
-        }
-    };
-    let token = client.call("make a join token", create).await?;
-    app.output.message(&token, |_| view(&token, role, name))
+    call!(
+        client,
+        "make a join token",
+        ClusterServiceClient.create_join_token(request)
+    )
 }
 
-fn view(token: &CreateJoinTokenResponse, role: JoinRole, name: &str) -> String {
-    let (what, address) = match role {
-        JoinRole::Controller => ("controller", " \\\n    --address HOST:PORT"),
+fn view(token: &CreateJoinTokenResponse, role: JoinRole) -> String {
+    let (what, flag) = match role {
+        JoinRole::Controller => ("controller", " --as-controller"),
         _ => ("host", ""),
     };
-    let controllers: String = token
-        .controllers
-        .iter()
-        .map(|controller| format!(" \\\n    --controller {}", escape(controller)))
-        .collect();
-    let (name, text) = (escape(name), escape(&token.token));
-    let until = time(token.expires_at_ms);
-    // Not among the arguments: every user of the machine can read those.
+    let flags = |controller: &String| format!(" --controller {}", shell_word(controller));
+    let controllers: String = token.controllers.iter().map(flags).collect();
+    let (until, text) = (time(token.expires_at_ms), shell_word(&token.token));
+    // Through the shell's own echo: every user of a machine can read a program's arguments.
     format!(
-        "Run this on the new {what}, once, before {until}:\n  \
-         cloudctl join --dir /var/lib/nube/{name}{address}{controllers} \\\n    \
-         --token -\n\
-         and paste this token there, then press Enter and Ctrl-D:\n  \
-         {text}\n"
+        "Install the package on the new {what}, and run this there as root before {until}:\n\
+         echo {text} | cloudctl join{flag}{controllers} --token -\n"
     )
 }
 
@@ -108,8 +106,8 @@ mod test {
             expires_at_ms: 1_790_000_000_000,
             controllers: vec!["10.0.0.1:7000".into(), "10.0.0.2:7000".into()],
         };
-        let text = view(&token, JoinRole::Controller, "spare");
+        let text = view(&token, JoinRole::Controller);
         crate::golden::check("cluster_add", &text);
-        crate::golden::check("node_add", &view(&token, JoinRole::Agent, "host-1"));
+        crate::golden::check("node_add", &view(&token, JoinRole::Agent));
     }
 }

@@ -43,6 +43,7 @@ mod exec;
 mod explain;
 mod identity;
 pub(crate) mod image;
+mod init;
 mod instance;
 mod instance_type;
 mod join;
@@ -65,6 +66,7 @@ mod ssh;
 mod ssh_key;
 mod status;
 mod subnet;
+mod system;
 mod terminal;
 mod tunnel;
 mod up;
@@ -85,6 +87,7 @@ use crate::output::Output;
 /// The verbs of every day first, then the groups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    Init(args::init::Init),
     Up(args::cloud::Up),
     Down(args::cloud::Down),
     /// Controllers, nodes, instances and the bill so far, on one screen.
@@ -169,7 +172,7 @@ pub enum Command {
     #[command(subcommand, arg_required_else_help = true)]
     Node(args::node::Node),
     /// The controllers: members, add, remove, promote, status, transfer-leader,
-    /// backup, restore.
+    /// renew-certificate, revoke-certificates, backup, restore.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(args::cluster::Cluster),
     /// Clouds that you use: list, use, show, add, remove.
@@ -245,6 +248,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Bill(args) => return bill::run(app, args).await,
         Command::Doctor(args) => return doctor::run(app, &args).await,
         Command::Cp(args) => cp::run(app, args).await?,
+        Command::Init(args) => init::run(app, args).await?,
         Command::Up(args) => up::run(app, args).await?,
         Command::Down(args) => up::down(app, &args).await?,
         Command::Status => status::run(app).await?,

@@ -257,6 +257,9 @@ fn details(n: &Node) -> String {
     fields.add("kernel", &n.kernel_version);
     fields.add("boot id", &n.boot_id);
     fields.add("unknown", n.unknown_resources.join(", "));
+    for problem in &n.problems {
+        fields.add("problem", &problem.cause);
+    }
     fields.add("revision", n.revision.to_string());
     fields.render()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use nube_os::version::release;
 use nube_proto::v1::{Bill, Cluster, Instance, Node};
 use serde_json::json;
 
@@ -25,6 +26,7 @@ pub async fn run(app: &App) -> Result<()> {
         "cluster": value(&cluster)?,
         "nodes": listed?,
         "instances_by_state": states,
+        "to_upgrade": to_upgrade(&cluster, &nodes),
         "bill": {
             "currency": bill.currency,
             "as_of_ms": bill.as_of_ms.to_string(),
@@ -67,10 +69,70 @@ fn view(
         time(bill.as_of_ms)
     );
     format!(
-        "{}\n{}\n{instances}\n{bill}\n",
+        "{}\n{}\n{instances}\n{bill}\n{}",
         cluster::members(look, cluster),
         node::table(look, nodes),
+        upgrade(cluster, nodes),
     )
+}
+
+/// Each controller and agent that runs an older release than another one, or than this
+/// program.
+fn to_upgrade(cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
+    let controllers = cluster.members.iter().map(|member| {
+        // A controller of the first releases knows only its own version.
+        let is_own = member.version.is_empty() && member.id == cluster.answered_by;
+        let version = if is_own {
+            &cluster.version
+        } else {
+            &member.version
+        };
+        (format!("controller {}", member.id), version.as_str())
+    });
+    let agents = nodes
+        .iter()
+        .map(|node| (format!("node {}", node.name), node.agent_version.as_str()));
+    let all: Vec<(String, &str)> = controllers
+        .chain(agents)
+        .filter(|(_, version)| !version.is_empty())
+        .collect();
+    let numbers = |version: &str| -> Vec<u32> {
+        release(version)
+            .split('.')
+            .map(|part| part.parse().unwrap_or(0))
+            .collect()
+    };
+    let versions = all
+        .iter()
+        .map(|(_, version)| *version)
+        .chain([nube_os::version::text()]);
+    let newest = versions.map(numbers).max();
+    let behind = all
+        .iter()
+        .filter(|(_, version)| Some(numbers(version)) < newest);
+    behind
+        .map(|(who, version)| format!("{who} ({version})"))
+        .collect()
+}
+
+fn upgrade(cluster: &Cluster, nodes: &[Node]) -> String {
+    let lines = to_upgrade(cluster, nodes).into_iter();
+    let mut text: String = lines
+        .map(|who| format!("to upgrade: {}\n", escape(&who)))
+        .collect();
+    let supported = cluster
+        .members
+        .iter()
+        .map(|member| member.cluster_version_max);
+    if let Some(next) = supported
+        .max()
+        .filter(|next| *next > cluster.cluster_version)
+    {
+        let now = cluster.cluster_version;
+        text +=
+            &format!("cluster version {now}; {next} follows when every controller supports it\n");
+    }
+    text
 }
 
 #[cfg(test)]

@@ -149,6 +149,16 @@ pub fn enum_word(full: &str, prefix: &str) -> String {
     word.trim_start_matches('_').to_lowercase()
 }
 
+/// The text as one word of a shell's command line, safe to print.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-:".contains(c);
+    match text.chars().all(plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", escape(text).replace('\'', "'\\''")),
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

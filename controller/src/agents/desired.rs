@@ -87,6 +87,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         user_data: user_data.unwrap_or_default().into(),
         ssh_host_private_key: secret::private_text(&secret.ssh_host_key(instance.id)),
         cold: instance.needs.cold == Some(true),
+        requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
     })
 }
 

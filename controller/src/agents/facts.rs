@@ -13,6 +13,10 @@ use nube_types::limits::{INSTANCES_MAX, LABEL_VALUE_BYTES_MAX, REASON_BYTES_MAX}
 use nube_types::{Mib, Name, NodeId, PlacementEpoch, label};
 use tonic::Status;
 
+use super::HostHealth;
+
+/// Problems, their commands and capabilities of one host.
+const LISTED_MAX: usize = 16;
 const DRIVERS_MAX: usize = 8;
 /// Verdicts of one host: an instance may be the target of several load balancers.
 const VERDICTS_MAX: usize = 10_000;
@@ -115,8 +119,35 @@ fn overlay_address(text: &str) -> Result<Option<u32>, Status> {
         .ok_or_else(|| Status::invalid_argument("overlay_address: not a unicast IPv4 address"))
 }
 
-/// A report as a command.
-pub fn report(node: NodeId, report: &Report) -> Result<ReportInstances, Status> {
+/// What a host reports about itself beside its facts, cut to size.
+#[must_use]
+pub fn health_of_host(hello: &Hello) -> HostHealth {
+    let text = |text: &String| cut(text, REASON_BYTES_MAX);
+    let problem = |problem: &v1::HostProblem| v1::HostProblem {
+        check: text(&problem.check),
+        cause: text(&problem.cause),
+        advice: text(&problem.advice),
+        commands: problem.commands.iter().take(LISTED_MAX).map(text).collect(),
+        ..*problem
+    };
+    HostHealth {
+        problems: hello
+            .problems
+            .iter()
+            .take(LISTED_MAX)
+            .map(problem)
+            .collect(),
+        capabilities: hello
+            .capabilities
+            .iter()
+            .take(LISTED_MAX)
+            .map(text)
+            .collect(),
+    }
+}
+
+/// A report as a command for a cluster of this version.
+pub fn report(node: NodeId, report: &Report, version: u32) -> Result<ReportInstances, Status> {
     if report.instances.len() > INSTANCES_MAX {
         return Err(Status::invalid_argument("instances: too many"));
     }
@@ -128,7 +159,7 @@ pub fn report(node: NodeId, report: &Report) -> Result<ReportInstances, Status> 
         observed: report
             .instances
             .iter()
-            .map(observed)
+            .map(|seen| observed(seen, version))
             .collect::<Result<_, _>>()?,
         unknown: report
             .unknown_resources
@@ -139,14 +170,14 @@ pub fn report(node: NodeId, report: &Report) -> Result<ReportInstances, Status> 
     })
 }
 
-fn observed(seen: &ObservedInstance) -> Result<Observed, Status> {
+fn observed(seen: &ObservedInstance, version: u32) -> Result<Observed, Status> {
     let wrong = |field: &str| Status::invalid_argument(format!("instances.{field}: malformed"));
     Ok(Observed {
         instance: seen.instance_id.parse().map_err(|_| wrong("instance_id"))?,
         epoch: PlacementEpoch(seen.placement_epoch),
         applied_generation: seen.applied_generation,
         state: state(seen.state).ok_or_else(|| wrong("state"))?,
-        stage: stage(seen.stage),
+        stage: stage(seen.stage, version),
         reason: cut(&seen.reason, REASON_BYTES_MAX),
         found_dead: seen.found_dead,
         reboot_count: seen.reboot_count,
@@ -211,13 +242,16 @@ fn state(number: i32) -> Option<InstanceState> {
     })
 }
 
-fn stage(number: i32) -> InstanceStage {
+fn stage(number: i32, version: u32) -> InstanceStage {
     match v1::InstanceStage::try_from(number) {
         Ok(v1::InstanceStage::Image) => InstanceStage::Image,
         Ok(v1::InstanceStage::Prepare) => InstanceStage::Prepare,
         Ok(v1::InstanceStage::Boot) => InstanceStage::Boot,
         Ok(v1::InstanceStage::Running) => InstanceStage::Running,
         Ok(v1::InstanceStage::Continued) => InstanceStage::Continued,
+        Ok(v1::InstanceStage::Paused) if version >= nube_state::version::PAUSED => {
+            InstanceStage::Paused
+        }
         _ => InstanceStage::None,
     }
 }

@@ -12,12 +12,14 @@ pub mod service;
 pub mod session;
 pub mod talk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nube_proto::agent::v1::controller_message::Message;
 use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
+use nube_proto::host::{CAPABILITIES, REQUIRES_KVM};
+use nube_scheduler::{Driver, Request};
 use nube_state::Instance;
 use nube_types::NodeId;
 use tokio::sync::mpsc;
@@ -27,6 +29,7 @@ use tonic::Status;
 use attach::{Attached, Waiting};
 use lease::Leases;
 
+use crate::api::placement;
 use crate::reconcile::Silence;
 
 /// Messages that may wait for one agent; a session that is further behind is
@@ -36,6 +39,14 @@ pub const SESSION_QUEUE: usize = 64;
 /// What an agent is sent in its session.
 pub type Down = Result<ControllerMessage, Status>;
 
+/// What an agent reports beside its node's facts. Every controller hears it from the agent
+/// itself, so it needs no log entry.
+#[derive(Debug, Clone, Default)]
+pub struct HostHealth {
+    pub problems: Vec<nube_proto::v1::HostProblem>,
+    pub capabilities: Vec<String>,
+}
+
 /// One live session.
 struct Session {
     /// Tells a newer session of the same node from an older one.
@@ -43,6 +54,8 @@ struct Session {
     /// Requests for streams have a queue of their own. Tenants fill it, and whoever finds
     /// it full waits; in the session's own queue they would end the session.
     streams: mpsc::Sender<Down>,
+    /// Absent before the agent's first message.
+    health: Option<HostHealth>,
 }
 
 struct Registry {
@@ -50,6 +63,8 @@ struct Registry {
     begun: Instant,
     leases: Leases,
     sessions: BTreeMap<NodeId, Session>,
+    /// Those of `sessions` whose host has a problem or lacks a capability.
+    impaired: BTreeSet<NodeId>,
     /// Outlives the session: an agent that restarts is not silent yet. By the
     /// monotonic clock: a jump of the wall clock silences nobody. With it, whether the
     /// state knew the agent that spoke.
@@ -63,6 +78,7 @@ impl Default for Registry {
             begun: Instant::now(),
             leases: Leases::default(),
             sessions: BTreeMap::new(),
+            impaired: BTreeSet::new(),
             heard: BTreeMap::new(),
             opened: 0,
         }
@@ -86,7 +102,14 @@ impl Agents {
         self.with(|registry| {
             registry.opened += 1;
             let number = registry.opened;
-            registry.sessions.insert(node, Session { number, streams });
+            registry.sessions.insert(
+                node,
+                Session {
+                    number,
+                    streams,
+                    health: None,
+                },
+            );
             number
         })
     }
@@ -99,6 +122,7 @@ impl Agents {
                 .is_some_and(|session| session.number == number)
             {
                 registry.sessions.remove(&node);
+                registry.impaired.remove(&node);
             }
         });
     }
@@ -113,6 +137,48 @@ impl Agents {
                 registry.heard.insert(node, (Instant::now(), is_known));
             }
         });
+    }
+
+    fn set_health(&self, node: NodeId, number: u64, health: HostHealth) {
+        self.with(|registry| {
+            let session = registry.sessions.get_mut(&node);
+            let Some(session) = session.filter(|session| session.number == number) else {
+                return;
+            };
+            let has = |name: &&str| health.capabilities.iter().any(|has| has == name);
+            match health.problems.is_empty() && CAPABILITIES.iter().all(has) {
+                true => registry.impaired.remove(&node),
+                false => registry.impaired.insert(node),
+            };
+            session.health = Some(health);
+        });
+    }
+
+    /// Empty if the agent is not connected to this controller.
+    #[must_use]
+    pub fn health(&self, node: NodeId) -> HostHealth {
+        let health = self.with(|registry| registry.sessions.get(&node)?.health.clone());
+        health.unwrap_or_default()
+    }
+
+    /// The hosts that get such an instance only if no other fits: those that cannot start
+    /// it, and those whose agent is too old to protect it.
+    #[must_use]
+    pub fn to_avoid(&self, request: &Request) -> Vec<NodeId> {
+        let is_container = request.driver == Driver::Container;
+        let needs_kvm = !is_container && placement::needs(request).requires_kvm();
+        let is_avoided = |health: &HostHealth| {
+            let mut problems = health.problems.iter();
+            problems.any(|problem| problem.avoided && problem.stops(is_container))
+                || needs_kvm && !health.capabilities.iter().any(|has| has == REQUIRES_KVM)
+        };
+        self.with(|registry| {
+            let health = |node: &NodeId| registry.sessions.get(node)?.health.as_ref();
+            let impaired = registry.impaired.iter().copied();
+            impaired
+                .filter(|node| health(node).is_some_and(is_avoided))
+                .collect()
+        })
     }
 
     /// The leases, and what time it is for them. Keep it short: all sessions wait.

@@ -90,6 +90,13 @@ impl Session {
         let mut event = Event::Look;
         loop {
             check_current(&cell.views.now(), self.node, self.installation)?;
+            if let Event::Said(said) = &event
+                && let Some(nube_proto::agent::v1::agent_message::Message::Hello(hello)) =
+                    &said.message
+            {
+                let health = super::facts::health_of_host(hello);
+                cell.agents.set_health(self.node, number, health);
+            }
             let Some(outputs) = self.handle(&mut talk, event) else {
                 return Ok(());
             };

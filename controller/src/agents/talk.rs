@@ -317,7 +317,8 @@ impl Talk {
             return Ok(());
         }
         if let Some(report) = self.waiting.take() {
-            let command = Command::ReportInstances(facts::report(self.node, &report)?);
+            let version = nube_state::version::of(sight.state);
+            let command = Command::ReportInstances(facts::report(self.node, &report, version)?);
             self.under_way = Some(UnderWay::Report {
                 agent_epoch: report.agent_epoch,
                 sequence: report.sequence,

@@ -79,6 +79,7 @@ fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
         joining: row.removed_at.is_none() && member.is_none(),
         leaving: row.removed_at.is_some(),
         agent_address: row.agent_address.clone().unwrap_or_default(),
+        ..v1::Member::default()
     }
 }
 
@@ -175,6 +176,24 @@ impl ClusterService for Service {
         }))
     }
 
+    async fn renew_operator_certificate(
+        &self,
+        request: Request<v1::RenewOperatorCertificateRequest>,
+    ) -> Result<Response<v1::RenewOperatorCertificateResponse>, Status> {
+        super::operator::renew(&self.0, request)
+            .await
+            .map(Response::new)
+    }
+
+    async fn revoke_operator_certificates(
+        &self,
+        request: Request<v1::RevokeOperatorCertificatesRequest>,
+    ) -> Result<Response<v1::RevokeOperatorCertificatesResponse>, Status> {
+        super::operator::revoke(&self.0, request)
+            .await
+            .map(Response::new)
+    }
+
     async fn promote_member(
         &self,
         request: Request<v1::ChangeMemberRequest>,
@@ -253,10 +272,20 @@ impl ClusterService for Service {
                 .count();
             u32::try_from(found).unwrap_or(u32::MAX)
         };
+        let members = members(&state, &raft, &self.0.config);
+        let with_version = |member: v1::Member| {
+            let known = self.0.versions.of(member.id);
+            v1::Member {
+                version: known.version,
+                cluster_version_max: known.cluster_version_max,
+                ..member
+            }
+        };
         let nodes_ready = state.hosts().filter(|node| node.reachable).count();
         Ok(Response::new(v1::Cluster {
             id: self.0.config.cluster_id.clone(),
-            members: members(&state, &raft, &self.0.config),
+            members: members.into_iter().map(with_version).collect(),
+            cluster_version: nube_state::version::of(&state),
             leader_id: raft.leader.unwrap_or_default(),
             term: raft.term,
             commit_index: raft.commit,
@@ -268,7 +297,7 @@ impl ClusterService for Service {
             instances: count(|state| state != InstanceState::Deleted),
             instances_running: count(|state| state == InstanceState::Running),
             answered_by: self.0.config.id,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: nube_os::version::text().to_owned(),
             projects: u32::try_from(state.projects.len()).unwrap_or(u32::MAX),
             watchers: u32::try_from(self.0.watchers.taken()).unwrap_or(u32::MAX),
         }))

@@ -148,6 +148,7 @@ fn stage(stage: InstanceStage) -> v1::InstanceStage {
         InstanceStage::Boot => v1::InstanceStage::Boot,
         InstanceStage::Running => v1::InstanceStage::Running,
         InstanceStage::Continued => v1::InstanceStage::Continued,
+        InstanceStage::Paused => v1::InstanceStage::Paused,
     }
 }
 
@@ -281,6 +282,9 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         fence_epoch: node.fence_epoch,
         fenced: node.fenced,
         evictions: used.evictions,
+        // Not in the state: the node service adds them.
+        problems: Vec::new(),
+        capabilities: Vec::new(),
         overlay_address: facts
             .overlay_address
             .map(|address| std::net::Ipv4Addr::from(address).to_string())

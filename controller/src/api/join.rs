@@ -64,12 +64,20 @@ impl JoinService for Service {
 }
 
 /// Who may carry on: the current installation of each host, and the members of the cell.
-/// People's certificates are made by people.
+/// Operators renew theirs with `ClusterService`.
 fn may_renew(state: &State, raft: &nube_consensus::Status, caller: &Identity) -> bool {
     match caller.role {
         Role::Agent => {
-            let node = caller.name.parse::<NodeId>();
-            node.is_ok_and(|node| trust::is_current(state, node, caller.installation))
+            let Ok(node) = caller.name.parse::<NodeId>() else {
+                return false;
+            };
+            // A host that was alive after this certificate ended has a newer one.
+            let seen_s = state
+                .nodes
+                .get(&node)
+                .map_or(0, |node| node.last_seen.seconds());
+            let is_superseded = seen_s > caller.expires_s.saturating_add(nube_tls::life::SLACK_S);
+            trust::is_current(state, node, caller.installation) && !is_superseded
         }
         Role::Controller => caller.name.parse().is_ok_and(|id| raft.is_member(id)),
         Role::Operator => false,
@@ -98,6 +106,7 @@ mod test {
                 role,
                 name,
                 installation: 0,
+                expires_s: u64::MAX,
             };
             may_renew(&State::default(), &raft, &caller)
         };

@@ -3,7 +3,7 @@
 //! again: nothing is oversubscribed, and nobody else is blocked meanwhile.
 
 use nube_proto::v1;
-use nube_scheduler::{Accelerator, Decision, Isolation, Strategy};
+use nube_scheduler::{Accelerator, Decision, Fleet, Isolation, Strategy};
 use nube_state::command::{LaunchInstances, NewInstance};
 use nube_state::instance::resize;
 use nube_state::{
@@ -42,6 +42,8 @@ pub struct Wish {
     user_data_sealed: Vec<u8>,
     labels: Labels,
     placement: nube_scheduler::Request,
+    /// The only host to consider.
+    node: Option<NodeId>,
     if_revision: Option<u64>,
     on_host_failure: HostFailurePolicy,
     cold: bool,
@@ -163,12 +165,23 @@ pub fn check(
         user_data_sealed,
         labels,
         placement,
+        node: node(state, caller, &request.node)?,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
         on_host_failure,
         cold: request.cold,
         port: port(state, project, request)?,
         sees_hosts: caller.sees_hosts(),
     })
+}
+
+fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, Status> {
+    match named {
+        "" => Ok(None),
+        _ if !caller.sees_hosts() => Err(status::forbidden(
+            "node: choosing a host needs a role in the cluster; leave it out, or name a zone",
+        )),
+        _ => Ok(Some(resolve::node(state, named)?.facts.id)),
+    }
 }
 
 /// The type of that name, with the disk that the image needs; without a name the smallest
@@ -334,21 +347,19 @@ const JUDGED_MAX: usize = 20_000;
 /// Chooses hosts on a view. Nothing stays reserved: apply does that.
 pub fn place(cell: &Cell, state: &State, wish: &Wish) -> Placed {
     let mut kept = cell.hosts.at(state);
-    let (fleet, request) = (&mut kept.fleet, &wish.placement);
+    let mut only = wish.node.map(|id| Fleet::new(kept.fleet.host(id).cloned()));
+    let (fleet, request) = (only.as_mut().unwrap_or(&mut kept.fleet), &wish.placement);
+    let avoid = cell.agents.to_avoid(request);
     let judged = fleet.hosts().len().saturating_mul(wish.names.len());
     let mut chosen: Vec<(NodeId, Explanation)> = Vec::with_capacity(wish.names.len());
     let mut refusal = None;
     fleet.start_group();
     for _ in &wish.names {
-        let Some((id, score)) = fleet.place(request) else {
+        let best = placement::choose(state, fleet, request, &avoid, judged <= JUDGED_MAX);
+        let Some((id, why)) = best else {
             let (decision, hosts) = (fleet.explain(request), fleet.hosts().len());
             refusal = Some(refuse(&decision, hosts, wish, chosen.len()));
             break;
-        };
-        let why = if judged <= JUDGED_MAX {
-            placement::explanation(state, request, &fleet.explain(request))
-        } else {
-            placement::winner(state, request, id, score.total())
         };
         fleet.reserve(id, request);
         chosen.push((id, why));

@@ -22,6 +22,7 @@ pub mod load_balancer;
 pub mod mutate;
 pub mod network;
 pub mod node;
+mod operator;
 pub mod page;
 pub mod path;
 pub mod placement;

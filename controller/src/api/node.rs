@@ -16,12 +16,21 @@ use crate::cell::SharedCell;
 /// Handlers.
 pub struct Service(pub SharedCell);
 
-fn show(state: &State, reference: &str) -> Result<Response<v1::Node>, Status> {
-    let node = resolve::node(state, reference)?;
-    Ok(Response::new(convert::node(state, node)))
-}
-
 impl Service {
+    fn show(&self, state: &State, reference: &str) -> Result<Response<v1::Node>, Status> {
+        let node = resolve::node(state, reference)?;
+        Ok(Response::new(self.with_health(state, node)))
+    }
+
+    fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
+        let health = self.0.agents.health(node.facts.id);
+        v1::Node {
+            problems: health.problems,
+            capabilities: health.capabilities,
+            ..convert::node(state, node)
+        }
+    }
+
     async fn set_drained(
         &self,
         request: Request<v1::ChangeNodeRequest>,
@@ -33,7 +42,7 @@ impl Service {
             Ok(Command::SetNodeDrained(id, drained))
         };
         let done = mutate(&self.0, &change, &permit, set).await?;
-        show(&done.state, &change.node)
+        self.show(&done.state, &change.node)
     }
 }
 
@@ -44,8 +53,7 @@ impl NodeService for Service {
         request: Request<v1::GetNodeRequest>,
     ) -> Result<Response<v1::Node>, Status> {
         let state = self.0.read().await?;
-        let node = resolve::node(&state, &request.get_ref().node)?;
-        Ok(Response::new(convert::node(&state, node)))
+        self.show(&state, &request.get_ref().node)
     }
 
     async fn list_nodes(
@@ -62,7 +70,7 @@ impl NodeService for Service {
         )?;
         let nodes = page
             .into_iter()
-            .map(|node| convert::node(&state, node))
+            .map(|node| self.with_health(&state, node))
             .collect();
         let revision = state.index;
         Ok(Response::new(v1::ListNodesResponse {
@@ -118,6 +126,6 @@ impl NodeService for Service {
             }))
         };
         let done = mutate(&self.0, &change, &permit, set).await?;
-        show(&done.state, &change.node)
+        self.show(&done.state, &change.node)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use nube_proto::v1;
 use nube_scheduler::{
-    Accelerator, Decision, Driver, DriverSet, Host, Isolation, Request, Strategy, Verdict,
+    Accelerator, Decision, Driver, DriverSet, Fleet, Host, Isolation, Request, Strategy, Verdict,
 };
 use nube_state::{Explanation, HostNeeds, HostVerdict, Image, Instance, State};
 use nube_types::NodeId;
@@ -105,6 +105,25 @@ pub fn asked(state: &State, instance: &Instance) -> Request {
             _ => Strategy::Spread,
         },
     }
+}
+
+/// The best host and why, among those to `avoid` only if no other fits. Without
+/// `in_full` only the winner is explained.
+pub fn choose(
+    state: &State,
+    fleet: &mut Fleet,
+    request: &Request,
+    avoid: &[NodeId],
+    in_full: bool,
+) -> Option<(NodeId, Explanation)> {
+    let best = |fleet: &Fleet| {
+        let (id, score) = fleet.place(request)?;
+        Some(match in_full {
+            true => (id, explanation(state, request, &fleet.explain(request))),
+            false => (id, winner(state, request, id, score.total())),
+        })
+    };
+    fleet.without(avoid, best).or_else(|| best(fleet))
 }
 
 /// The scheduler's answer as it is kept: the winner, the next best, and some of

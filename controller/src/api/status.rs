@@ -171,6 +171,7 @@ pub fn from_propose(error: &propose::Error) -> Status {
             error.to_string(),
             ErrorDetails::new(),
         ),
+        propose::Error::TooNew(_) => precondition("UPGRADE_PENDING", error.to_string()),
         propose::Error::NoLeader => unavailable(error),
         propose::Error::Refused(ProposeError::StorageFull) => {
             full("the controllers' disk is full; nothing was changed".to_owned())

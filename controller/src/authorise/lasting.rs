@@ -40,8 +40,9 @@ impl Caller {
             return false;
         }
         let Some(id) = self.access_key else {
-            // The caller has a certificate, and the connection ends when that expires.
-            return true;
+            // The connection ends when the certificate expires.
+            let is_valid = |number| nube_state::operator::is_valid(state, number);
+            return self.certificate.is_none_or(is_valid);
         };
         let key = state.access_keys.get(&id);
         let rights = key.and_then(|key| nube_state::access_key::rights(state, key));

@@ -26,6 +26,9 @@ use crate::observe;
 const REST_BYTES_MAX: usize = 64 << 10;
 const REST_WAIT: Duration = Duration::from_secs(2);
 
+/// All that an expired certificate may call.
+const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
+
 /// Wraps services.
 #[derive(Clone)]
 pub struct Authorise(pub SharedCell);
@@ -176,8 +179,14 @@ impl Asked {
 }
 
 async fn decide(cell: &Cell, asked: Asked) -> Result<Passed, Status> {
-    let (_, rule) = asked.rule.ok_or_else(|| Denied::NoMethod.status())?;
+    let (path, rule) = asked.rule.ok_or_else(|| Denied::NoMethod.status())?;
     let (rates, credentials) = (&cell.rates, &asked.credentials);
+    if let Credentials::Certificate(identity) = credentials
+        && identity.is_expired()
+        && path != RENEWAL
+    {
+        return Err(status::unauthenticated("this certificate has expired"));
+    }
     let by_address = || match credentials {
         Credentials::Certificate(_) => Ok(()),
         _ => rates.of_address(asked.source.as_deref()),

@@ -26,6 +26,9 @@ use crate::clock;
 /// certificates have: the clock is looked at this often.
 const CLOCK_LOOK: Duration = Duration::from_secs(60);
 
+/// Enough for an agent to renew its expired certificate.
+const LATE_RENEWAL_S: u64 = 15;
+
 /// What a request can know of the connection it came by. Every request carries
 /// one, in `TlsConnectInfo<Connection>`.
 #[derive(Clone)]
@@ -81,10 +84,16 @@ impl Connection {
         self.0.closed.cancel();
     }
 
-    /// It ends when this certificate (DER) does.
+    /// It ends when this certificate (DER) does, or soon if that has expired already.
     pub(super) fn ends_with(&self, certificate: &[u8]) {
         if let Ok(life) = Life::of(certificate) {
-            let _ = self.0.expires_s.set(life.expires_s);
+            let now_s = clock::wall().seconds();
+            let end_s = if life.expires_s < now_s {
+                now_s + LATE_RENEWAL_S
+            } else {
+                life.expires_s
+            };
+            self.0.expires_s.get_or_init(|| end_s);
         }
     }
 }

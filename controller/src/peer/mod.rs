@@ -4,3 +4,4 @@
 pub mod directory;
 pub mod service;
 pub mod transport;
+pub mod versions;

@@ -5,9 +5,9 @@ use futures::StreamExt;
 use nube_consensus::PeerHello;
 use nube_proto::peer::v1::peer_service_server::PeerService;
 use nube_proto::peer::v1::{
-    FetchFileRequest, FileChunk, InstallSnapshotResponse, KeepFileRequest, KeepFileResponse,
-    PeerMessages, PeerMessagesEnd, ProposeRequest, ProposeResponse, ReadClockRequest,
-    ReadClockResponse, SnapshotChunk,
+    FetchFileRequest, FileChunk, GetVersionRequest, GetVersionResponse, InstallSnapshotResponse,
+    KeepFileRequest, KeepFileResponse, PeerMessages, PeerMessagesEnd, ProposeRequest,
+    ProposeResponse, ReadClockRequest, ReadClockResponse, SnapshotChunk,
 };
 use nube_state::{Blob, codec};
 use tonic::{Request, Response, Status, Streaming};
@@ -128,6 +128,14 @@ impl PeerService for Service {
         self.check_removed(member_of(&request)?)?;
         let wall_ms = clock::wall().0;
         Ok(Response::new(ReadClockResponse { wall_ms }))
+    }
+
+    async fn get_version(
+        &self,
+        request: Request<GetVersionRequest>,
+    ) -> Result<Response<GetVersionResponse>, Status> {
+        self.check_removed(member_of(&request)?)?;
+        Ok(Response::new(super::versions::own()))
     }
 
     async fn fetch_file(

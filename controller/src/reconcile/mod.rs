@@ -49,6 +49,9 @@ pub struct Look<'a> {
     pub with_seen: bool,
     /// For new places.
     pub hosts: &'a Hosts,
+    pub avoid: replace::Avoid<'a>,
+    /// The highest cluster version that every controller is known to support.
+    pub version: u32,
 }
 
 /// All that the leader decides in one round, in the order in which it is to be
@@ -66,7 +69,8 @@ pub fn round(
     commands.extend(hash_check::due(look.state));
     commands.extend(node::plan(look));
     commands.extend(replace::fences(look.state, fence));
-    commands.extend(replace::replacements(look.state, look.hosts));
+    commands.extend(replace::replacements(look.state, look.hosts, look.avoid));
+    commands.extend(cluster::raise(look.state, look.version));
     commands
 }
 
@@ -101,6 +105,8 @@ pub async fn run(cell: SharedCell) {
             leading_ms,
             with_seen,
             hosts: &cell.hosts,
+            avoid: &|request| cell.agents.to_avoid(request),
+            version: cell.versions.common(&state, &status),
         };
         let mut fence = |node, fence_epoch| {
             let agents = &cell.agents;

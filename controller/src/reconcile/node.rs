@@ -128,6 +128,8 @@ mod test {
                 leading_ms,
                 with_seen: false,
                 hosts: &Hosts::default(),
+                avoid: &|_| Vec::new(),
+                version: nube_state::version::MAX,
             })
         };
         let silent = silent_for(UNREACHABLE, true);
@@ -166,6 +168,8 @@ mod test {
                 leading_ms: 0,
                 with_seen: false,
                 hosts: &Hosts::default(),
+                avoid: &|_| Vec::new(),
+                version: nube_state::version::MAX,
             });
             match commands.as_slice() {
                 [Command::SetNodeReachable(change)] if change.reachable => change.last_seen,
@@ -186,6 +190,8 @@ mod test {
                 leading_ms: u64::MAX,
                 with_seen: false,
                 hosts: &Hosts::default(),
+                avoid: &|_| Vec::new(),
+                version: nube_state::version::MAX,
             };
             let first = InitCluster {
                 cluster_id: [1; 16],

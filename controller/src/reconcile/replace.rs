@@ -39,10 +39,13 @@ pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) 
     state.nodes.iter().filter(lost).filter_map(fence).collect()
 }
 
+/// The hosts that a request goes to only if no other fits.
+pub type Avoid<'a> = &'a (dyn Fn(&Request) -> Vec<NodeId> + Sync);
+
 /// A new place for each instance of a fenced host that finds one. Those that do
 /// not are asked for again in the next round; what they say of themselves was
 /// written with the fence.
-pub fn replacements(state: &State, hosts: &Hosts) -> Vec<Command> {
+pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Command> {
     let fenced = state.nodes.iter().filter(|node| node.fenced);
     let waiting = fenced.flat_map(|node| state.instances_on(node.facts.id));
     let mut waiting = waiting.filter(|instance| is_wanted(instance)).peekable();
@@ -56,15 +59,12 @@ pub fn replacements(state: &State, hosts: &Hosts) -> Vec<Command> {
     for instance in waiting {
         let request = placement::asked(state, instance);
         fleet.start_group();
-        let Some((to, score)) = fleet.place(&request) else {
+        let in_full = fleet.hosts().len() <= JUDGED_MAX;
+        let best = placement::choose(state, fleet, &request, &avoid(&request), in_full);
+        let Some((to, why)) = best else {
             let (name, size) = (&instance.name, &instance.instance_type);
             tracing::debug!("no host can take {name} ({size}) in place of a lost one");
             continue;
-        };
-        let why = if fleet.hosts().len() <= JUDGED_MAX {
-            placement::explanation(state, &request, &fleet.explain(&request))
-        } else {
-            placement::winner(state, &request, to, score.total())
         };
         fleet.reserve(to, &request);
         placed.push((to, request));

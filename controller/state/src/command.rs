@@ -24,12 +24,14 @@ use crate::instance::resize::ResizeInstance;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
 use crate::member::{RegisterMembers, RemoveMember};
 use crate::node::NodeFacts;
+use crate::operator::RevokeOperatorCertificates;
 use crate::outcome::{Outcome, Refusal};
 use crate::project::Quota;
 use crate::snapshot::CreateSnapshot;
 use crate::state::State;
 use crate::trust::RemoveNode;
 use crate::upload::NoteUpload;
+use crate::version::RaiseClusterVersion;
 
 pub use instances::{
     ChangeInstance, LaunchInstances, NewInstance, Observed, ReportInstances, Wish,
@@ -42,7 +44,7 @@ pub use networks::{
 pub use tenancy::{CreateAccessKey, CreatePrincipal, CreateProject, SetProjectIsolation, SetRole};
 
 /// The highest number of a [`Command`].
-pub const COMMAND_MAX: u64 = 59;
+pub const COMMAND_MAX: u64 = 61;
 
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -269,6 +271,12 @@ pub enum Command {
     /// All or none: refused while one of them is used.
     #[n(59)]
     DeleteImageVersions(#[n(0)] DeleteImageVersions),
+    /// Proposed by the leader once every controller supports the version.
+    #[n(60)]
+    RaiseClusterVersion(#[n(0)] RaiseClusterVersion),
+    /// All that were issued so far, except the caller's.
+    #[n(61)]
+    RevokeOperatorCertificates(#[n(0)] RevokeOperatorCertificates),
 }
 
 /// A command whose own file says all of it.
@@ -289,6 +297,8 @@ impl Command {
             Self::NoteExec(command) => command,
             Self::OfferImage(command) => command,
             Self::DeleteImageVersions(command) => command,
+            Self::RaiseClusterVersion(command) => command,
+            Self::RevokeOperatorCertificates(command) => command,
             _ => return None,
         })
     }

@@ -131,12 +131,16 @@ pub(crate) struct Note {
 
 /// An instance's state changed, for an owner or a host.
 pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    if before.is_some_and(|before| before.state == instance.state) {
+    let word = |instance: &Instance| match instance.is_paused() {
+        true => "paused",
+        false => instance.state.word(),
+    };
+    if before.is_some_and(|before| word(before) == word(instance)) {
         return;
     }
     let mut detail = match before {
         None => format!("placed on {}", host_name(state, instance)),
-        Some(before) => format!("{} → {}", before.state.word(), instance.state.word()),
+        Some(before) => format!("{} → {}", word(before), word(instance)),
     };
     if !instance.reason.is_empty() {
         detail = format!("{detail}: {}", instance.reason);

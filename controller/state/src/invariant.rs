@@ -202,7 +202,8 @@ fn usage(state: &State, found: &mut Vec<String>) {
         }
     }
     for instance in state.instances.iter() {
-        if instance.state == InstanceState::Running && !instance.is_metered(state) {
+        let runs = instance.state == InstanceState::Running && !instance.is_paused();
+        if runs && !instance.is_metered(state) {
             found.push(format!("D2: {} runs and is not metered", instance.id));
         }
     }
@@ -222,7 +223,7 @@ fn is_billable(state: &State, subject: Subject) -> bool {
     match subject {
         Subject::Instance(_) => instance.is_some_and(|instance| {
             let wished = instance.desired == DesiredState::Running;
-            wished && instance.state == InstanceState::Running
+            wished && instance.state == InstanceState::Running && !instance.is_paused()
         }),
         Subject::Disk(_) => {
             instance.is_some_and(|instance| instance.desired != DesiredState::Deleted)

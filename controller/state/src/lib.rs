@@ -37,6 +37,7 @@ pub mod member;
 pub mod network;
 pub mod node;
 pub mod noun;
+pub mod operator;
 pub mod outcome;
 pub mod overlay;
 pub mod placement;
@@ -55,6 +56,7 @@ pub mod traffic;
 pub mod trust;
 pub mod upload;
 pub mod usage;
+pub mod version;
 pub mod watched;
 
 pub use access_key::AccessKey;

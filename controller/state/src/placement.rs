@@ -30,6 +30,13 @@ pub struct HostNeeds {
     pub cold: Option<bool>,
 }
 
+impl HostNeeds {
+    #[must_use]
+    pub fn requires_kvm(&self) -> bool {
+        self.accelerator == Some(Accelerator::Kvm) || self.isolation > Some(Isolation::None)
+    }
+}
+
 /// The scheduler's answer for one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Explanation {

@@ -38,6 +38,11 @@ pub struct Cluster {
     /// cell that began by itself.
     #[n(3)]
     pub restored_at: Option<u64>,
+    /// See `version.rs`; absent for version 0.
+    #[n(4)]
+    pub version: Option<u32>,
+    #[n(5)]
+    pub revoked_operators: Option<crate::operator::Revoked>,
 }
 
 /// Indexes over the tables.
@@ -272,6 +277,8 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         created_at: state.time,
         default_project: command.project,
         restored_at: None,
+        version: None,
+        revoked_operators: None,
     });
     state.prices = if command.network_prices {
         PriceBook::complete(state.time)

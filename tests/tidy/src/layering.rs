@@ -89,7 +89,7 @@ pub const ROOMS: &[Room] = &[
     },
     Room {
         package: "nube-proto",
-        may_know: &["nube-types"],
+        may_know: &["nube-types", "nube-os"],
         must_not_reach: NO_REPLICA,
     },
     Room {
@@ -112,6 +112,7 @@ pub const ROOMS: &[Room] = &[
     Room {
         package: "nube-controller",
         may_know: &[
+            "nube-os",
             "nube-types",
             "nube-proto",
             "nube-tls",

@@ -20,7 +20,10 @@ use crate::host::accelerator::Accelerator;
 
 /// The machine type is fixed, so that a guest sees the same hardware after an upgrade
 /// of QEMU, and can move between hosts with different versions.
-const MACHINE: &str = "pc-q35-7.2,usb=off,vmport=off,dump-guest-core=off";
+pub const MACHINE_TYPE: &str = "pc-q35-7.2";
+const MACHINE_OPTIONS: &str = "usb=off,vmport=off,dump-guest-core=off";
+/// x86-64-v2, which RHEL 9 and its relatives need. AVX would make emulation slower.
+const EMULATED_CPU: &str = "qemu64,+cx16,+lahf-lm,+popcnt,+ssse3,+sse4.1,+sse4.2";
 /// Free PCI slots for disks and ports that are added while the guest runs.
 const SPARE_ROOT_PORTS: u32 = 4;
 /// QEMU's seccomp filter. It forbids system calls that a guest's machine never needs.
@@ -40,6 +43,8 @@ pub const GUEST_AGENT: &str = "guest-agent";
 pub struct Descriptors {
     /// The tap device of the guest's network port.
     pub tap: RawFd,
+    /// `/dev/vhost-net`, for KVM guests on hosts that have it.
+    pub vhost: Option<RawFd>,
     /// The disk of the image, open for reading only.
     pub base: RawFd,
     /// The guest's own disk, which contains the differences to the image.
@@ -89,7 +94,7 @@ pub fn arguments(
     machine(&mut line, spec, accelerator);
     firmware(&mut line, descriptors.uefi);
     disks(&mut line, spec, descriptors);
-    network(&mut line, spec, descriptors.tap);
+    network(&mut line, spec, descriptors);
     for number in 0..SPARE_ROOT_PORTS {
         let chassis = number + 1;
         line.pair(
@@ -119,16 +124,18 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator) {
     let uuid = uuid_of(spec);
     line.pair("-name", format!("guest={},debug-threads=on", spec.instance));
     line.pair("-uuid", uuid.as_str());
-    line.pair("-machine", MACHINE);
+    line.pair("-machine", format!("{MACHINE_TYPE},{MACHINE_OPTIONS}"));
     match accelerator {
         Accelerator::Kvm => {
             line.pair("-accel", "kvm");
             line.pair("-cpu", "host");
+            // Missed timer ticks are dropped, not replayed: guests keep time by kvmclock.
+            line.pair("-global", "kvm-pit.lost_tick_policy=discard");
         }
         Accelerator::Tcg => {
             let mib = translation_mib(spec.memory_mib);
             line.pair("-accel", format!("tcg,thread=multi,tb-size={mib}"));
-            line.pair("-cpu", "qemu64");
+            line.pair("-cpu", EMULATED_CPU);
         }
     }
     let cores = spec.vcpus;
@@ -140,7 +147,8 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator) {
     line.one("-no-user-config");
     line.one("-nodefaults");
     line.pair("-display", "none");
-    line.pair("-rtc", "base=utc");
+    // Guests that count RTC ticks get the missed ones back.
+    line.pair("-rtc", "base=utc,driftfix=slew");
     line.pair("-sandbox", SANDBOX);
     // By this serial number cloud-init decides where to look: for its seed volume or,
     // if the number equals the UUID, for EC2's metadata service.
@@ -251,10 +259,14 @@ fn disks(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
     }
 }
 
-fn network(line: &mut Line, spec: &GuestSpec, tap: RawFd) {
+fn network(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
     let [a, b, c, d, e, f] = spec.port.mac;
     let mtu = spec.port.mtu;
-    line.pair("-netdev", format!("tap,id=port0,fd={tap}"));
+    let vhost = descriptors
+        .vhost
+        .map(|fd| format!(",vhost=on,vhostfd={fd}"));
+    let (tap, vhost) = (descriptors.tap, vhost.unwrap_or_default());
+    line.pair("-netdev", format!("tap,id=port0,fd={tap}{vhost}"));
     line.pair(
         "-device",
         format!(

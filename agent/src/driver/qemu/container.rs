@@ -6,11 +6,12 @@ use std::io::{self, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
+use super::inherited::Inherited;
 use super::jail::View;
 use super::record::{Directory, Record};
 use super::serial::kept::Kept;
 use super::spawn::Launch;
-use super::start::{Inherited, fault, fencer};
+use super::start::{fault, fencer};
 use super::{QemuDriver, seed, socket};
 use crate::container::spaces::{self, Spaces};
 use crate::container::view::Share;

@@ -22,8 +22,9 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::guest_agent::{self, GuestAgent, command};
+use super::inherited::Inherited;
 use super::record::Record;
-use super::start::{Inherited, fault};
+use super::start::fault;
 use super::{QemuDriver, complaints, seed};
 use crate::container::exec::{Order, SUBCOMMAND};
 use crate::container::{self, spaces};

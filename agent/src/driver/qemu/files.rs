@@ -12,8 +12,9 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 
 use super::exec::keep_open;
+use super::inherited::Inherited;
 use super::record::Record;
-use super::start::{Inherited, fault};
+use super::start::fault;
 use super::{QemuDriver, guest_agent, seed};
 use crate::container::files::{Order, SUBCOMMAND};
 use crate::driver::exec::{Failed, Running};

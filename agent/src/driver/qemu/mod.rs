@@ -17,6 +17,7 @@
 
 mod archive;
 mod child;
+mod clock;
 mod command_line;
 mod complaints;
 mod container;
@@ -26,11 +27,13 @@ mod files;
 mod grow;
 #[doc(hidden)]
 pub mod guest_agent;
+mod inherited;
 pub(crate) mod jail;
 mod moment;
 #[doc(hidden)]
 pub mod nursery;
 pub(crate) mod overlay;
+mod pause;
 mod prepare;
 #[doc(hidden)]
 pub mod probe;
@@ -46,7 +49,7 @@ mod start;
 mod uefi;
 mod watch;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::future::Future;
 use std::io;
@@ -66,6 +69,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use self::command_line::MACHINE_TYPE;
 use self::moment::{Moments, Workshop};
 use self::record::{Directory, Record};
 use self::serial::port::Port;
@@ -75,6 +79,7 @@ use super::{
     Console, DiskCopy, Driver, DriverError, GuestEnded, GuestSpec, ImageFiles, MakeRoom, Recovered,
     Run,
 };
+use crate::health::starts::Starts;
 use crate::host::accelerator::Accelerator;
 use crate::host::cgroup::Cgroups;
 use crate::host::knock::knock;
@@ -99,8 +104,8 @@ pub struct QemuConfig {
     pub instances_dir: PathBuf,
     /// Path of the program, for example `/usr/bin/qemu-system-x86_64`.
     pub qemu: PathBuf,
-    /// Found out at the start of the agent, or set by the operator.
-    pub accelerator: Accelerator,
+    /// Changes from emulation to KVM when a repeated probe succeeds.
+    pub accelerator: tokio::sync::watch::Receiver<Accelerator>,
     /// First of `uid::UIDS_PER_HOST` uids that belong to this agent alone.
     pub uid_base: u32,
     /// The network namespace that stands for the host where several hosts are emulated
@@ -111,6 +116,12 @@ pub struct QemuConfig {
     pub closed: Vec<Ipv4Prefix>,
     /// How leased guests are ended in time. Without this, no leased guest can start.
     pub fence: Option<Fence>,
+}
+
+impl QemuConfig {
+    fn accelerator(&self) -> Accelerator {
+        *self.accelerator.borrow()
+    }
 }
 
 /// How the fencer is started, which ends a leased guest when the lease has ended.
@@ -136,6 +147,8 @@ pub struct QemuDriver {
     slots: Mutex<HashMap<InstanceId, Arc<tokio::sync::Mutex<Slot>>>>,
     /// Outlive runs: who follows a log goes on over a stop and a start.
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
+    paused: pause::Paused,
+    starts: Starts,
     ended: mpsc::Sender<GuestEnded>,
     ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
     stop: CancellationToken,
@@ -197,6 +210,8 @@ impl QemuDriver {
             held_uids: Mutex::new(held),
             slots: Mutex::default(),
             ports: Mutex::default(),
+            paused: pause::Paused::default(),
+            starts: Starts::default(),
             ended,
             ended_taken: Mutex::new(Some(ended_taken)),
             _stop_on_drop: stop.clone().drop_guard(),
@@ -209,6 +224,12 @@ impl QemuDriver {
     #[must_use]
     pub fn networks(&self) -> Arc<Networks> {
         Arc::clone(&self.networks)
+    }
+
+    /// Whether recent starts on this host have failed.
+    #[must_use]
+    pub fn starts(&self) -> Starts {
+        self.starts.clone()
     }
 
     /// The guests that have a network port on this host.
@@ -253,6 +274,7 @@ impl QemuDriver {
             directory: self.directory(instance).path().to_owned(),
             port: self.port(instance),
             cgroups: self.cgroups.clone(),
+            paused: self.paused.clone(),
             ended: self.ended.clone(),
             stop: self.stop.clone(),
         }
@@ -293,16 +315,19 @@ impl Driver for QemuDriver {
         self.await_moment(spec, files)
     }
 
-    fn prepare(
-        &self,
-        spec: &GuestSpec,
-        files: &ImageFiles,
-    ) -> impl Future<Output = Result<(), DriverError>> + Send {
-        self.prepare_guest(spec, files)
+    async fn prepare(&self, spec: &GuestSpec, files: &ImageFiles) -> Result<(), DriverError> {
+        // Not a failure of the host to start guests, so it is not counted as one.
+        start::check_isolation(spec, self.config.accelerator())?;
+        let prepared = self.prepare_guest(spec, files).await;
+        prepared.inspect_err(|error| self.starts.failed(spec, error))
     }
 
-    fn start(&self, instance: InstanceId) -> impl Future<Output = Result<Run, DriverError>> + Send {
-        self.start_guest(instance)
+    async fn start(&self, instance: InstanceId) -> Result<Run, DriverError> {
+        let spec = self.record(instance)?.spec;
+        let started = self.start_guest(instance).await;
+        started
+            .inspect(|_| self.starts.succeeded(&spec))
+            .inspect_err(|error| self.starts.failed(&spec, error))
     }
 
     async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
@@ -389,6 +414,10 @@ impl Driver for QemuDriver {
         disk_mib: u64,
     ) -> impl Future<Output = Result<(), DriverError>> + Send {
         self.grow_running_disk(instance, epoch, disk_mib)
+    }
+
+    fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
+        self.paused.subscribe()
     }
 
     fn ended(&self) -> mpsc::Receiver<GuestEnded> {

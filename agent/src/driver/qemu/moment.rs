@@ -191,6 +191,7 @@ fn nobody(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         metadata_only: false,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 
@@ -200,8 +201,10 @@ fn key(config: &QemuConfig, spec: &GuestSpec) -> Option<Key> {
     if !machine::can_wait(&boot.cmdline) || spec.cold || spec.metadata_only || spec.without_token {
         return None;
     }
+    let accelerator = config.accelerator();
     let numbers = Descriptors {
         tap: 0,
+        vhost: super::start::vhost(accelerator).map(|_| 0),
         base: 0,
         overlay: 0,
         boot: Some((0, 0)),
@@ -214,11 +217,11 @@ fn key(config: &QemuConfig, spec: &GuestSpec) -> Option<Key> {
         seed: Vec::new(),
     };
     let spec = nobody(spec, InstanceId(0));
-    let arguments = command_line::arguments(&spec, config.accelerator, &numbers).ok()?;
+    let arguments = command_line::arguments(&spec, accelerator, &numbers).ok()?;
     // A package that is upgraded brings another file.
     let qemu = std::fs::metadata(&config.qemu).ok()?;
     let program = (qemu.ino(), qemu.len(), qemu.mtime(), qemu.mtime_nsec());
-    let processor = match config.accelerator {
+    let processor = match accelerator {
         Accelerator::Kvm => processor(&std::fs::read_to_string("/proc/cpuinfo").ok()?),
         Accelerator::Tcg => String::new(),
     };

@@ -140,7 +140,7 @@ impl QemuDriver {
         if spec.is_container() {
             return container::limits(spec);
         }
-        let translation_mib = match self.config.accelerator {
+        let translation_mib = match self.config.accelerator() {
             Accelerator::Kvm => 0,
             Accelerator::Tcg => command_line::translation_mib(spec.memory_mib),
         };

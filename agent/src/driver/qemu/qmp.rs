@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// A busy host delays answers; a stuck machine must not delay its agent for
 /// longer.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 /// Events that wait for their reader. A flood waits in the socket beyond this.
 const EVENTS_QUEUED: usize = 64;
 

@@ -245,6 +245,7 @@ mod test {
             metadata_only: false,
             cold: false,
             without_token: false,
+            requires_kvm: false,
         }
     }
 

@@ -1,28 +1,28 @@
 //! From a prepared guest to a running one.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::fd::OwnedFd;
 
 use nube_types::InstanceId;
 
 use super::command_line::{self, Descriptors};
 use super::guest_agent::rest;
+use super::inherited::Inherited;
 use super::jail::View;
 use super::moment::{self, Beginning, Moment};
 use super::record::{Directory, Record};
 use super::serial::kept::Kept;
 use super::spawn::{Launch, Launched, launch};
 use super::watch::{self, Live};
-use super::{QemuConfig, QemuDriver, Slot, Turn, complaints, copy, overlay, seed, socket, uefi};
+use super::{QemuConfig, QemuDriver, Slot, Turn, clock, complaints, copy, socket};
 use crate::container::freeze;
 use crate::driver::{DriverError, GuestSpec, Run};
 use crate::fencer::Fencer;
 use crate::host::accelerator::Accelerator;
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{self, Watched};
+use crate::host::tap;
 
 impl QemuDriver {
     pub(super) async fn start_guest(&self, instance: InstanceId) -> Result<Run, DriverError> {
@@ -123,6 +123,9 @@ impl QemuDriver {
         };
         let run = live.map(|live| {
             self.guests.started(record.spec.instance, &live.run);
+            if live.run.continued && self.config.accelerator() == Accelerator::Kvm {
+                tokio::spawn(clock::set(live.channel(), live.guest_agent()));
+            }
             turn.live.insert(live).run.clone()
         });
         Ok((turn, run))
@@ -220,13 +223,13 @@ impl QemuDriver {
         let instance = record.spec.instance;
         let Launched { pid, stderr } = launched;
         let Some(mut run) = process::run_of(pid, &self.boot_id) else {
-            return Err(died(stderr).await);
+            return Err(died(stderr, None).await);
         };
         // Its arguments do not tell yet: the kernel shows none until the exec is complete.
         run.continued = moment.is_some();
         let watched = Watched::open(&run, &self.boot_id).map_err(fault("watch process"))?;
         let Some(watched) = watched else {
-            return Err(died(stderr).await);
+            return Err(died(stderr, None).await);
         };
         let context = self.context(instance);
         let greeting = async {
@@ -259,7 +262,7 @@ impl QemuDriver {
                 watched.gone().await.map_err(fault("end process"))?;
                 match moment {
                     Some(_) => Err(error),
-                    None => Err(died(stderr).await),
+                    None => Err(died(stderr, Some(error)).await),
                 }
             }
         }
@@ -277,8 +280,11 @@ pub(super) fn machine(
 ) -> Result<(Launch, Kept), DriverError> {
     let spec = &record.spec;
     let (directory, cgroup) = place;
+    let accelerator = config.accelerator();
+    check_isolation(spec, accelerator)?;
     let mut inherited = Inherited::default();
     let tap = inherited.add(tap);
+    let vhost = vhost(accelerator).map(|device| inherited.add(device));
     let (base, overlay) = inherited.disks(record, &directory.overlay(spec.epoch))?;
     let boot = inherited.boot(record)?;
     let cidata = match boot {
@@ -302,6 +308,7 @@ pub(super) fn machine(
     };
     let descriptors = Descriptors {
         tap,
+        vhost,
         base,
         overlay,
         boot,
@@ -313,7 +320,7 @@ pub(super) fn machine(
         guest_agent: listen(socket::GUEST_AGENT)?,
         seed,
     };
-    let mut arguments = command_line::arguments(spec, config.accelerator, &descriptors)
+    let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
         .map_err(|error| DriverError::host("make command line", error))?;
     if let Some(memory) = beginning.memory().map_err(fault("open memory"))? {
         let memory = inherited.add(memory);
@@ -325,17 +332,35 @@ pub(super) fn machine(
         inherited: inherited.0,
         cgroups: cgroups.open_doors(&cgroup).map_err(fault("open cgroup"))?,
         uid: record.uid,
-        group: match config.accelerator {
+        group: match accelerator {
             Accelerator::Kvm => kvm_group().map_err(fault("open /dev/kvm"))?,
             Accelerator::Tcg => None,
         },
-        view: match config.accelerator {
+        view: match accelerator {
             Accelerator::Kvm => View::ProgramAndKvm,
             Accelerator::Tcg => View::Program,
         },
         fencer: fencer(config, spec)?,
     };
     Ok((launch, kept))
+}
+
+/// Placement has checked this too, but a host can come back from a reboot without KVM.
+pub(super) fn check_isolation(
+    spec: &GuestSpec,
+    accelerator: Accelerator,
+) -> Result<(), DriverError> {
+    if spec.requires_kvm && accelerator != Accelerator::Kvm {
+        let cause = "this VM requires hardware isolation, and KVM does not work on its host";
+        return Err(DriverError::host("start", cause));
+    }
+    Ok(())
+}
+
+/// The device with which the kernel moves a KVM guest's packets. Without it QEMU does that,
+/// more slowly, and the host's checks report why.
+pub(super) fn vhost(accelerator: Accelerator) -> Option<OwnedFd> {
+    (accelerator == Accelerator::Kvm).then(|| tap::open_vhost().ok())?
 }
 
 /// What ends a leased guest with the lease of its host.
@@ -383,86 +408,12 @@ fn kvm_group() -> io::Result<Option<u32>> {
     }
 }
 
-async fn died(stderr: OwnedFd) -> DriverError {
-    let cause = match complaints::last(stderr).await {
-        text if text.is_empty() => "the machine ended without a word".to_owned(),
-        text => text,
+/// QEMU's last messages explain most. `seen` is what the agent saw go wrong.
+async fn died(stderr: OwnedFd, seen: Option<DriverError>) -> DriverError {
+    let cause = match (complaints::last(stderr).await, seen) {
+        (text, Some(seen)) if text.is_empty() => return seen,
+        (text, None) if text.is_empty() => "the process exited without a message".to_owned(),
+        (text, _) => text,
     };
     DriverError::host("start machine", cause)
-}
-
-/// Descriptors that the machine process keeps. They have their numbers here
-/// already; only the fork takes the close-on-exec mark off.
-#[derive(Default)]
-pub(super) struct Inherited(pub(super) Vec<OwnedFd>);
-
-impl Inherited {
-    pub(super) fn add(&mut self, file: impl Into<OwnedFd>) -> RawFd {
-        let file = file.into();
-        let number = file.as_raw_fd();
-        self.0.push(file);
-        number
-    }
-
-    fn disks(&mut self, record: &Record, overlay: &Path) -> Result<(RawFd, RawFd), DriverError> {
-        let mut base = File::open(&record.disk).map_err(fault("open image"))?;
-        // Once more than at `prepare`: the cached file may have been replaced.
-        overlay::base_bytes(&mut base, record.spec.image.disk_format)
-            .map_err(|error| DriverError::host("open image", error))?;
-        let overlay = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(overlay)
-            .map_err(fault("open disk"))?;
-        Ok((self.add(base), self.add(overlay)))
-    }
-
-    fn boot(&mut self, record: &Record) -> Result<Option<(RawFd, RawFd)>, DriverError> {
-        let Some((kernel, initrd)) = &record.boot else {
-            return Ok(None);
-        };
-        if record.spec.image.boot.is_none() {
-            return Ok(None);
-        }
-        let kernel = open_readable_by_all(kernel).map_err(fault("open kernel"))?;
-        let initrd = open_readable_by_all(initrd).map_err(fault("open initrd"))?;
-        Ok(Some((self.add(kernel), self.add(initrd))))
-    }
-
-    fn volume(&mut self, spec: &GuestSpec) -> io::Result<RawFd> {
-        let file = seed::in_memory(&seed::cidata(spec)?)?;
-        Ok(self.add(file))
-    }
-
-    /// The program of the firmware, and the guest's own variables: among them what
-    /// to boot, which an installed system writes.
-    fn uefi(&mut self, variables: &Path) -> Result<(RawFd, RawFd), DriverError> {
-        let program = File::open(uefi::PROGRAM).map_err(|_| uefi::absent())?;
-        let variables = uefi::variables(variables)?;
-        Ok((self.add(program), self.add(variables)))
-    }
-
-    fn seed(
-        &mut self,
-        spec: &GuestSpec,
-        beginning: Beginning<'_>,
-    ) -> io::Result<Vec<(&'static str, RawFd)>> {
-        let file =
-            |(name, bytes): (&'static str, Vec<u8>)| Ok((name, self.add(seed::in_memory(&bytes)?)));
-        let files = beginning.seed(seed::files(spec)).into_iter();
-        files.map(file).collect()
-    }
-}
-
-/// QEMU opens these once more through its own descriptor, as another user: the
-/// file itself must allow it, its directories need not.
-fn open_readable_by_all(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
-    if file.metadata()?.permissions().mode() & 0o004 == 0 {
-        return Err(io::Error::other(format!(
-            "{} must be readable by all (mode 0444)",
-            path.display()
-        )));
-    }
-    Ok(file)
 }

@@ -37,7 +37,7 @@ impl Bench {
             node: scratch.node,
             instances_dir: directory.path().join("instances"),
             qemu: PathBuf::from(QEMU),
-            accelerator: Accelerator::Tcg,
+            accelerator: tokio::sync::watch::channel(Accelerator::Tcg).1,
             uid_base: scratch.uid_base,
             host_namespace: Some(scratch.host.namespace.clone()),
             closed: Vec::new(),
@@ -124,6 +124,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         metadata_only: false,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 

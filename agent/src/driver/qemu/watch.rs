@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nube_types::InstanceId;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::complaints::Complaints;
 use super::guest_agent::GuestAgent;
@@ -20,7 +21,7 @@ use super::qmp::{self, Event, Qmp};
 use super::serial::kept::Kept;
 use super::serial::port::Port;
 use super::serial::pump::Pump;
-use super::socket;
+use super::{pause, socket};
 use crate::driver::{GuestEnded, GuestExit, Run};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::Watched;
@@ -29,7 +30,7 @@ use crate::host::process::Watched;
 /// deliver both together.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// A machine that starts answers in 50 ms; under load it may take seconds.
-const GREETING_DEADLINE: Duration = Duration::from_secs(20);
+const GREETING_DEADLINE: Duration = Duration::from_secs(60);
 /// QEMU writes its caches back; a stuck one is killed.
 const QUIT_DEADLINE: Duration = Duration::from_secs(3);
 /// A killed process whose disk hangs cannot end before its disk answers.
@@ -45,6 +46,7 @@ pub struct Context {
     pub port: Arc<Port>,
     /// To tell a kill for memory from other ends.
     pub cgroups: Cgroups,
+    pub paused: pause::Paused,
     /// Where ends are told.
     pub ended: mpsc::Sender<GuestEnded>,
     /// The driver goes; guests stay.
@@ -56,13 +58,36 @@ pub struct Context {
 pub struct Live {
     /// Which life.
     pub run: Run,
-    directory: PathBuf,
     watched: Arc<Watched>,
-    qmp: Mutex<Option<Arc<Qmp>>>,
+    channel: Arc<Channel>,
     guest_agent: Arc<GuestAgent>,
-    events: mpsc::Sender<Event>,
     cut: Arc<AtomicBool>,
     gone: watch::Receiver<bool>,
+}
+
+/// The control channel of one run.
+#[derive(Debug)]
+pub struct Channel {
+    directory: PathBuf,
+    qmp: Mutex<Option<Arc<Qmp>>>,
+    events: mpsc::Sender<Event>,
+}
+
+impl Channel {
+    /// Connects again if the connection was lost.
+    pub async fn open(&self) -> Result<Arc<Qmp>, qmp::Error> {
+        let mut slot = self.qmp.lock().await;
+        if let Some(qmp) = slot.as_ref() {
+            match qmp.ask("query-status").await {
+                Err(qmp::Error::Io(_)) => *slot = None,
+                answer => return answer.map(|_| Arc::clone(qmp)),
+            }
+        }
+        let greeted = greet(&self.directory).await?;
+        Ok(Arc::clone(
+            slot.insert(Arc::new(forward(greeted, &self.events))),
+        ))
+    }
 }
 
 /// A control channel that is ready, and its events.
@@ -94,11 +119,13 @@ impl Live {
         let qmp = greeted.map(|greeted| Arc::new(forward(greeted, &events)));
         let live = Self {
             run: run.clone(),
-            directory: context.directory.clone(),
             watched: Arc::new(watched),
-            qmp: Mutex::new(qmp),
+            channel: Arc::new(Channel {
+                directory: context.directory.clone(),
+                qmp: Mutex::new(qmp),
+                events,
+            }),
             guest_agent: Arc::new(GuestAgent::of(context.directory.clone())),
-            events,
             cut: Arc::default(),
             gone,
         };
@@ -117,7 +144,13 @@ impl Live {
         let (directory, stop) = (context.directory.clone(), context.stop.clone());
         let until = live.gone.clone();
         tokio::spawn(async move { pump.run(&directory, until, stop).await });
+        // Once at the beginning too: it may have paused before anybody listened.
+        let stopped = Arc::new(Notify::new());
+        stopped.notify_one();
+        let (channel, agent) = (live.channel(), live.guest_agent());
+        let resuming = pause::watch(context.clone(), channel, agent, Arc::clone(&stopped));
         let watch = RunWatch {
+            stopped,
             context,
             run,
             watched: Arc::clone(&live.watched),
@@ -126,7 +159,7 @@ impl Live {
             listening,
             incoming,
         };
-        tokio::spawn(watch.until_gone(tell_gone));
+        tokio::spawn(watch.until_gone(resuming, tell_gone));
         live
     }
 
@@ -138,17 +171,11 @@ impl Live {
 
     /// The control channel. Connects again if that was lost.
     pub async fn control(&self) -> Result<Arc<Qmp>, qmp::Error> {
-        let mut slot = self.qmp.lock().await;
-        if let Some(qmp) = slot.as_ref() {
-            match qmp.ask("query-status").await {
-                Err(qmp::Error::Io(_)) => *slot = None,
-                answer => return answer.map(|_| Arc::clone(qmp)),
-            }
-        }
-        let greeted = greet(&self.directory).await?;
-        Ok(Arc::clone(
-            slot.insert(Arc::new(forward(greeted, &self.events))),
-        ))
+        self.channel.open().await
+    }
+
+    pub fn channel(&self) -> Arc<Channel> {
+        Arc::clone(&self.channel)
     }
 
     /// The way to the guest agent, if there is one.
@@ -166,7 +193,7 @@ impl Live {
     pub async fn power_cut(&self) -> io::Result<()> {
         self.cut.store(true, Ordering::Release);
         let quitting = async {
-            if let Some(qmp) = self.qmp.lock().await.as_ref() {
+            if let Some(qmp) = self.channel.qmp.lock().await.as_ref() {
                 // Its answer and its end race each other: only the end counts.
                 let _ = qmp.ask("quit").await;
                 return self.watched.gone().await;
@@ -206,6 +233,7 @@ fn forward((qmp, mut incoming): Greeted, events: &mpsc::Sender<Event>) -> Qmp {
 }
 
 struct RunWatch {
+    stopped: Arc<Notify>,
     context: Context,
     run: Run,
     watched: Arc<Watched>,
@@ -216,7 +244,12 @@ struct RunWatch {
 }
 
 impl RunWatch {
-    async fn until_gone(mut self, tell_gone: watch::Sender<bool>) {
+    async fn until_gone(
+        mut self,
+        resuming: impl Future<Output = ()> + Send + 'static,
+        tell_gone: watch::Sender<bool>,
+    ) {
+        let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
         let mut shutdown = None;
         let stop = self.context.stop.clone();
         loop {
@@ -228,12 +261,17 @@ impl RunWatch {
                     Some(Event::Reset) => {
                         tracing::info!(instance = %self.context.instance, "guest restarted itself");
                     }
-                    Some(Event::Stop | Event::Closed) => {}
+                    Some(Event::Stop) => self.stopped.notify_one(),
+                    Some(Event::Closed) => {}
                     // The run's handle is gone, and with it the driver.
                     None => return,
                 },
             }
         }
+        resuming.abort();
+        // Its only outcome is the cancellation; after that it reports no pause any more.
+        drop(resuming.await);
+        pause::set(&self.context, false);
         if shutdown.is_none() {
             shutdown = self.last_words().await;
         }

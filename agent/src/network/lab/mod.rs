@@ -314,7 +314,7 @@ fn task(
         store,
         hosts: Hosts::new(Some(overlay), keys, greeting),
         traffic_report: Duration::from_secs(60),
-        services: Services::new(networks.host().clone(), Vec::new(), None),
+        services: Services::new(networks.host().clone(), "/dev/null".into(), None),
     });
     (task, told, greeted)
 }
@@ -343,6 +343,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         metadata_only: false,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 

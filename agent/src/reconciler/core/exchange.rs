@@ -26,6 +26,8 @@ pub enum Input {
     Lease(Held),
     /// The leader has committed that these were found dead.
     Told(Vec<InstanceId>),
+    /// All VMs that are paused because the host's disk is full.
+    Paused(BTreeSet<InstanceId>),
     /// A machine process is gone.
     GuestEnded(GuestEnded),
     /// A step that was begun has an answer.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use nube_proto::v1::InstanceState;
+use nube_proto::v1::{InstanceStage, InstanceState};
 use nube_types::InstanceId;
 
 use super::slot::Slot;
@@ -29,6 +29,9 @@ impl Core {
             observed.reason = "it starts when a leader grants this host a lease".to_owned();
             // Otherwise the leader would believe that the guest switched itself off.
             observed.found_dead |= observed.state() == InstanceState::Stopped;
+        }
+        if self.paused.contains(&id) && observed.state() == InstanceState::Running {
+            observed.set_stage(InstanceStage::Paused);
         }
         if self.view.instances.get(&id) != Some(&observed) {
             self.change(Change::Instance(id, Box::new(observed)));

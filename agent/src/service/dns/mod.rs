@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
-pub use self::upstream::{Upstream, host_resolvers};
+pub use self::upstream::Upstream;
 pub use self::zone::{Verdict, Zone, answer};
 use super::{Context, socket};
 

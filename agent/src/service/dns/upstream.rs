@@ -4,7 +4,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdUdpSocket};
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode};
@@ -28,16 +28,9 @@ const RESOLV_CONF_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct Upstream {
     host: Namespace,
-    resolvers: Vec<SocketAddr>,
+    /// Read for each question: DHCP and VPN clients rewrite it at any time.
+    resolv_conf: PathBuf,
     places: Shares<NetworkId>,
-}
-
-/// Resolvers of this host, as `/etc/resolv.conf` names them now.
-#[must_use]
-pub fn host_resolvers() -> Vec<IpAddr> {
-    let text = std::fs::read(Path::new("/etc/resolv.conf")).unwrap_or_default();
-    let text = &text[..text.len().min(RESOLV_CONF_BYTES_MAX)];
-    resolvers_in(&String::from_utf8_lossy(text))
 }
 
 fn resolvers_in(text: &str) -> Vec<IpAddr> {
@@ -52,17 +45,33 @@ fn resolvers_in(text: &str) -> Vec<IpAddr> {
 }
 
 impl Upstream {
-    /// Asks these, in order, from there.
+    /// Asks the resolvers that the file names, in order, from the namespace `host`.
     #[must_use]
-    pub fn new(host: Namespace, resolvers: Vec<IpAddr>) -> Self {
-        let resolvers = resolvers.into_iter().take(RESOLVERS_MAX);
+    pub fn new(host: Namespace, resolv_conf: PathBuf) -> Self {
         Self {
             host,
-            resolvers: resolvers
-                .map(|address| SocketAddr::new(address, 53))
-                .collect(),
+            resolv_conf,
             places: Shares::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX),
         }
+    }
+
+    async fn resolvers(&self) -> Vec<SocketAddr> {
+        let text = tokio::fs::read(&self.resolv_conf)
+            .await
+            .unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot read resolv.conf");
+                Vec::new()
+            });
+        let text = &text[..text.len().min(RESOLV_CONF_BYTES_MAX)];
+        let mut resolvers = resolvers_in(&String::from_utf8_lossy(text));
+        if resolvers.is_empty() {
+            // As the C library does.
+            resolvers.push(Ipv4Addr::LOCALHOST.into());
+        }
+        resolvers
+            .into_iter()
+            .map(|address| SocketAddr::new(address, 53))
+            .collect()
     }
 
     /// The answer for the guest, or that there is none.
@@ -79,7 +88,7 @@ impl Upstream {
         let Some(_place) = self.places.take(of) else {
             return question.failed();
         };
-        for resolver in &self.resolvers {
+        for resolver in &self.resolvers().await {
             let asking = async {
                 match tcp {
                     true => self.over_tcp(*resolver, question).await,

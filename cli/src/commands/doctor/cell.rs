@@ -88,7 +88,7 @@ fn controller(answer: &Answer) -> Check {
     if skew.abs() > SKEW_MS_MAX {
         return Check::warn(AREA, name, found, "keep the clocks together with NTP");
     }
-    if cluster.version != own {
+    if nube_os::version::release(&cluster.version) != own {
         let todo = format!("finish the upgrade: this cloudctl is {own}");
         return Check::warn(AREA, name, found, todo);
     }

@@ -1,6 +1,7 @@
 //! One check: what was looked at, what was found, what to do. And all of them
 //! for people and for programs.
 
+use nube_proto::v1::{HostProblem, HostProblemEffect};
 use serde_json::{Value as Json, json};
 
 use crate::output::table::{Look, Table, Tone, Value};
@@ -40,6 +41,8 @@ pub struct Check {
     pub found: String,
     /// What to do; empty when all is well.
     pub todo: String,
+    /// Shell commands that do it, one each.
+    pub commands: Vec<String>,
 }
 
 impl Check {
@@ -56,6 +59,24 @@ impl Check {
             verdict,
             found: found.into(),
             todo: todo.into(),
+            commands: Vec::new(),
+        }
+    }
+
+    /// What a host's own checks found.
+    pub fn problem(area: &'static str, name: impl Into<String>, problem: &HostProblem) -> Self {
+        let verdict = match problem.effect() {
+            HostProblemEffect::Degraded => Verdict::Warn,
+            _ => Verdict::Fail,
+        };
+        // The table cuts what was found.
+        let todo = match problem.advice.as_str() {
+            "" => problem.cause.clone(),
+            advice => format!("{}; {advice}", problem.cause),
+        };
+        Self {
+            commands: problem.commands.clone(),
+            ..Self::new(area, name, verdict, &problem.cause, todo)
         }
     }
 
@@ -100,6 +121,7 @@ pub fn json(checks: &[Check]) -> Json {
             "verdict": check.verdict.word(),
             "found": check.found,
             "todo": check.todo,
+            "commands": check.commands,
         })
     };
     json!({
@@ -136,6 +158,9 @@ pub fn view(look: Look, checks: &[Check]) -> String {
     for check in todo {
         let (word, name) = (check.verdict.word(), escape(&check.name));
         text.push_str(&format!("  {word:4}  {name}: {}\n", escape(&check.todo)));
+        for command in &check.commands {
+            text.push_str(&format!("          {}\n", escape(command)));
+        }
     }
     let count = |verdict| {
         checks

@@ -66,7 +66,10 @@ pub fn expiry(name: &str, from: i64, to: i64, now: i64) -> Check {
     let days = (to - now) / DAY;
     let renew = match name {
         CA => "ask who runs the cloud for its new CA certificate",
-        _ => "ask who runs the cloud for a new certificate, or use an access key",
+        _ => {
+            "`cloudctl cluster renew-certificate`; once it has expired, `cloud-controller \
+             certify-operator` on a controller's host"
+        }
     };
     if now < from {
         let found = format!("counts only from {} on", at(from));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nube_os::needs::{self, Missing};
+use nube_os::problem::Problem;
 
 use super::check::Check;
 
@@ -60,6 +61,8 @@ pub struct Facts {
     pub files_max: u64,
     pub memory_free_mib: u64,
     pub disks: Vec<Disk>,
+    /// From trying cgroups, devices and QEMU, and from the firewall. Found only as root.
+    pub problems: Vec<Problem>,
 }
 
 /// Everything that can be said of this machine.
@@ -74,6 +77,14 @@ pub fn check(facts: &Facts) -> Vec<Check> {
         limits(facts.files_max),
         memory(facts.memory_free_mib),
     ];
+    for problem in &facts.problems {
+        checks.retain(|check| check.name != problem.check);
+        checks.push(Check::problem(
+            AREA,
+            &problem.check,
+            &problem.clone().into(),
+        ));
+    }
     for disk in &facts.disks {
         checks.push(space(disk));
         checks.push(speed(disk));
@@ -142,7 +153,7 @@ fn cgroups(cgroups: Cgroups) -> Check {
         Cgroups::V2 => Check::ok(AREA, name, "version 2"),
         Cgroups::V1 => Check::ok(AREA, name, "version 1: memory, cpu, pids"),
         Cgroups::Missing => {
-            let todo = "mount the cgroup file system; guests run unlimited until then";
+            let todo = "mount the cgroup file system; no guest starts without";
             Check::fail(AREA, name, "memory, cpu and pids are not limited", todo)
         }
     }

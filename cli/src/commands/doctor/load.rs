@@ -1,9 +1,12 @@
 //! Nodes and instances: pure, over what a leader's view lists.
 
-use nube_proto::v1::{Instance, InstanceState, IsolationClassOffered, Node, NodeState};
+use nube_proto::v1::{
+    HostProblem, Instance, InstanceState, IsolationClassOffered, Node, NodeState,
+};
 use nube_types::limits::{STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS, TICK_MS};
 
 use super::check::Check;
+use crate::commands::instance::is_paused;
 use crate::output::text::{age, enum_word, plural};
 
 const AREA: &str = "load";
@@ -22,10 +25,12 @@ pub struct Load {
 /// Everything that can be said of hosts and guests.
 pub fn check(load: &Load) -> Vec<Check> {
     let mut checks = vec![reachable(load)];
+    checks.extend(problems(load));
     checks.extend(room(load));
     checks.extend(unknown(load));
     checks.push(isolation(load));
     checks.push(stuck(load));
+    checks.extend(failed(load));
     checks
 }
 
@@ -69,6 +74,34 @@ fn reachable(load: &Load) -> Check {
         0 => Check::fail(AREA, name, found, todo),
         _ => Check::warn(AREA, name, found, todo),
     }
+}
+
+fn problems(load: &Load) -> impl Iterator<Item = Check> {
+    load.nodes.iter().flat_map(|node| {
+        let name = |problem: &HostProblem| format!("{}: {}", node.name, problem.check);
+        node.problems
+            .iter()
+            .map(move |problem| Check::problem(AREA, name(problem), problem))
+    })
+}
+
+/// An instance that failed may have a broken image, but a paused one has a broken host.
+fn failed(load: &Load) -> Vec<Check> {
+    let list = |is_meant: fn(&Instance) -> bool| {
+        let meant = load.instances.iter().filter(|instance| is_meant(instance));
+        let reason = meant.clone().next()?.reason.clone();
+        Some((named(meant.map(|instance| instance.name.as_str())), reason))
+    };
+    let failed =
+        list(|instance| instance.state() == InstanceState::Failed).map(|(names, reason)| {
+            let todo = format!("{reason} (`cloudctl why NAME` has the rest)");
+            Check::warn(AREA, "failed instances", names, todo)
+        });
+    let paused = list(is_paused).map(|(names, _)| {
+        let todo = "free disk space on their hosts; they resume by themselves";
+        Check::fail(AREA, "paused instances", names, todo)
+    });
+    failed.into_iter().chain(paused).collect()
 }
 
 /// Placement never gives away more than a host offers, so a host that now

@@ -9,8 +9,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nube_os::needs;
+use nube_os::problem::{Effect, Problem};
 
 use super::host::{Cgroups, Disk, Facts};
+use crate::commands::system;
 use crate::commands::up::layout::{Cell, binary};
 use crate::commands::up::preflight;
 
@@ -41,8 +43,24 @@ pub fn look(dir: &Path, cell: Option<&Cell>) -> Facts {
             .current
             .unwrap_or(u64::MAX),
         memory_free_mib: preflight::memory_free_mib(),
+        problems: problems(cell),
         disks: data_dirs(dir, cell).into_iter().map(disk).collect(),
     }
+}
+
+fn problems(cell: Option<&Cell>) -> Vec<Problem> {
+    if !rustix::process::geteuid().is_root() || binary("cloud-agent").is_err() {
+        return Vec::new();
+    }
+    let mut problems = system::agent_check().unwrap_or_else(|error| {
+        vec![Problem::new(
+            "agent",
+            Effect::NoGuests,
+            error.render().trim_end(),
+        )]
+    });
+    problems.extend(cell.map_or_else(system::firewall_of_services, Cell::firewall_problems));
+    problems
 }
 
 /// First line of `PROGRAM --version`.

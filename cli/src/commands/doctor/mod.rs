@@ -8,6 +8,7 @@ mod cell;
 mod check;
 mod credentials;
 mod host;
+mod launch;
 mod load;
 mod look;
 mod machine;
@@ -15,8 +16,11 @@ mod machine;
 #[cfg(test)]
 mod test;
 
+use nube_os::firewall::FORWARDING;
+
 use self::check::{Check, Verdict};
 use super::App;
+use super::system::{self, Service};
 use super::up::layout::Cell;
 use crate::args::doctor::Doctor;
 use crate::client::Client;
@@ -29,13 +33,17 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     app.output.refuse_csv()?;
     let locations = Locations::of(&app.global)?;
     let mut checks = credentials::check(&locations, now_ms() / 1_000);
-    match Client::open(&app.global) {
-        Ok(client) => checks.extend(of_cloud(&client).await),
-        Err(error) => checks.push(no_client(&error.render())),
-    }
     let dir = cloud_dir(&app.global)?;
     let local = Cell::read(&dir).ok().flatten();
-    if args.host || local.is_some() {
+    let is_host = Service::Agent.is_configured() && dir == std::path::Path::new(system::HOME);
+    let looks_here = args.host || local.is_some() || is_host;
+    match Client::open(&app.global) {
+        Ok(client) => checks.extend(of_cloud(&client, args, looks_here).await),
+        // A host that has joined has no operator's certificate, and needs none.
+        Err(_) if is_host && !args.launch && !locations.config.exists() => {}
+        Err(error) => checks.push(no_client(&error.render())),
+    }
+    if looks_here {
         let facts = tokio::task::spawn_blocking(move || machine::look(&dir, local.as_ref()));
         match facts.await {
             Ok(facts) => checks.extend(host::check(&facts)),
@@ -55,11 +63,22 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
 
 fn no_client(text: &str) -> Check {
     let found = text.trim_start_matches("error: ").lines().next();
-    let todo = "`cloudctl up` makes a cloud on this machine; --config or --dir names another";
+    let todo =
+        "`cloudctl init` or `up` makes a cloud on this machine; --config or --dir names another";
     Check::fail("client", "configuration", found.unwrap_or_default(), todo)
 }
 
-async fn of_cloud(client: &Client) -> Vec<Check> {
+/// A node's report of these may be a moment old, so this machine's own are tried again.
+fn drop_own_problems(load: &mut load::Load) {
+    const TRIED_HERE: [&str; 3] = ["cgroups", "network", FORWARDING];
+    let boot_id = system::boot_id();
+    for node in load.nodes.iter_mut().filter(|node| node.boot_id == boot_id) {
+        node.problems
+            .retain(|problem| !TRIED_HERE.contains(&problem.check.as_str()));
+    }
+}
+
+async fn of_cloud(client: &Client, args: &Doctor, looks_here: bool) -> Vec<Check> {
     let answers = look::controllers(client).await;
     let mut checks = cell::check(&answers);
     if !cell::can_read(&answers) {
@@ -72,8 +91,18 @@ async fn of_cloud(client: &Client) -> Vec<Check> {
         ));
         return checks;
     }
+    // First, because a start that works clears what the node reports.
+    let launched = match args.launch {
+        true => launch::check(client, &args.probe).await,
+        false => Vec::new(),
+    };
     match look::load(client).await {
-        Ok(load) => checks.extend(load::check(&load)),
+        Ok(mut load) => {
+            if looks_here && rustix::process::geteuid().is_root() {
+                drop_own_problems(&mut load);
+            }
+            checks.extend(load::check(&load));
+        }
         Err(error) => {
             let text = error.render();
             let found = text.lines().next().unwrap_or_default();
@@ -85,5 +114,6 @@ async fn of_cloud(client: &Client) -> Vec<Check> {
             ));
         }
     }
+    checks.extend(launched);
     checks
 }

@@ -57,6 +57,7 @@ fn facts() -> Facts {
         modules_missing: vec![],
         files_max: 1_048_576,
         memory_free_mib: 16_000,
+        problems: vec![],
         disks: vec![Disk {
             name: "controller-1".to_owned(),
             free_mib: 50_000,

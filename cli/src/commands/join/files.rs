@@ -148,9 +148,7 @@ mod test {
             token: String::new(),
             controllers: vec!["c1:7000".to_owned()],
             address: address.map(str::to_owned),
-            listen: Vec::new(),
-            image_dir: None,
-            zone: None,
+            ..Join::default()
         }
     }
 

@@ -4,9 +4,11 @@
 //! presence means that all is there.
 
 mod files;
+mod service;
 mod token;
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nube_proto::v1::join_service_client::JoinServiceClient;
@@ -15,10 +17,11 @@ use nube_tls::KeyRequest;
 use tonic::{Code, Status};
 
 use self::files::{CONFIG_AGENT, CONFIG_CONTROLLER};
-use self::token::Token;
-use super::App;
+pub use self::token::Token;
+use super::{App, system};
 use crate::args::join::Join;
 use crate::error::{Context, Error, Exit, Result};
+use crate::output::text::shell_word;
 
 /// Joining is rare and may wait for an election.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -26,10 +29,15 @@ const ATTEMPT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// `join`.
-pub async fn run(app: &App, args: Join) -> Result<()> {
+pub async fn run(app: &App, mut args: Join) -> Result<()> {
     app.output.refuse_csv()?;
+    let token = Token::read(&args.token)?;
+    if args.as_controller && args.address.is_none() {
+        let own = system::address_towards(&args.controllers)?;
+        args.address = Some(SocketAddr::new(own, system::PORT).to_string());
+    }
     let Some(dir) = &app.global.dir else {
-        return Err(Error::usage("--dir names the new directory"));
+        return service::run(app, args, &token).await;
     };
     let dir = std::path::absolute(dir).context(format!("`{}`", dir.display()))?;
     for name in [CONFIG_CONTROLLER, CONFIG_AGENT] {
@@ -40,45 +48,52 @@ pub async fn run(app: &App, args: Join) -> Result<()> {
             );
         }
     }
-    let token = Token::read(&args.token)?;
-    crate::files::private_dir(&dir)?;
-    let key = files::key(&dir)?;
-    let deadline = app.global.timeout.unwrap_or(DEADLINE);
-    let answer = ask(&args, &token, &key, deadline).await?;
-    let joined = files::write(&dir, &args, &answer)?;
+    let (answer, config) = enroll(app, &dir, &args, &token).await?;
     let start = start_line(&dir, args.address.is_some());
-    let value = serde_json::json!({
+    let text = format!("Joined as {}. Start it with:\n  {start}\n", who(&answer));
+    app.output.value(&json(&answer, &config, &start), |_| text)
+}
+
+/// Spends the token and fills the directory. Also returns the path of the configuration.
+pub async fn enroll(
+    app: &App,
+    dir: &Path,
+    args: &Join,
+    token: &Token,
+) -> Result<(JoinResponse, PathBuf)> {
+    crate::files::private_dir(dir)?;
+    let key = files::key(dir)?;
+    let deadline = app.global.timeout.unwrap_or(DEADLINE);
+    let answer = ask(args, token, &key, deadline).await?;
+    let config = files::write(dir, args, &answer)?;
+    Ok((answer, config))
+}
+
+fn json(answer: &JoinResponse, config: &Path, start: &str) -> serde_json::Value {
+    serde_json::json!({
         "cluster_id": answer.cluster_id,
         "name": answer.name,
         "node_id": answer.node_id,
         "member_id": answer.member_id.to_string(),
-        "config": joined.display().to_string(),
+        "config": config.display().to_string(),
         "start": start,
-    });
-    app.output.value(&value, |_| view(&answer, &start))
+    })
 }
 
-fn view(answer: &JoinResponse, start: &str) -> String {
-    let who = match answer.member_id {
+fn who(answer: &JoinResponse) -> String {
+    match answer.member_id {
         0 => format!("host {} ({})", answer.name, answer.node_id),
         id => format!("controller {} (member {id})", answer.name),
-    };
-    format!("Joined as {who}. Start it with:\n  {start}\n")
+    }
 }
 
-/// Every argument is quoted as a shell would want it.
 fn start_line(dir: &Path, controller: bool) -> String {
     let (program, config) = match controller {
         true => ("cloud-controller", CONFIG_CONTROLLER),
         false => ("cloud-agent", CONFIG_AGENT),
     };
-    let path = dir.join(config).display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    let quoted = match path.chars().all(plain) {
-        true => path,
-        false => format!("'{}'", path.replace('\'', "'\\''")),
-    };
-    format!("{program} run --config {quoted}")
+    let path = shell_word(&dir.join(config).display().to_string());
+    format!("{program} run --config {path}")
 }
 
 /// Asks each controller in turn until one has answered.

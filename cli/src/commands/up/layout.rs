@@ -75,6 +75,16 @@ impl Cell {
         format!("10.213.{}.0", self.subnet_index)
     }
 
+    /// The firewall rules that this machine needs: agents reach the controllers, and guests
+    /// the internet, through a bridge that `cloud-agent testbed` names `nub…`.
+    #[must_use]
+    pub fn firewall_problems(&self) -> Vec<nube_os::problem::Problem> {
+        let ports: Vec<_> = (1..=self.controllers)
+            .map(|number| ("tcp", self.port(number)))
+            .collect();
+        crate::commands::system::firewall(Some("nub"), &ports)
+    }
+
     /// Elastic addresses. `cloud-agent testbed` routes them to the nodes' network.
     #[must_use]
     pub fn address_pool(&self) -> String {

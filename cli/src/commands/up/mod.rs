@@ -28,6 +28,7 @@ use crate::args::cloud::{Sizes, Up};
 use crate::client::Client;
 use crate::error::{Context, Error, Exit, Result};
 use crate::output::progress::{Progress, Track, warn};
+use crate::output::text::shell_word;
 
 pub use self::down::run as down;
 pub use self::restore::run as restore;
@@ -60,6 +61,7 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     for line in &report.degraded {
         warn(line);
     }
+    report.firewall.iter().for_each(super::system::warn);
     report.into_result()?;
     track.done("this machine can run a cloud");
     if args.check {
@@ -74,11 +76,12 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     drop(turn);
     track.done(&format!("{} hosts on {}/24", hosts.len(), cell.subnet()));
     bootstrap(&dir, &cell, &args.sizes, &hosts)?;
+    renew_operator(&dir, &cell)?;
     start_controllers(&dir, &cell, &track)?;
     start_agents(&dir, &hosts, &track)?;
     ready(app, &dir, &cell, &args, &track).await?;
     drop(track);
-    next_steps(app, &dir, &cell)
+    next_steps(app, &cell)
 }
 
 /// A cloud keeps the sizes it was made with.
@@ -242,26 +245,23 @@ fn start_controllers(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
     Ok(())
 }
 
-/// An agent that was off for longer than its certificate lives cannot renew it.
-/// On this machine lies the CA's key, so nobody has to join again by hand.
-fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
-    let is_off = |host: &&Host| !Process::of(&dir.join(&host.node)).is_running();
-    let off: Vec<&str> = hosts
-        .iter()
-        .filter(is_off)
-        .map(|h| h.node.as_str())
-        .collect();
-    if off.is_empty() {
+/// Agents and controllers renew their own certificates.
+fn renew_operator(dir: &Path, cell: &Cell) -> Result<()> {
+    let Some(controller) = cell.controller_names(dir).into_iter().next() else {
         return Ok(());
-    }
+    };
     let mut command = Command::new(binary("cloud-controller")?);
-    command.arg("certify").arg("--dir").arg(dir).args(off);
-    output(&mut command, "looking at the nodes' certificates").map(|_| ())
+    command
+        .args(["certify-operator", "--if-due", "--out"])
+        .arg(dir.join("pki"));
+    command
+        .arg("--config")
+        .arg(dir.join(controller).join("controller.toml"));
+    output(&mut command, "renewing the operator's certificate").map(drop)
 }
 
 fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
     let program = binary("cloud-agent")?;
-    certify(dir, hosts)?;
     for host in hosts {
         let home = dir.join(&host.node);
         if !Process::of(&home).is_running() {
@@ -363,7 +363,7 @@ fn all_alive(dir: &Path, cell: &Cell) -> Result<()> {
     Ok(())
 }
 
-fn next_steps(app: &App, dir: &Path, cell: &Cell) -> Result<()> {
+fn next_steps(app: &App, cell: &Cell) -> Result<()> {
     let endpoint = |number| format!("127.0.0.1:{}", cell.port(number));
     let endpoints: Vec<_> = (1..=cell.controllers).map(endpoint).collect();
     let answer = serde_json::json!({
@@ -372,26 +372,28 @@ fn next_steps(app: &App, dir: &Path, cell: &Cell) -> Result<()> {
         "nodes": cell.nodes,
         "endpoints": endpoints,
     });
+    app.output.value(&answer, |_| first_steps(app))
+}
+
+/// What to type next, for a cluster on this machine.
+pub fn first_steps(app: &App) -> String {
     let other = app.locations().is_ok_and(|meant| meant.context.is_some());
-    let ctl = match app.global.dir {
-        Some(_) => format!("cloudctl --dir {}", dir.display()),
+    let ctl = match &app.global.dir {
+        Some(dir) => format!("cloudctl --dir {}", shell_word(&dir.display().to_string())),
         // Another cloud is in use: what is typed next must not go there.
         None if other => "cloudctl --context local".to_owned(),
         None => "cloudctl".to_owned(),
     };
-    let people = |_| {
-        let steps = [
-            "status",
-            "ssh-key generate me",
-            "image build micro",
-            "launch micro --name hello",
-            "ssh hello",
-        ];
-        let lines: String = steps
-            .iter()
-            .map(|step| format!("  {ctl} {step}\n"))
-            .collect();
-        format!("The cloud is up. Next:\n{lines}")
-    };
-    app.output.value(&answer, people)
+    let steps = [
+        "status",
+        "ssh-key generate me",
+        "image build micro",
+        "launch micro --name hello",
+        "ssh hello",
+    ];
+    let lines: String = steps
+        .iter()
+        .map(|step| format!("  {ctl} {step}\n"))
+        .collect();
+    format!("The cloud is up. Next:\n{lines}")
 }

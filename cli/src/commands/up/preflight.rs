@@ -8,8 +8,11 @@ use std::time::{Duration, Instant};
 
 use nube_os::needs::{self, Missing, Use};
 
+use nube_os::problem::Problem;
+
 use super::layout::{Cell, binary};
 use super::process::Process;
+use crate::commands::system;
 use crate::error::{Error, Result};
 
 /// What was found.
@@ -19,6 +22,8 @@ pub struct Report {
     pub missing: Vec<String>,
     /// With these it runs, but not as well as it could.
     pub degraded: Vec<String>,
+    /// What another firewall on this machine drops.
+    pub firewall: Vec<Problem>,
 }
 
 const MEMORY_MIB_MIN: u64 = 1024;
@@ -81,10 +86,28 @@ pub fn check(dir: &Path, cell: &Cell, starts_fresh: bool) -> Report {
             report.missing.push(format!("{path}: {what}"));
         }
     }
+    if report.missing.is_empty() {
+        try_host(&mut report);
+        report.firewall = cell.firewall_problems();
+    }
     room(dir, &mut report);
     ports(dir, cell, starts_fresh, &mut report);
     accelerator(&mut report);
     report
+}
+
+fn try_host(report: &mut Report) {
+    match system::agent_check() {
+        Err(error) => report.missing.push(error.render().trim_end().to_owned()),
+        Ok(problems) => {
+            for problem in problems {
+                match system::is_warning(&problem) {
+                    true => report.degraded.extend(system::lines(&problem)),
+                    false => report.missing.extend(system::lines(&problem)),
+                }
+            }
+        }
+    }
 }
 
 /// Programs that a cloud on this machine would start and that are not here.
@@ -166,7 +189,7 @@ fn accelerator(report: &mut Report) {
 
 /// Whether a small guest runs on KVM, tried by the agent in a process of its own.
 pub fn probe(agent: &Path) -> std::io::Result<bool> {
-    const DEADLINE: Duration = Duration::from_secs(2);
+    const DEADLINE: Duration = Duration::from_secs(15);
     let mut child = Command::new(agent)
         .arg("kvm-probe")
         .stdin(Stdio::null())

@@ -185,7 +185,7 @@ impl Cell {
 
     /// Which instances would go where.
     fn moves(&self) -> Vec<(u64, NodeId)> {
-        let commands = replacements(&self.state, &self.hosts);
+        let commands = replacements(&self.state, &self.hosts, &|_| Vec::new());
         let place = |command| match command {
             Command::ReplaceInstance(c) => (c.instance.0, c.to),
             other => panic!("{other:?}"),
@@ -236,7 +236,7 @@ fn each_new_place_counts_for_the_next_and_the_rest_waits() {
     assert_eq!(cell.moves(), [(1, OTHER), (2, OTHER)]);
     // A plan reserves nothing: the next round sees the same hosts.
     assert_eq!(cell.moves(), [(1, OTHER), (2, OTHER)]);
-    for command in replacements(&cell.state, &cell.hosts) {
+    for command in replacements(&cell.state, &cell.hosts, &|_| Vec::new()) {
         cell.done(command);
     }
     let waits = cell.state.instances.get(&InstanceId(3)).expect("it waits");
@@ -266,7 +266,7 @@ fn a_host_that_has_to_clean_up_takes_nothing_in() {
     let mut cell = Cell::new();
     cell.launch(1, LOST, HostFailurePolicy::Replace);
     cell.lose(LOST);
-    for command in replacements(&cell.state, &cell.hosts) {
+    for command in replacements(&cell.state, &cell.hosts, &|_| Vec::new()) {
         cell.done(command);
     }
     cell.done(Command::RegisterNode(NodeFacts {

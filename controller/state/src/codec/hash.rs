@@ -13,7 +13,7 @@ use crate::table::Listed;
 const OF_ONE_CELL: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 
 /// Hash of all that is known: index and time are left out, so that a state in
-/// which nothing happens keeps its hash, and the cluster's id and beginning,
+/// which nothing happens keeps its hash, and the cluster's id, version and beginning,
 /// members and join tokens, so that a restored cell proves by its hash that it knows what was backed
 /// up. Equal on every replica at an index.
 #[must_use]
@@ -24,6 +24,7 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     if let Some(cluster) = &mut meta.cluster {
         cluster.id = [0; 16];
         cluster.restored_at = None;
+        cluster.version = None;
     }
     let mut hasher = blake3::Hasher::new();
     hasher.update(&versioned(&meta));
@@ -50,6 +51,10 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     hasher.update(&state.cluster.map_or([0; 16], |cluster| cluster.id));
     let restored_at = state.cluster.and_then(|cluster| cluster.restored_at);
     hasher.update(&restored_at.unwrap_or_default().to_be_bytes());
+    // Only if present: controllers of the first releases compare this hash too.
+    if let Some(version) = state.cluster.and_then(|cluster| cluster.version) {
+        hasher.update(&version.to_be_bytes());
+    }
     for lanes in [state.members.digest(), state.join_tokens.digest()] {
         for lane in lanes {
             hasher.update(&lane.to_be_bytes());

@@ -126,6 +126,9 @@ pub enum InstanceStage {
     /// It runs, and continued from a kept moment of its image instead of booting.
     #[n(5)]
     Continued,
+    /// QEMU has paused it because the host's disk is full. It is not billed meanwhile.
+    #[n(6)]
+    Paused,
 }
 
 /// What becomes of an instance whose host is lost.
@@ -288,6 +291,11 @@ impl Instance {
             .usage
             .get(&(self.id.into(), self.runs))
             .is_some_and(nube_billing::UsageInterval::is_open)
+    }
+
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.state == InstanceState::Running && self.stage == InstanceStage::Paused
     }
 }
 

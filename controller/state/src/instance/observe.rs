@@ -16,6 +16,8 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{eviction, usage};
 
+const PAUSED: &str = "paused because its host's disk is full; it resumes when there is space";
+
 pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Outcome, Refusal> {
     let reference = || command.node.to_string();
     let node = state
@@ -137,7 +139,15 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             instance.state = InstanceState::Starting;
             instance.stage = observed.stage;
         }
-        InstanceState::Running if current || instance.is_metered(state) => {
+        InstanceState::Running
+            if observed.stage == InstanceStage::Paused && (current || is_up(state, instance)) =>
+        {
+            usage::close(state, instance.id, state.time, EndReason::Failed);
+            instance.state = InstanceState::Running;
+            instance.stage = InstanceStage::Paused;
+            instance.reason = PAUSED.to_owned();
+        }
+        InstanceState::Running if current || is_up(state, instance) => {
             instance.state = InstanceState::Running;
             instance.stage = match observed.stage {
                 InstanceStage::Continued => InstanceStage::Continued,
@@ -174,6 +184,10 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
         }
         _ => {}
     }
+}
+
+fn is_up(state: &State, instance: &Instance) -> bool {
+    instance.is_metered(state) || instance.is_paused()
 }
 
 fn awaits_first_sign(instance: &Instance) -> bool {

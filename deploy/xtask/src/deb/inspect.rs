@@ -13,7 +13,7 @@ const WANTED: [&str; 5] = [
     "./usr/lib/systemd/system/cloud-agent.service",
     "./usr/share/doc/nube/copyright",
     "./usr/share/doc/nube/changelog.gz",
-    "./usr/share/doc/nube/three-hosts.md",
+    "./usr/share/doc/nube/install.md",
 ];
 
 /// Returns the list of files and the versions of the programs. Fails if anything is

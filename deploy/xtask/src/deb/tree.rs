@@ -30,7 +30,18 @@ const FILES: &[(&str, &str)] = &[
         "deploy/config/client.toml",
         "usr/share/doc/nube/examples/client.toml",
     ),
-    ("deploy/three-hosts.md", "usr/share/doc/nube/three-hosts.md"),
+    (
+        "deploy/systemd/cloud-guests.service",
+        "usr/lib/systemd/system/cloud-guests.service",
+    ),
+    (
+        "deploy/systemd/sysctl.conf",
+        "usr/lib/sysctl.d/60-nube.conf",
+    ),
+    (
+        "docs/operations/install.md",
+        "usr/share/doc/nube/install.md",
+    ),
     ("deploy/lost-quorum.md", "usr/share/doc/nube/lost-quorum.md"),
     ("deploy/debian/copyright", "usr/share/doc/nube/copyright"),
 ];

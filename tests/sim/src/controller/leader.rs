@@ -155,6 +155,8 @@ impl World {
             leading_ms,
             with_seen,
             hosts: &controller.hosts,
+            avoid: &|_| Vec::new(),
+            version: nube_state::version::MAX,
         };
         let leases = &mut controller.leases;
         let mut fence = |node, fence_epoch| leases.begin_fence(node, term, fence_epoch, mono_ms);

@@ -50,12 +50,14 @@ fn spec() -> GuestSpec {
         metadata_only: false,
         cold: false,
         without_token: false,
+        requires_kvm: false,
     }
 }
 
 fn descriptors(spec: &GuestSpec) -> Descriptors {
     Descriptors {
         tap: 10,
+        vhost: None,
         base: 11,
         overlay: 12,
         boot: spec.image.boot.as_ref().map(|_| (13, 14)),

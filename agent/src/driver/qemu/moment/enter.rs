@@ -5,8 +5,8 @@
 //! dies before leaves such a machine behind, and the next one ends it.
 
 use std::fs::File;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use std::time::Duration;
 use nube_proto::machine;
 use nube_types::PlacementEpoch;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::make::leave_memory;
+use super::make::{DEVICE_URI, device_channel, leave_memory};
 use super::{Key, Moment, Moments, ids, is_disk_untouched, key, reopen};
 use crate::driver::qemu::QemuConfig;
 use crate::driver::qemu::overlay;
@@ -114,15 +115,22 @@ impl Moment {
         nube_failpoint::reach("moment-entering");
 
         leave_memory(control).await.map_err(fault)?;
-        let devices = reopen(&self.devices).map_err(fault)?;
-        let name = json!({ "fdname": "devices" });
-        let told = control.tell("getfd", name, Some(devices.as_fd())).await;
+        let mut state = Vec::new();
+        let mut devices = File::from(reopen(&self.devices).map_err(fault)?);
+        devices.read_to_end(&mut state).map_err(fault)?;
+        let mut channel = device_channel(control).await.map_err(fault)?;
+        let source = json!({ "uri": DEVICE_URI });
+        // At the same time: QEMU may read before it answers.
+        let (told, sent) = tokio::join!(
+            control.tell("migrate-incoming", source, None),
+            timeout(DEVICES_DEADLINE, channel.write_all(&state)),
+        );
         told.map_err(fault)?;
-        let source = json!({ "uri": "fd:devices" });
-        control
-            .tell("migrate-incoming", source, None)
-            .await
-            .map_err(fault)?;
+        match sent.map_err(fault)? {
+            // The stream ends with a description that QEMU need not read.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+            sent => sent.map_err(fault)?,
+        }
         let deadline = Instant::now() + DEVICES_DEADLINE;
         loop {
             let status = control.ask("query-status").await.map_err(fault)?;

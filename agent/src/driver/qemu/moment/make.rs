@@ -3,7 +3,7 @@
 //! network, and gets what processors the guests leave.
 
 use std::fs::{DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use nube_types::InstanceId;
 use serde_json::json;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -40,6 +42,8 @@ const LOOK: Duration = Duration::from_millis(50);
 const NICE: i32 = 19;
 /// The machine hands over half a megabyte.
 const DEVICES_DEADLINE: Duration = Duration::from_secs(60);
+const DEVICES_BYTES_MAX: u64 = 64 << 20;
+pub(super) const DEVICE_URI: &str = "fd:devices";
 const END_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Where moments are made. One at a time per host.
@@ -230,13 +234,19 @@ async fn wait_until_it_waits(kept: &Kept, control: &Qmp) -> Result<(), DriverErr
 
 /// The machine ends its run here: QEMU writes all but the memory, which stays where it is.
 async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
-    let file = memory_file("nube-devices", 0).map_err(fault)?;
     leave_memory(control).await.map_err(fault)?;
-    let name = json!({ "fdname": "devices" });
-    let told = control.tell("getfd", name, Some(file.as_fd())).await;
-    told.map_err(fault)?;
-    let target = json!({ "uri": "fd:devices" });
+    let mut channel = device_channel(control).await.map_err(fault)?;
+    let target = json!({ "uri": DEVICE_URI });
     control.tell("migrate", target, None).await.map_err(fault)?;
+    let mut state = Vec::new();
+    let mut bounded = (&mut channel).take(DEVICES_BYTES_MAX);
+    let read = tokio::time::timeout(DEVICES_DEADLINE, bounded.read_to_end(&mut state)).await;
+    read.map_err(fault)?.map_err(fault)?;
+    drop(channel);
+    let file = memory_file("nube-devices", 0).map_err(fault)?;
+    File::from(file.try_clone().map_err(fault)?)
+        .write_all(&state)
+        .map_err(fault)?;
     let deadline = Instant::now() + DEVICES_DEADLINE;
     loop {
         let state = control.ask("query-migrate").await.map_err(fault)?;
@@ -248,6 +258,16 @@ async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
         }
     }
     Ok(file)
+}
+
+/// Gives QEMU a socket for the device state, which [`DEVICE_URI`] names. QEMU 11 refuses a
+/// regular file there.
+pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Error> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    let name = json!({ "fdname": "devices" });
+    control.tell("getfd", name, Some(theirs.as_fd())).await?;
+    ours.set_nonblocking(true)?;
+    Ok(UnixStream::from_std(ours)?)
 }
 
 /// Memory in a file is not part of what QEMU writes or reads.

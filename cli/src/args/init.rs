@@ -1,0 +1,38 @@
+//! Arguments of `init`.
+
+use std::net::IpAddr;
+
+use clap::Args;
+
+/// Make this host the first controller and node of a new cluster, under systemd.
+///
+/// Checks the host, creates the cluster's CA and the operator's certificate in
+/// /var/lib/nube, and starts cloud-controller and cloud-agent. For root, cloudctl then uses
+/// this cluster as the context `local`. Repeating the command finishes an interrupted run,
+/// renews the operator's certificate when it is due, and otherwise changes nothing. Needs
+/// root and the Debian package.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl init
+  cloudctl init --address 192.0.2.11 --name h1
+
+`cloudctl node add NAME` and `cloudctl cluster add NAME` print the line that adds a host or
+a controller.")]
+pub struct Init {
+    /// Address at which other hosts and clients reach this one. [default: the source address
+    /// of the default route]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+
+    /// The controller's port. [default: 7101]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
+    pub port: Option<u16>,
+
+    /// Name of this node. [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Failure domain of this node. [default: default]
+    #[arg(long, value_name = "ZONE")]
+    pub zone: Option<String>,
+}

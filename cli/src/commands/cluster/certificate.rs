@@ -1,0 +1,75 @@
+//! `cluster renew-certificate` and `cluster revoke-certificates`.
+
+use nube_proto::v1::cluster_service_client::ClusterServiceClient;
+use nube_proto::v1::{RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest};
+use nube_tls::{Files, Identity, KeyRequest};
+
+use crate::args::Confirm;
+use crate::commands::App;
+use crate::error::{Context, Error, Result};
+use crate::output::text::time;
+
+pub async fn renew(app: &App) -> Result<()> {
+    let Some(expires_at_ms) = replace(app).await? else {
+        let error = Error::usage("this context uses an access key, not a certificate");
+        return Err(error.hint("`cloudctl access-key create` makes a new key"));
+    };
+    let value = serde_json::json!({ "expires_at_ms": expires_at_ms.to_string() });
+    let text = format!(
+        "the new certificate is valid until {}\n",
+        time(expires_at_ms)
+    );
+    app.output.value(&value, |_| text)
+}
+
+pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
+    let what = "the access of every other operator certificate";
+    crate::confirm::ask(confirm, what, "revoke")?;
+    // First, so that copies of this client's certificate are revoked too.
+    let kept = match replace(app).await? {
+        Some(_) => " but this client's new one",
+        None => "",
+    };
+    let client = app.client()?;
+    let request = RevokeOperatorCertificatesRequest {
+        request_id: client.request_id(),
+    };
+    let done = call!(
+        client,
+        "revoke certificates",
+        ClusterServiceClient.revoke_operator_certificates(request)
+    )?;
+    app.output.message(&done, |_| {
+        format!("all operator certificates{kept} are revoked\n")
+    })
+}
+
+/// Returns when the new certificate expires; `None` if the context has no certificate.
+async fn replace(app: &App) -> Result<Option<u64>> {
+    let profile = app.locations()?.read()?;
+    let (Some(certificate), Some(key)) = (profile.cert, profile.key) else {
+        return Ok(None);
+    };
+    let what = format!("`{}`", certificate.display());
+    let ca = profile.ca;
+    let identity = Identity::load(Files {
+        ca,
+        certificate,
+        key,
+    })
+    .context(&what)?;
+    let key = KeyRequest::generate().context("generating a key")?;
+    let request = RenewOperatorCertificateRequest {
+        certificate_signing_request: key.der.into(),
+    };
+    let client = app.client()?;
+    let answer = call!(
+        client,
+        "renew certificate",
+        ClusterServiceClient.renew_operator_certificate(request)
+    )?;
+    identity
+        .replace(&answer.certificate, &key.key_pem)
+        .context(&what)?;
+    Ok(Some(identity.life().expires_s * 1_000))
+}

@@ -1,0 +1,215 @@
+//! `doctor --launch`: starts a real guest of each kind on each node, tests its network from
+//! inside, and deletes it.
+
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{
+    ChangeInstanceRequest, Instance, InstanceState, LaunchInstancesRequest, Node, NodeState,
+};
+
+use super::check::Check;
+use crate::client::Client;
+use crate::commands::instance::{self, Wish};
+use crate::commands::{exec, image, node, wait};
+use crate::error::{Error, Exit, Result};
+use crate::output::progress::Progress;
+
+const AREA: &str = "launch";
+/// For each kind of guest: its name here, its image, and the node's driver.
+const KINDS: [Kind; 2] = [
+    ("vm", "micro", "qemu"),
+    ("container", "micro-container", "container"),
+];
+type Kind = (&'static str, &'static str, &'static str);
+/// Marks what an interrupted run has left.
+const LABEL: &str = "nube-doctor";
+/// A first start fetches the image, and an emulated guest boots slowly.
+const START: Duration = Duration::from_secs(300);
+const AT_ONCE: usize = 8;
+
+/// `probe` is a TCP server outside the cluster.
+pub async fn check(client: &Client, probe: &(String, u16)) -> Vec<Check> {
+    try_all(client, probe).await.unwrap_or_else(|error| {
+        vec![Check::fail(
+            AREA,
+            "guests",
+            first_line(&error),
+            "run this again",
+        )]
+    })
+}
+
+async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
+    let labels = [(LABEL.to_owned(), "true".to_owned())].into();
+    for left in instance::list_all(client, labels, false).await?.instances {
+        delete(client, &left).await?;
+    }
+    let (mut checks, mut kinds) = (Vec::new(), Vec::new());
+    for kind @ (word, name, _) in KINDS {
+        match image::get(client, name.to_owned()).await {
+            Ok(_) => kinds.push(kind),
+            Err(error) if error.exit() == Exit::NotFound => {
+                let found = format!("not tried: this project has no image `{name}`");
+                checks.push(Check::warn(
+                    AREA,
+                    word,
+                    found,
+                    format!("cloudctl image build {name}"),
+                ));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if kinds.is_empty() {
+        let todo = "build one of the images";
+        checks.push(Check::fail(AREA, "guests", "nothing was launched", todo));
+    }
+    let nodes = node::list_all(client).await?.nodes;
+    let open = nodes
+        .iter()
+        .filter(|node| node.state() == NodeState::Ready && !node.drained);
+    let pairs = open.flat_map(|node| kinds.iter().map(move |kind| (node, *kind)));
+    let pairs = pairs.filter(|(node, (.., driver))| node.drivers.iter().any(|has| has == driver));
+    let progress = Progress::new();
+    let trials = pairs.map(|(node, kind)| try_one(client, &progress, node, kind, probe));
+    checks.extend(
+        futures::stream::iter(trials)
+            .buffered(AT_ONCE)
+            .collect::<Vec<_>>()
+            .await,
+    );
+    Ok(checks)
+}
+
+async fn try_one(
+    client: &Client,
+    progress: &Progress,
+    node: &Node,
+    (word, image, _): Kind,
+    probe: &(String, u16),
+) -> Check {
+    let name = format!("{}: {word}", node.name);
+    let track = progress.track(&name);
+    track.doing("launching");
+    let request = LaunchInstancesRequest {
+        request_id: uuid::Uuid::new_v4().to_string(),
+        name: format!("doctor-{:08x}", rand::random::<u32>()),
+        image: image.to_owned(),
+        node: node.id.clone(),
+        labels: [(LABEL.to_owned(), "true".to_owned())].into(),
+        ..LaunchInstancesRequest::default()
+    };
+    let tried = async {
+        let launched = call!(
+            client,
+            "launch",
+            InstanceServiceClient.launch_instances(request)
+        )?;
+        let guest = launched.instances.first();
+        let guest = guest.ok_or_else(|| Error::failed("launch: no instance in the answer"))?;
+        let tested =
+            wait::limited(START, guest.name.clone(), test(client, guest, node, probe)).await;
+        let deleted = delete(client, guest).await;
+        tested.and_then(|failure| deleted.map(|()| failure))
+    };
+    let tried = tried.await;
+    track.done("tried");
+    match tried {
+        Ok(None) => Check::ok(AREA, name, "starts, resolves names, reaches the outside"),
+        Ok(Some((found, todo))) => Check::fail(AREA, name, found, todo),
+        Err(error) => {
+            let text = error.render();
+            let lines = text.lines().filter(|line| !line.starts_with("hint: "));
+            let cause = lines.map(str::trim).collect::<Vec<_>>().join(" ");
+            Check::fail(
+                AREA,
+                name,
+                first_line(&error),
+                cause.trim_start_matches("error: "),
+            )
+        }
+    }
+}
+
+/// What does not work inside, and what to do about it.
+async fn test(
+    client: &Client,
+    guest: &Instance,
+    node: &Node,
+    (host, port): &(String, u16),
+) -> Result<Option<(String, String)>> {
+    let guest = wait::until(client, guest, InstanceState::Running, |_| {}).await?;
+    if guest.node_id != node.id {
+        return Err(Error::failed(
+            "the controllers are too old to launch on a chosen node",
+        ));
+    }
+    let succeeds = async |command: &[&str]| {
+        Ok::<_, Error>(exec::capture(client, &guest.id, command).await?.0 == 0)
+    };
+    // A VM's guest agent starts after its boot, and the network's rules follow the start.
+    let begun = Instant::now();
+    while let Err(error) = succeeds(&["true"]).await {
+        if begun.elapsed() > START / 2 {
+            return Err(error);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let is_name = host.parse::<std::net::IpAddr>().is_err();
+    let own = guest.private_ip.as_str();
+    let port = port.to_string();
+    let other = "or name a server that it should reach with --probe";
+    let steps: [(bool, &[&str], String, String); 3] = [
+        (
+            true,
+            &["nslookup", own],
+            "the cluster's DNS does not answer".into(),
+            "read the agent's log".into(),
+        ),
+        (
+            is_name,
+            &["nslookup", "-type=a", host],
+            format!("DNS does not resolve {host}"),
+            format!("check /etc/resolv.conf on {}, {other}", node.name),
+        ),
+        (
+            true,
+            &["nc", "-w", "10", host, &port, "-e", "true"],
+            format!("no connection to {host}:{port}"),
+            format!(
+                "check the firewall and the routes of {}, {other}",
+                node.name
+            ),
+        ),
+    ];
+    for (applies, command, found, todo) in steps {
+        if applies && !succeeds(command).await? && !succeeds(command).await? {
+            return Ok(Some((found, todo)));
+        }
+    }
+    Ok(None)
+}
+
+async fn delete(client: &Client, guest: &Instance) -> Result<()> {
+    let request = ChangeInstanceRequest {
+        request_id: uuid::Uuid::new_v4().to_string(),
+        instance: guest.id.clone(),
+        force: true,
+    };
+    let deleting = instance::ask(client, Wish::Delete, request).await?;
+    let deleted = wait::until(client, &deleting, InstanceState::Deleted, |_| {});
+    wait::limited(START, guest.name.clone(), deleted)
+        .await
+        .map(drop)
+}
+
+fn first_line(error: &Error) -> String {
+    let text = error.render();
+    text.trim_start_matches("error: ")
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .to_owned()
+}

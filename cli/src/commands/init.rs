@@ -1,0 +1,283 @@
+//! `init`: the first controller and node of a cluster, on this host under systemd. Each step
+//! looks first and does only what is missing, so a repeated run continues.
+//!
+//! ```text
+//! check ─► bootstrap (staged) ─► move into place ─► controller ─► token ─► join ─► agent
+//! ```
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use nube_os::process::quietly;
+use nube_proto::v1::{JoinRole, Node, NodeCeiling, NodeState};
+use nube_types::Name;
+
+use super::join::{self, Token};
+use super::system::{self, HOME, Service};
+use super::up::layout::{binary, keep_private};
+use super::{App, cluster, member, node};
+use crate::args::Global;
+use crate::args::init::Init;
+use crate::args::join::Join;
+use crate::client::Client;
+use crate::error::{Context, Error, Exit, Result};
+use crate::output::progress::{Progress, warn};
+
+/// Holds a new cluster's files until they are in place. It appears by one rename, so either
+/// the cluster exists or nothing does.
+const STAGED: &str = ".init";
+/// Each of them: its name there, and in [`HOME`]. The client's configuration comes last.
+const PARTS: [(&str, &str); 3] = [
+    ("controller-1", "controller"),
+    ("pki", "pki"),
+    ("client.toml", "client.toml"),
+];
+/// An address that only a default route leads to (RFC 5737).
+const BEYOND: &str = "203.0.113.1:9";
+/// The agent may spend a minute on its KVM probe.
+const READY: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(300);
+
+fn home(name: &str) -> PathBuf {
+    Path::new(HOME).join(name)
+}
+
+/// `init`.
+pub async fn run(app: &App, args: Init) -> Result<()> {
+    app.output.refuse_csv()?;
+    if app
+        .global
+        .dir
+        .as_deref()
+        .is_some_and(|dir| dir != Path::new(HOME))
+    {
+        let error = Error::usage(format!("--dir: the systemd units use `{HOME}`"));
+        return Err(error.hint("leave out --dir and NUBE_DIR; `cloudctl up` takes any directory"));
+    }
+    let name = node_name(&args)?;
+    let _turn = system::take_turn()?;
+    keep_private();
+    let progress = Progress::new();
+    let track = progress.track("init");
+    track.doing("checking this host");
+    let warnings = create_cluster(&args)?;
+    Service::Controller.start()?;
+    let client = Client::open(&Global {
+        config: Some(home("client.toml")),
+        context: None,
+        project: None,
+        request_id: None,
+        ..app.global.clone()
+    })?;
+    track.doing("waiting for the controller");
+    let has_members =
+        async || Ok(Some(cluster::get(&client, false).await?).filter(|it| it.projects > 0));
+    let cluster = wait(Service::Controller, has_members).await?;
+    track.done("the controller runs");
+    if !Service::Agent.is_configured() {
+        let controllers = cluster.members.iter().map(|member| member.address.clone());
+        join_agent(app, &client, &name, args.zone, controllers.collect()).await?;
+    }
+    Service::Agent.start()?;
+    track.doing("waiting for the agent");
+    let node = wait(Service::Agent, async || own_node(&client).await).await?;
+    track.done(&format!(
+        "node {} is ready, accelerator {}",
+        node.name, node.accelerator
+    ));
+    drop(track);
+    if node.accelerator != "kvm" {
+        warn(&format!(
+            "VMs are emulated: slow, and not isolated ({})",
+            node.accelerator_reason
+        ));
+    }
+    warnings.iter().for_each(system::warn);
+    next_steps(app, &cluster.id, &node)
+}
+
+fn node_name(args: &Init) -> Result<String> {
+    let uname = rustix::system::uname();
+    let host = uname.nodename().to_string_lossy().to_lowercase();
+    let host = host.split('.').next().unwrap_or_default().replace('_', "-");
+    let name = args.name.clone().unwrap_or(host);
+    for (flag, value) in [("--name", Some(&name)), ("--zone", args.zone.as_ref())] {
+        if let Some(Err(rule)) = value.map(|value| Name::new(value)) {
+            return Err(
+                Error::usage(format!("{flag}: {rule}")).hint(format!("choose one with {flag}"))
+            );
+        }
+    }
+    Ok(name)
+}
+
+/// Leaves the controller's and the operator's files in place. Returns warnings about the host.
+fn create_cluster(args: &Init) -> Result<Vec<nube_os::problem::Problem>> {
+    let is_begun = home(STAGED).exists() || home("client.toml").exists();
+    let warnings = if is_begun {
+        system::check(true, &[])?
+    } else {
+        refuse_member()?;
+        let address = args
+            .address
+            .map_or_else(|| system::address_towards(&[BEYOND.to_owned()]), Ok)?;
+        let address = SocketAddr::new(address, args.port.unwrap_or(system::PORT));
+        let listen = [address.to_string(), format!("127.0.0.1:{}", address.port())];
+        let warnings = system::check(true, &listen)?;
+        stage(address)?;
+        warnings
+    };
+    if home(STAGED).exists() {
+        move_into_place().context(format!("moving the cluster's files into `{HOME}`"))?;
+    }
+    refuse_other_address(args)?;
+    let mut renew = Command::new(binary("cloud-controller")?);
+    quietly(renew.args(["certify-operator", "--if-due"])).context("the operator's certificate")?;
+    Ok(warnings)
+}
+
+fn refuse_member() -> Result<()> {
+    let mut services = [Service::Controller, Service::Agent].into_iter();
+    let Some(service) = services.find(|service| service.is_configured()) else {
+        return Ok(());
+    };
+    let text = format!(
+        "this host belongs to a cluster already: `{}` exists",
+        service.config().display()
+    );
+    Err(Error::failed(text).hint("`init` is for the first host of a new cluster"))
+}
+
+/// A cluster keeps the address that it was made with.
+fn refuse_other_address(args: &Init) -> Result<()> {
+    let config = home("client.toml");
+    let profile = crate::config::Locations {
+        config,
+        context: None,
+    }
+    .read()?;
+    let fits = |endpoint: &String| {
+        endpoint.parse::<SocketAddr>().is_ok_and(|known| {
+            args.address.is_none_or(|ip| ip == known.ip())
+                && args.port.is_none_or(|port| port == known.port())
+        })
+    };
+    if args.address.is_none() && args.port.is_none() || profile.endpoints.iter().any(fits) {
+        return Ok(());
+    }
+    let text = format!(
+        "this host's cluster was made at {}",
+        profile.endpoints.join(", ")
+    );
+    Err(Error::usage(text).hint("leave out --address and --port"))
+}
+
+fn stage(address: SocketAddr) -> Result<()> {
+    let partial = home(&format!("{STAGED}.new"));
+    let what = format!("`{}`", partial.display());
+    if partial.exists() {
+        fs::remove_dir_all(&partial).context(&what)?;
+    }
+    let (ip, port) = (address.ip().to_string(), address.port().to_string());
+    let mut bootstrap = Command::new(binary("cloud-controller")?);
+    bootstrap.args(["bootstrap", "--controllers", "1", "--nodes", "0"]);
+    bootstrap.args(["--address", &ip, "--underlay", &ip, "--base-port", &port]);
+    bootstrap.args([
+        "--memory-mib-per-node",
+        "1",
+        "--vcpus-per-node",
+        "1",
+        "--dir",
+    ]);
+    quietly(bootstrap.arg(&partial)).context("creating the cluster's CA and files")?;
+    // The controller has the CA's key; a second copy would be one more to guard.
+    fs::remove_file(partial.join("pki/ca.key")).context(&what)?;
+    fs::rename(&partial, home(STAGED)).context(&what)
+}
+
+fn move_into_place() -> std::io::Result<()> {
+    for (from, to) in PARTS {
+        let (from, to) = (home(STAGED).join(from), home(to));
+        if from.exists() {
+            // A `join` that failed leaves a directory with nothing but a key.
+            if to.join("tls.key").exists() && fs::read_dir(&to)?.count() == 1 {
+                fs::remove_dir_all(&to)?;
+            }
+            fs::rename(from, to)?;
+        }
+    }
+    fs::remove_dir(home(STAGED))?;
+    fs::File::open(HOME)?.sync_all()
+}
+
+async fn join_agent(
+    app: &App,
+    client: &Client,
+    name: &str,
+    zone: Option<String>,
+    controllers: Vec<String>,
+) -> Result<()> {
+    // This host holds the CA's key, so a ceiling would protect nothing, and would hide
+    // memory or KVM that it gets later.
+    let ceiling = NodeCeiling {
+        vcpus: u32::MAX,
+        memory_mib: u64::MAX,
+        disk_mib: u64::MAX,
+        accelerator: "kvm".to_owned(),
+        isolation: "hardware".to_owned(),
+    };
+    let token = member::token(client, JoinRole::Agent, name, Some(ceiling)).await?;
+    let args = Join {
+        controllers,
+        zone,
+        ..Join::default()
+    };
+    let token = Token::read(&token.token)?;
+    join::enroll(app, &Service::Agent.dir(), &args, &token)
+        .await
+        .map(drop)
+}
+
+/// This host's node, once its agent has reported since the host booted.
+async fn own_node(client: &Client) -> Result<Option<Node>> {
+    let boot_id = system::boot_id();
+    let is_own = |node: &Node| node.boot_id == boot_id && node.state() == NodeState::Ready;
+    Ok(node::list_all(client).await?.nodes.into_iter().find(is_own))
+}
+
+async fn wait<T>(service: Service, look: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        let error = match look().await {
+            Ok(Some(found)) => return Ok(found),
+            Ok(None) => {
+                let text = format!(
+                    "{} is not ready after {} s",
+                    service.unit(),
+                    READY.as_secs()
+                );
+                Error::new(Exit::Unavailable, text)
+            }
+            Err(error) if error.exit() == Exit::Unavailable => error,
+            Err(error) => return Err(error),
+        };
+        if begun.elapsed() > READY {
+            return Err(service.explain(error));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn next_steps(app: &App, cluster_id: &str, node: &Node) -> Result<()> {
+    let answer = serde_json::json!({
+        "cluster_id": cluster_id,
+        "node_id": node.id,
+        "name": node.name,
+        "accelerator": node.accelerator,
+        "config": home("client.toml"),
+    });
+    app.output.value(&answer, |_| super::up::first_steps(app))
+}

@@ -1,0 +1,257 @@
+//! The packaged services on this host: their directories, their checks and systemd.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nube_os::firewall::{Firewall, UPLINK_PREFIX, WIREGUARD_PORT};
+use nube_os::needs;
+use nube_os::problem::{Effect, Problem};
+use nube_os::process::{capture, capture_text, quietly};
+
+use super::up::layout::{Cell, binary};
+use super::up::preflight;
+use crate::error::{Context, Error, Result};
+use crate::output::progress;
+use crate::output::text::escape;
+
+/// The units read their configuration below this directory.
+pub const HOME: &str = "/var/lib/nube";
+/// A controller's port unless the operator chooses another.
+pub const PORT: u16 = 7101;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    Controller,
+    Agent,
+}
+
+impl Service {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Controller => "controller",
+            Self::Agent => "agent",
+        }
+    }
+
+    pub fn unit(self) -> String {
+        format!("cloud-{}.service", self.word())
+    }
+
+    pub fn dir(self) -> PathBuf {
+        Path::new(HOME).join(self.word())
+    }
+
+    pub fn config(self) -> PathBuf {
+        self.dir().join(format!("{}.toml", self.word()))
+    }
+
+    /// The configuration is written last, so the rest is there too.
+    pub fn is_configured(self) -> bool {
+        self.config().exists()
+    }
+
+    /// Starts it now and at every boot. Harmless when it runs.
+    pub fn start(self) -> Result<()> {
+        let unit = self.unit();
+        let systemctl = |verb: &[&str]| quietly(Command::new("systemctl").args(verb).arg(&unit));
+        if self == Self::Controller && systemctl(&["is-active"]).is_err() {
+            let images = Path::new(HOME).join("images");
+            crate::files::private_dir(&images)?;
+            let mut chown = Command::new("chown");
+            chown
+                .args(["-R", "--no-dereference", "nube:"])
+                .args([self.dir(), images]);
+            quietly(&mut chown).context("giving the controller its files")?;
+        }
+        // The package has made systemd load the unit.
+        let started = systemctl(&["enable", "--no-reload"]).and_then(|()| systemctl(&["start"]));
+        started.map_err(|error| self.explain(Error::failed(format!("starting {unit}: {error:#}"))))
+    }
+
+    /// Adds the end of the service's log to an error.
+    pub fn explain(self, error: Error) -> Error {
+        let unit = self.unit();
+        let mut journal = Command::new("journalctl");
+        journal.args(["--boot", "--lines=5", "--output=cat", "--unit", &unit]);
+        let log = capture_text(&mut journal).unwrap_or_else(|error| format!("{error:#}"));
+        let hint = format!("`journalctl -u {unit}` has the whole log; then run this again");
+        log.lines().fold(error, Error::detail).hint(hint)
+    }
+}
+
+/// Fails unless this host can run the packaged services. While the file is open, no other
+/// `init` or `join` changes them.
+pub fn take_turn() -> Result<File> {
+    let elsewhere = "`cloudctl up` and `cloudctl join --dir` work without";
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::failed("this needs root").hint("run it again with sudo"));
+    }
+    if !Path::new("/run/systemd/system").exists() {
+        return Err(Error::failed("this host does not run systemd").hint(elsewhere));
+    }
+    if quietly(Command::new("systemctl").args(["cat", &Service::Agent.unit()])).is_err() {
+        let hint = format!("install Nube's Debian package; {elsewhere}");
+        return Err(Error::failed("the systemd units are not installed").hint(hint));
+    }
+    if Cell::read(Path::new(HOME))?.is_some() {
+        let text = format!("`{HOME}` holds a trial cluster that `cloudctl up` made");
+        return Err(Error::failed(text).hint("`cloudctl down --purge` deletes it"));
+    }
+    let lock = fs::create_dir_all(HOME).and_then(|()| File::open(HOME));
+    lock.and_then(|home| home.lock().map(|()| home))
+        .context(format!("locking `{HOME}`"))
+}
+
+/// Checks this host for an agent, and for a controller that listens at these addresses.
+/// Changes nothing. Returns what is wrong but need not stop the installation.
+pub fn check(has_agent: bool, listen: &[String]) -> Result<Vec<Problem>> {
+    let mut problems: Vec<Problem> = listen.iter().filter_map(|address| taken(address)).collect();
+    let missing = preflight::programs_missing();
+    if has_agent && !missing.is_empty() {
+        let names: Vec<&str> = missing.iter().map(|missing| missing.proof).collect();
+        let cause = format!("missing programs: {}", names.join(", "));
+        let problem = Problem::new("programs", Effect::NoGuests, cause);
+        problems.push(problem.advise("install them", [needs::install_command(&missing)]));
+    } else if has_agent {
+        problems.extend(agent_check()?);
+    }
+    problems.extend(firewall_for(has_agent, listen));
+    let (warnings, fatal): (Vec<_>, Vec<_>) = problems.into_iter().partition(is_warning);
+    if fatal.is_empty() {
+        return Ok(warnings);
+    }
+    let error = Error::failed("this host is not ready; nothing was installed");
+    let error = fatal.iter().flat_map(lines).fold(error, Error::detail);
+    Err(error.hint("fix these and run the same command again"))
+}
+
+/// By this a node is known to be this machine.
+pub fn boot_id() -> String {
+    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    text.map_or_else(|error| error.to_string(), |text| text.trim().to_owned())
+}
+
+/// Guests start in spite of it.
+pub fn is_warning(problem: &Problem) -> bool {
+    matches!(problem.effect, Effect::Degraded | Effect::NoInternet)
+}
+
+/// What the agent finds when it tries cgroups, network devices and QEMU.
+pub fn agent_check() -> Result<Vec<Problem>> {
+    let found = capture(Command::new(binary("cloud-agent")?).arg("check"));
+    let found = found.map_err(|error| Error::failed(format!("checking this host: {error:#}")))?;
+    serde_json::from_slice(&found).context("the agent's check")
+}
+
+/// What another firewall on this machine drops: packets forwarded for links whose name begins
+/// with `links`, and those to local ports.
+pub fn firewall(links: Option<&str>, ports: &[(&str, u16)]) -> Vec<Problem> {
+    if needs::find("nft").is_none() {
+        return Vec::new();
+    }
+    match Firewall::read() {
+        Ok(firewall) => {
+            let ports = ports
+                .iter()
+                .filter_map(|(protocol, port)| firewall.port(protocol, *port));
+            links
+                .and_then(|links| firewall.forwarding(links))
+                .into_iter()
+                .chain(ports)
+                .collect()
+        }
+        Err(error) => {
+            let cause = format!("cannot read the host's firewall: {error:#}");
+            vec![Problem::new("firewall", Effect::Degraded, cause)]
+        }
+    }
+}
+
+/// The same for an agent, and for the packaged controller if this host has one.
+pub fn firewall_of_services() -> Vec<Problem> {
+    #[derive(serde::Deserialize)]
+    struct Config {
+        listen: Vec<String>,
+    }
+    // A controller whose file cannot be read does not run, which other checks report.
+    let text = fs::read_to_string(Service::Controller.config()).ok();
+    let config = text.and_then(|text| toml::from_str::<Config>(&text).ok());
+    firewall_for(
+        true,
+        &config.map(|config| config.listen).unwrap_or_default(),
+    )
+}
+
+fn firewall_for(has_agent: bool, listen: &[String]) -> Vec<Problem> {
+    let port = |address: &String| address.rsplit(':').next()?.parse().ok();
+    let mut ports: Vec<_> = listen
+        .iter()
+        .filter_map(port)
+        .map(|port| ("tcp", port))
+        .collect();
+    ports.dedup();
+    ports.extend(has_agent.then_some(("udp", WIREGUARD_PORT)));
+    firewall(has_agent.then_some(UPLINK_PREFIX), &ports)
+}
+
+fn taken(address: &str) -> Option<Problem> {
+    let error = TcpListener::bind(address).err()?;
+    let (cause, advice) = match error.kind() {
+        ErrorKind::AddrInUse => (
+            format!("port of {address} is in use"),
+            "stop the program that `ss -ltnp` shows there, or choose another port",
+        ),
+        _ => (
+            format!("cannot listen at {address}: {error}"),
+            "give --address one of this host's addresses (`ip address`)",
+        ),
+    };
+    Some(Problem::new("port", Effect::NoGuests, cause).advise(advice, []))
+}
+
+/// A problem for people: cause and advice, then its commands, indented.
+pub fn lines(problem: &Problem) -> Vec<String> {
+    let first = match problem.advice.as_str() {
+        "" => problem.cause.clone(),
+        advice => format!("{}; {advice}", problem.cause),
+    };
+    let commands = problem
+        .commands
+        .iter()
+        .map(|command| format!("  {command}"));
+    std::iter::once(first).chain(commands).collect()
+}
+
+pub fn warn(problem: &Problem) {
+    let lines = lines(problem);
+    lines.iter().take(1).for_each(|first| progress::warn(first));
+    lines
+        .iter()
+        .skip(1)
+        .for_each(|command| eprintln!("{}", escape(command)));
+}
+
+/// This host's address on the route to the first of these that has one.
+pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
+    let own = |target: SocketAddr| {
+        let any: IpAddr = match target {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        // Connecting a datagram socket chooses a route and sends nothing.
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(target).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    let mut resolved = targets
+        .iter()
+        .filter_map(|target| target.to_socket_addrs().ok())
+        .flatten();
+    resolved.find_map(own).ok_or_else(|| {
+        Error::usage("cannot tell this host's address from its routes")
+            .hint("name it with --address")
+    })
+}

@@ -1,0 +1,61 @@
+//! Renews and revokes operator certificates.
+
+use nube_proto::v1;
+use nube_state::operator::{self, RevokeOperatorCertificates};
+use nube_state::{Command, State};
+use tonic::{Request, Status};
+
+use super::mutate::{self, mutate};
+use super::status;
+use crate::authorise;
+use crate::cell::Cell;
+use crate::identity::{self, Role};
+
+pub async fn renew(
+    cell: &Cell,
+    request: Request<v1::RenewOperatorCertificateRequest>,
+) -> Result<v1::RenewOperatorCertificateResponse, Status> {
+    let (caller, request) = authorise::take(request)?;
+    if caller.certificate.is_none() {
+        // The certificate would outlive the deletion of the key.
+        return Err(status::forbidden(
+            "an access key cannot get a certificate; run `cloud-controller certify-operator` on \
+             a controller's host",
+        ));
+    }
+    // Linearizable: this controller may not know of a revocation yet.
+    let state = cell.read().await?;
+    if !caller.still_holds(&state) {
+        return Err(status::unauthenticated(authorise::REVOKED));
+    }
+    let name = identity::operator_name(operator::next_number(&state, rand::random()));
+    let (cluster, csr) = (
+        &cell.config.cluster_id,
+        &request.certificate_signing_request,
+    );
+    let certificate = cell.issuer.issue(cluster, Role::Operator, &name, csr);
+    let certificate = certificate
+        .map_err(|error| status::invalid("certificate_signing_request", error.to_string()))?;
+    tracing::info!(name, source = caller.source, "operator certificate issued");
+    Ok(v1::RenewOperatorCertificateResponse { certificate })
+}
+
+pub async fn revoke(
+    cell: &Cell,
+    request: Request<v1::RevokeOperatorCertificatesRequest>,
+) -> Result<v1::RevokeOperatorCertificatesResponse, Status> {
+    // All certificates of the first releases have number zero, so none can be the exception.
+    let except = authorise::caller(&request)?.certificate;
+    if except == Some(0) {
+        let text = "renew this certificate first: it cannot be told from its copies".to_owned();
+        return Err(status::precondition("RENEW_FIRST", text));
+    }
+    let (permit, change) = mutate::take(request)?;
+    let revoke = |_: &State| {
+        Ok(Command::RevokeOperatorCertificates(
+            RevokeOperatorCertificates { except },
+        ))
+    };
+    mutate(cell, &change, &permit, revoke).await?;
+    Ok(v1::RevokeOperatorCertificatesResponse {})
+}

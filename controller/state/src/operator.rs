@@ -1,0 +1,80 @@
+//! Revocation of operator certificates. Each has a number in its name: the second of its
+//! issue in the upper 32 bits, and random ones below. Those of the first releases have none,
+//! which counts as zero.
+
+use minicbor::{Decode, Encode};
+
+use crate::command::Own;
+use crate::event::Note;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+
+const SECOND: u64 = 1 << 32;
+
+/// The certificates that are revoked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Revoked {
+    /// All with a lower number,
+    #[n(0)]
+    pub below: u64,
+    /// except this one.
+    #[n(1)]
+    pub except: Option<u64>,
+}
+
+/// See [`crate::Command::RevokeOperatorCertificates`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RevokeOperatorCertificates {
+    /// Number of the caller's certificate; absent for an access key.
+    #[n(0)]
+    pub except: Option<u64>,
+}
+
+/// The number of a certificate issued at this second.
+#[must_use]
+pub fn number(unix_seconds: u64, random: u32) -> u64 {
+    unix_seconds.saturating_mul(SECOND) | u64::from(random)
+}
+
+/// The number of a certificate issued on this state. It is valid there, and any later
+/// revocation covers it, so renewing cannot outrun one.
+#[must_use]
+pub fn next_number(state: &State, random: u32) -> u64 {
+    let below = revoked(state).map_or(0, |revoked| revoked.below);
+    number(state.time.seconds().max(below / SECOND), random)
+}
+
+#[must_use]
+pub fn is_valid(state: &State, number: u64) -> bool {
+    revoked(state).is_none_or(|revoked| number >= revoked.below || revoked.except == Some(number))
+}
+
+fn revoked(state: &State) -> Option<Revoked> {
+    state.cluster?.revoked_operators
+}
+
+impl Own for RevokeOperatorCertificates {
+    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
+        if self.except.is_some_and(|number| !is_valid(state, number)) {
+            return Err(Refusal::Invalid {
+                field: "certificate".to_owned(),
+                rule: "it was revoked meanwhile".to_owned(),
+            });
+        }
+        let below = next_number(state, 0).saturating_add(SECOND);
+        if let Some(cluster) = &mut state.cluster {
+            let except = self.except;
+            cluster.revoked_operators = Some(Revoked { below, except });
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn note(&self, _: &State) -> Note {
+        Note::new(
+            "operator_certificate.revoke",
+            Kind::Principal,
+            "",
+            "operator",
+        )
+    }
+}

@@ -1,0 +1,67 @@
+//! The cluster version: which log entries every controller can apply. A controller stops at
+//! an entry that it does not know, so none is proposed before all of them support it.
+//!
+//! | version | enables |
+//! |---|---|
+//! | 0 | everything in storage format 3 as first released |
+//! | 1 | revoked operator certificates; paused VMs |
+
+use minicbor::{Decode, Encode};
+
+use crate::command::{Command, Own};
+use crate::event::Note;
+use crate::instance::InstanceStage;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+
+/// The highest version that this program supports.
+pub const MAX: u32 = 1;
+/// The version that enables [`InstanceStage::Paused`].
+pub const PAUSED: u32 = 1;
+
+/// See [`Command::RaiseClusterVersion`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RaiseClusterVersion {
+    #[n(0)]
+    pub version: u32,
+}
+
+#[must_use]
+pub fn of(state: &State) -> u32 {
+    state
+        .cluster
+        .and_then(|cluster| cluster.version)
+        .unwrap_or(0)
+}
+
+/// The lowest version in which a command may enter the log.
+#[must_use]
+pub fn needed(command: &Command) -> u32 {
+    match command {
+        Command::RevokeOperatorCertificates(_) => 1,
+        Command::ReportInstances(report) => {
+            let mut stages = report.observed.iter().map(|observed| observed.stage);
+            if stages.any(|stage| stage == InstanceStage::Paused) {
+                PAUSED
+            } else {
+                0
+            }
+        }
+        _ => 0,
+    }
+}
+
+impl Own for RaiseClusterVersion {
+    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
+        if self.version > of(state)
+            && let Some(cluster) = &mut state.cluster
+        {
+            cluster.version = Some(self.version);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn note(&self, _: &State) -> Note {
+        Note::new("cluster.upgrade", Kind::Member, "", "").saying(self.version.to_string())
+    }
+}

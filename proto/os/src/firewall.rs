@@ -1,0 +1,247 @@
+//! Finds other software's firewall rules that drop Nube's packets, and the commands that
+//! allow them. In netfilter an accept in Nube's table does not bind other tables, and Nube
+//! never edits those, so the operator has to.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::problem::{Effect, Problem};
+use crate::{needs, process};
+
+/// Name of the check for forwarded packets.
+pub const FORWARDING: &str = "forwarding";
+/// The links from a host into its tenants' networks begin with this.
+pub const UPLINK_PREFIX: &str = "nl-";
+/// UDP port of WireGuard between hosts.
+pub const WIREGUARD_PORT: u16 = 61789;
+
+/// The chains in this network namespace that drop what they do not accept.
+#[derive(Debug, Default)]
+pub struct Firewall(Vec<Filter>);
+
+#[derive(Debug)]
+struct Filter {
+    /// `input` or `forward`.
+    hook: String,
+    tool: Tool,
+    /// The accepting rules of the chain's whole table, in nft's words.
+    accepts: Vec<String>,
+}
+
+/// What the operator manages a chain with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Tool {
+    Ufw,
+    Firewalld,
+    /// With the name of the program.
+    Iptables(&'static str),
+    /// With family, table and chain.
+    Nft(String),
+}
+
+/// Packets that have to pass.
+#[derive(Debug, Clone, Copy)]
+enum Traffic<'a> {
+    /// Forwarded from links whose name begins so.
+    From(&'a str),
+    /// Forwarded to such links.
+    To(&'a str),
+    /// To a local port, by protocol.
+    Port(&'a str, u16),
+}
+
+impl Firewall {
+    /// Needs root.
+    pub fn read() -> Result<Self> {
+        let run = |program: &str, arguments: &[&str]| {
+            let path = needs::find(program).unwrap_or_else(|| program.into());
+            process::capture_text(Command::new(path).args(arguments))
+        };
+        let mut firewall = Self::of_nft(&run("nft", &["--terse", "list", "ruleset"])?);
+        // Asking iptables-legacy would load its modules, so only where it is in use.
+        let legacy = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
+        let is_used = legacy.is_ok_and(|names| names.lines().any(|name| name == "filter"));
+        if is_used && needs::find("iptables-legacy").is_some() {
+            firewall
+                .0
+                .extend(legacy_filters(&run("iptables-legacy", &["-w", "-S"])?));
+        }
+        Ok(firewall)
+    }
+
+    fn of_nft(ruleset: &str) -> Self {
+        let ruleset = format!("\n{ruleset}");
+        let tables = ruleset.split("\ntable ").skip(1);
+        let named = tables.filter_map(|table| table.split_once(" {"));
+        Self(named.flat_map(nft_filters).collect())
+    }
+
+    /// Whether guests behind links whose name begins with `links` reach the outside.
+    #[must_use]
+    pub fn forwarding(&self, links: &str) -> Option<Problem> {
+        let outbound = self.commands(Traffic::From(links));
+        let (effect, cause) = match outbound.is_empty() {
+            false => (Effect::NoInternet, "guests have no internet access"),
+            true => (Effect::Degraded, "elastic addresses may be unreachable"),
+        };
+        let commands = [outbound, self.commands(Traffic::To(links))].concat();
+        let cause = format!("the host's firewall drops forwarded packets: {cause}");
+        let advice = "allow Nube's links, which Nube filters itself, and make the rules permanent";
+        (!commands.is_empty())
+            .then(|| Problem::new(FORWARDING, effect, cause).advise(advice, commands))
+    }
+
+    /// Whether a local port is open. A rule that allows it by its source alone is not
+    /// recognized, so this is never more than a warning.
+    #[must_use]
+    pub fn port(&self, protocol: &str, port: u16) -> Option<Problem> {
+        let commands = self.commands(Traffic::Port(protocol, port));
+        let cause = format!("the host's firewall has no rule for {port}/{protocol}");
+        let check = format!("port {port}");
+        let problem = Problem::new(&check, Effect::Degraded, cause);
+        (!commands.is_empty()).then(|| problem.advise("allow it for the other hosts", commands))
+    }
+
+    fn commands(&self, traffic: Traffic<'_>) -> Vec<String> {
+        let blocking = self.0.iter().filter(|filter| filter.blocks(traffic));
+        let mut commands: Vec<String> = blocking
+            .filter_map(|filter| filter.tool.allow(traffic))
+            .collect();
+        commands.dedup();
+        commands
+    }
+}
+
+/// `table` is the text of one table, as `nft list` prints it.
+fn nft_filters((name, table): (&str, &str)) -> Vec<Filter> {
+    if !name.starts_with("ip ") && !name.starts_with("inet ") || name.starts_with("inet nube") {
+        return Vec::new();
+    }
+    let passes = |rule: &&str| {
+        let is_zone = name == "inet firewalld" && rule.ends_with("_trusted");
+        is_zone || !rule.starts_with("type ") && rule.split(' ').any(|word| word == "accept")
+    };
+    let accepts: Vec<String> = table
+        .lines()
+        .map(str::trim)
+        .filter(passes)
+        .map(str::to_owned)
+        .collect();
+    let filter = |chain: &str| {
+        let (chain, body) = chain.split_once(" {")?;
+        let mut rules = body
+            .lines()
+            .map(str::trim)
+            .filter(|line| !matches!(*line, "" | "}"));
+        let head = rules.find(|line| line.starts_with("type filter hook "))?;
+        let drops = head.contains("policy drop") || rules.next_back().is_some_and(drops_all);
+        let tool = match name {
+            _ if table.contains("chain ufw-user-forward") => Tool::Ufw,
+            "inet firewalld" => Tool::Firewalld,
+            "ip filter" if matches!(chain, "INPUT" | "FORWARD") => Tool::Iptables("iptables"),
+            _ => Tool::Nft(format!("{name} {chain}")),
+        };
+        drops.then(|| Filter {
+            hook: head.split(' ').nth(3).unwrap_or_default().to_owned(),
+            tool,
+            accepts: accepts.clone(),
+        })
+    };
+    table
+        .split("\n\tchain ")
+        .skip(1)
+        .filter_map(filter)
+        .collect()
+}
+
+/// Whether a rule drops or rejects without a condition.
+fn drops_all(rule: &str) -> bool {
+    let is_counter = |word: &&str| {
+        matches!(*word, "counter" | "packets" | "bytes") || word.parse::<u64>().is_ok()
+    };
+    matches!(
+        rule.split(' ').find(|word| !is_counter(word)),
+        Some("drop" | "reject")
+    )
+}
+
+/// `rules` is what `iptables-legacy -S` prints.
+fn legacy_filters(rules: &str) -> Vec<Filter> {
+    let in_nft_words = |rule: &str| {
+        let rule = rule
+            .replace(" -i ", " iifname \"")
+            .replace(" -o ", " oifname \"");
+        rule.replace('+', "*\"").replace("--dport", "dport")
+    };
+    let accepts = rules.lines().filter(|rule| rule.ends_with("-j ACCEPT"));
+    let accepts: Vec<String> = accepts.map(in_nft_words).collect();
+    let tool = match rules.contains("-N ufw-user-forward") {
+        true => Tool::Ufw,
+        false => Tool::Iptables("iptables-legacy"),
+    };
+    let policies = rules
+        .lines()
+        .filter_map(|rule| rule.strip_prefix("-P ")?.strip_suffix(" DROP"));
+    let filter = |chain: &str| Filter {
+        hook: chain.to_lowercase(),
+        tool: tool.clone(),
+        accepts: accepts.clone(),
+    };
+    policies.map(filter).collect()
+}
+
+impl Filter {
+    fn blocks(&self, traffic: Traffic<'_>) -> bool {
+        let hook = match traffic {
+            Traffic::Port(..) => "input",
+            _ => "forward",
+        };
+        let allows = |rule: &String| match traffic {
+            Traffic::From(links) => rule.contains(&format!("iifname \"{links}*\"")),
+            Traffic::To(links) => rule.contains(&format!("oifname \"{links}*\"")),
+            Traffic::Port(_, port) => {
+                let mut words = rule.split([' ', ',']);
+                rule.contains("dport") && words.any(|word| word.parse() == Ok(port))
+            }
+        };
+        self.hook == hook && !self.accepts.iter().any(allows)
+    }
+}
+
+impl Tool {
+    fn allow(&self, traffic: Traffic<'_>) -> Option<String> {
+        use Traffic::{From, Port, To};
+        Some(match (self, traffic) {
+            (Self::Ufw, From(links)) => format!("ufw route allow in on {links}+"),
+            (Self::Ufw, To(links)) => format!("ufw route allow out on {links}+"),
+            (Self::Ufw, Port(protocol, port)) => format!("ufw allow {port}/{protocol}"),
+            (Self::Firewalld, From(links)) => {
+                format!("firewall-cmd --zone=trusted --add-interface={links}+")
+            }
+            // It takes a policy between zones, which depends on the operator's zones.
+            (Self::Firewalld, To(_)) => return None,
+            (Self::Firewalld, Port(protocol, port)) => {
+                format!("firewall-cmd --add-port={port}/{protocol}")
+            }
+            (Self::Iptables(program), From(links)) => {
+                format!("{program} -I FORWARD -i {links}+ -j ACCEPT")
+            }
+            (Self::Iptables(program), To(links)) => {
+                format!("{program} -I FORWARD -o {links}+ -j ACCEPT")
+            }
+            (Self::Iptables(program), Port(protocol, port)) => {
+                format!("{program} -I INPUT -p {protocol} --dport {port} -j ACCEPT")
+            }
+            (Self::Nft(chain), From(links)) => {
+                format!("nft 'insert rule {chain} iifname \"{links}*\" accept'")
+            }
+            (Self::Nft(chain), To(links)) => {
+                format!("nft 'insert rule {chain} oifname \"{links}*\" accept'")
+            }
+            (Self::Nft(chain), Port(protocol, port)) => {
+                format!("nft 'insert rule {chain} {protocol} dport {port} accept'")
+            }
+        })
+    }
+}

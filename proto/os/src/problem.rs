@@ -1,0 +1,48 @@
+//! What is wrong with a host, as its checks report it to `doctor`, `init` and `up`.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The check that found it, as `cgroups`.
+    pub check: String,
+    pub cause: String,
+    /// What to do, in words. Empty if `cause` says it.
+    pub advice: String,
+    /// Shell commands that fix it, one each.
+    pub commands: Vec<String>,
+    pub effect: Effect,
+}
+
+/// What does not work because of a problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Effect {
+    /// Guests work, but not as well as they could.
+    Degraded,
+    /// Guests start, but do not reach the internet.
+    NoInternet,
+    NoVms,
+    NoContainers,
+    NoGuests,
+}
+
+impl Problem {
+    #[must_use]
+    pub fn new(check: &str, effect: Effect, cause: impl ToString) -> Self {
+        Self {
+            check: check.to_owned(),
+            cause: cause.to_string(),
+            advice: String::new(),
+            commands: Vec::new(),
+            effect,
+        }
+    }
+
+    #[must_use]
+    pub fn advise(mut self, advice: &str, commands: impl IntoIterator<Item = String>) -> Self {
+        self.advice = advice.to_owned();
+        self.commands = commands.into_iter().collect();
+        self
+    }
+}
