@@ -1,6 +1,6 @@
 //! A lab: a cloud over several hosts that are cut off from each other at will.
 //! Each controller and each agent lives in a network namespace of its own, made
-//! and joined as three hosts would be (`deploy/three-hosts.md`): bootstrap, then
+//! and joined as real hosts would be (`docs/operations/install.md`): bootstrap, then
 //! tokens. Real programs, real TLS, real disks; only the wire is the test's.
 
 mod cuts;

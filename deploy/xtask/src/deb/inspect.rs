@@ -8,12 +8,14 @@ use std::path::Path;
 use std::process::Command;
 
 /// Files that every package must contain, in addition to the programs.
-const WANTED: [&str; 5] = [
+const WANTED: [&str; 7] = [
     "./usr/lib/systemd/system/cloud-controller.service",
     "./usr/lib/systemd/system/cloud-agent.service",
     "./usr/share/doc/nube/copyright",
     "./usr/share/doc/nube/changelog.gz",
     "./usr/share/doc/nube/install.md",
+    "./usr/share/doc/nube/upgrade.md",
+    "./usr/share/doc/nube/lost-quorum.md",
 ];
 
 /// Returns the list of files and the versions of the programs. Fails if anything is

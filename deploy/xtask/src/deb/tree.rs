@@ -42,7 +42,14 @@ const FILES: &[(&str, &str)] = &[
         "docs/operations/install.md",
         "usr/share/doc/nube/install.md",
     ),
-    ("deploy/lost-quorum.md", "usr/share/doc/nube/lost-quorum.md"),
+    (
+        "docs/operations/upgrade.md",
+        "usr/share/doc/nube/upgrade.md",
+    ),
+    (
+        "docs/operations/lost-quorum.md",
+        "usr/share/doc/nube/lost-quorum.md",
+    ),
     ("deploy/debian/copyright", "usr/share/doc/nube/copyright"),
 ];
 
