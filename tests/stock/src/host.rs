@@ -116,6 +116,7 @@ impl Host {
     }
 
     pub fn power_on(&mut self) -> Result<()> {
+        self.cut_power();
         self.ssh_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let tick_port = UdpSocket::bind("127.0.0.1:0")?.local_addr()?.port();
         self.qemu = Some(Background::start(&mut self.qemu_command(tick_port)?)?);

@@ -59,8 +59,18 @@ impl Scenario {
 
     /// Runs a check and continues after a failure, because a new host costs minutes.
     pub fn check(&mut self, name: &str, host: &mut Host, check: impl FnOnce(&Host) -> Result<()>) {
+        self.check_boot(name, host, |host| check(host));
+    }
+
+    /// Like [`Self::check`], for a check that switches the host off and on.
+    pub fn check_boot(
+        &mut self,
+        name: &str,
+        host: &mut Host,
+        check: impl FnOnce(&mut Host) -> Result<()>,
+    ) {
         // `finish` reports the failure.
-        let _ = self.require(name, host, |host| check(host));
+        let _ = self.require(name, host, check);
     }
 
     pub fn finish(self) -> Result<()> {

@@ -27,88 +27,77 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long: builds every image under emulation"]
-fn debian_13_builds_images_and_runs_guests() -> Result<()> {
+#[ignore = "long: installs packages and builds Debian under emulation"]
+fn debian_13_follows_the_install_guide() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
     test.require("guide: the first host", host, guide::first_host)?;
     first_instances(&mut test, host)?;
-    test.check(
-        "doctor --launch",
-        host,
-        guests::doctor_launches_and_cleans_up,
-    );
-    test.check(
-        "snapshot, clone",
-        host,
-        guests::snapshot_and_clone_keep_the_session,
-    );
-    test.check("container escapes", host, containers::escapes_are_refused);
-    test.check("container limits", host, containers::limits_are_enforced);
     test.check("Docker", host, firewall::works_beside_docker);
     test.check("ufw", host, firewall::works_beside_ufw);
     test.check("debian-12", host, guests::debian_builds_and_boots);
-    test.check("final bill", host, guests::bill_is_exact);
     test.finish()
 }
 
+/// One test, because each new cluster costs several minutes.
 #[test]
-#[ignore = "long: boots a host four times"]
-fn a_host_survives_reboots_and_the_loss_of_kvm() -> Result<()> {
-    let mut test = Scenario::start()?;
-    let host = &mut test.host("h1", Release::Debian12, ONLINE)?;
-    test.require("guide: the first host", host, guide::first_host)?;
-    test.require("guide: the first instances", host, guide::first_instances)?;
-    test.require("reboot", host, power::guests_survive_a_reboot)?;
-    test.require("power cut", host, power::guests_survive_a_power_cut)?;
-    test.require("no KVM", host, power::hardware_isolation_waits_for_kvm)?;
-    test.check("bill", host, guests::bill_is_exact);
-    test.finish()
-}
-
-#[test]
-#[ignore = "long: runs two hosts"]
-fn two_hosts_form_a_cluster() -> Result<()> {
+#[ignore = "long: two hosts and seven boots"]
+fn a_cluster_survives_faults_and_grows() -> Result<()> {
     let mut test = Scenario::start()?;
     let [a, b] = Lan::pair()?;
-    let on_lan = |lan| Hardware {
+    let on_lan = |lan, hardware| Hardware {
         lan: Some(lan),
-        ..ONLINE
+        ..hardware
     };
-    let h1 = &mut test.host("h1", Release::Debian12, on_lan(a))?;
+    let h1 = &mut test.host("h1", Release::Debian13, on_lan(a, ONLINE))?;
     let command = &format!("cloudctl init --address {}", a.address());
     test.require("install on h1", h1, guide::install_package)?;
     test.check("taken port", h1, |h1| {
         init::taken_port_is_reported(h1, command)
     });
-    test.require("interrupted init", h1, |h1| {
-        init::interrupted_runs_are_finished(h1, command)
-    })?;
-    test.require("guide: the first instances", h1, guide::first_instances)?;
+    test.check("interrupted init", h1, |h1| {
+        init::interrupt_three_times(h1, command)
+    });
+    test.require("init finishes", h1, |h1| h1.run(command))?;
+    first_instances(&mut test, h1)?;
+    test.check("doctor --launch", h1, guests::doctor_launches_and_cleans_up);
+    test.check(
+        "snapshot, clone",
+        h1,
+        guests::snapshot_and_clone_keep_the_session,
+    );
+    test.check("container escapes", h1, containers::escapes_are_refused);
+    test.check("container limits", h1, containers::limits_are_enforced);
+    test.check_boot("reboot", h1, power::guests_survive_a_reboot);
+    test.check_boot("power cut", h1, power::guests_survive_a_power_cut);
+    test.check_boot("no KVM", h1, power::hardware_isolation_waits_for_kvm);
+    let h2 = &mut test.host("h2", Release::Debian12, on_lan(b, Hardware::default()))?;
+    second_host(&mut test, h1, h2)?;
+    test.check("final bill", h1, guests::bill_is_exact);
+    test.finish()
+}
 
-    let h2 = &mut test.host("h2", Release::Debian12, on_lan(b))?;
+fn second_host(test: &mut Scenario, h1: &mut Host, h2: &mut Host) -> Result<()> {
     test.require("install on h2", h2, guide::install_package)?;
     let spent = test.require("node add", h1, |h1| join::line(h1, join::MORE_HOSTS))?;
-    test.require("node joins", h2, |h2| join::host_joins(h1, h2, &spent))?;
+    test.check("node joins", h2, |h2| join::host_joins(h1, h2, &spent));
     test.check("spent token", h2, |h2| {
         join::spent_token_is_refused(h2, &spent)
     });
     test.check("WireGuard", h2, |h2| {
         join::guests_ping_over_kernel_wireguard(h1, h2)
     });
-
     let old = test.require("cluster add", h1, |h1| {
         join::line(h1, join::MORE_CONTROLLERS)
     })?;
-    test.require("35 days off", h2, |h2| {
+    test.check_boot("35 days off", h1, |h1| {
         power::cluster_returns_after_a_month(h1, h2)
-    })?;
+    });
     test.check("expired token", h2, |h2| {
         join::expired_token_is_refused(h2, &old)
     });
     test.check("controller joins", h2, |h2| join::controller_joins(h1, h2));
-    test.check("bill", h1, guests::bill_is_exact);
-    test.finish()
+    Ok(())
 }
 
 /// The guide's first instances, and what must be true of them on every release.

@@ -28,8 +28,9 @@ pub fn shutdown_stops_guests_first(host: &mut Host, verb: &str) -> Result<()> {
 pub fn guests_survive_a_reboot(host: &mut Host) -> Result<()> {
     // Without `sync`, only a clean shutdown of the VM is sure to keep the file.
     write_markers(host, "echo reboot > /srv/marker")?;
-    shutdown_stops_guests_first(host, "reboot")?;
+    let stopped = shutdown_stops_guests_first(host, "reboot");
     host.power_on()?;
+    stopped?;
     expect_guests_back(host, "reboot")
 }
 
