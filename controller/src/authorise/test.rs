@@ -81,6 +81,7 @@ fn certificate(role: Role) -> Credentials {
         role,
         name,
         installation: 0,
+        expires_s: u64::MAX,
     })
 }
 

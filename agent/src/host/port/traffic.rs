@@ -7,12 +7,13 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_types::net::Ipv4Prefix;
 use nube_types::{Name, PlacementEpoch, SecurityGroupId, SecurityRuleId};
 
 use super::*;
+use crate::host::firewall::Closed;
 use crate::host::network::GATEWAY_MAC;
 use crate::host::scratch::{self, Scratch};
 use crate::network::kernel::Changes;
@@ -270,11 +271,16 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
     networks.ensure(&ports).await.expect("again");
     let guests: BTreeMap<_, _> = ports.clone().into();
     // Without a policy a guest is answered by its host, and nothing passes.
-    let changes = networks.apply(3, None, None, &guests).await;
-    changes.expect("closed");
-    let changes = networks.apply(3, Some(&open(&ports)), None, &guests).await;
-    assert!(!changes.expect("opened").is_empty());
-    let again = networks.apply(3, Some(&open(&ports)), None, &guests).await;
+    let closed = Closed {
+        ranges: networks.closed().await.expect("the host's addresses"),
+        except: BTreeSet::new(),
+    };
+    let (policy, apply) = (open(&ports), |spec| {
+        networks.apply(3, spec, None, &guests, &closed)
+    });
+    apply(None).await.expect("closed");
+    assert!(!apply(Some(&policy)).await.expect("opened").is_empty());
+    let again = apply(Some(&policy)).await;
     assert_eq!(again.expect("applied"), Changes::new(), "nothing to do");
     let tap = |instance| networks.open_tap(instance, &ports[0].1);
     let mut guest = FakeGuest::new(tap(one).await.expect("tap"), &ports[0].1);
