@@ -59,9 +59,18 @@ pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8
 pub fn load(path: &Path) -> anyhow::Result<Backup> {
     let what = || format!("backup {}", path.display());
     let file = File::open(path).with_context(what)?;
-    let (header, data) = read(file).with_context(what)?;
-    let state = codec::decode_snapshot(&data).with_context(what)?;
+    let (mut header, data) = read(file).with_context(what)?;
+    let is_format_1 = data.first() == Some(&codec::format1::NUMBER);
+    let state = match is_format_1 {
+        true => codec::format1::decode_backup(&data),
+        false => codec::decode_snapshot(&data),
+    };
+    let state = state.with_context(what)?;
     let hash = hex::encode(codec::state_hash(&state));
+    if is_format_1 {
+        // The hash depends on the format. `read` has checked the file's SHA-256.
+        header.state_hash.clone_from(&hash);
+    }
     anyhow::ensure!(
         hash == header.state_hash && state.index == header.index,
         "{}: its state is at index {} with hash {hash}, its header says {} and {}",

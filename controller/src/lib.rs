@@ -26,6 +26,7 @@ pub mod identity;
 pub mod listener;
 pub mod machine;
 pub mod metrics;
+pub mod migrate;
 pub mod observe;
 pub mod peer;
 pub mod pki;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use nube_controller::{backup, bootstrap, certify, config, restore, server};
+use nube_controller::{backup, bootstrap, certify, config, migrate, restore, server};
 use nube_telemetry::log;
 use nube_telemetry::trace::Exporter;
 
@@ -53,6 +53,8 @@ enum Command {
         /// The backup file.
         file: PathBuf,
     },
+    /// Checks that this release can open or migrate a stopped controller's data.
+    CheckData(migrate::CheckArgs),
 }
 
 fn main() -> ExitCode {
@@ -88,6 +90,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
         Command::Restore(args) => restore::run(&args),
         Command::BackupOffline(args) => backup::offline(&args),
         Command::BackupShow { file } => restore::show(&file),
+        Command::CheckData(args) => migrate::check(&args),
         Command::Run { config } => {
             let config = config::Config::load(&config)
                 .with_context(|| format!("reading {}", config.display()))?;

@@ -66,6 +66,7 @@ const TRANSFER: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
 pub async fn run(config: Config) -> anyhow::Result<()> {
+    crate::migrate::run(&config).await?;
     let listeners = listen(&config).await?;
     let (tls, issuer, secret) = own_files(&config)?;
     let cell = start(config, &tls, issuer, secret).await?;

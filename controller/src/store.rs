@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_state::{Change, State, codec};
+use sled::IVec;
 
 use crate::metrics;
 
@@ -88,24 +89,34 @@ pub fn open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(Writer, State)>
     Ok((writer, state))
 }
 
-/// sled may panic on damaged files: that must not take the controller with it.
 fn try_open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(sled::Db, State)> {
-    let dir = dir.to_owned();
+    with_sled(dir, move |db| {
+        let state = read(&db)?;
+        let foreign = state.cluster.as_ref().is_some_and(|c| c.id != cluster_id);
+        anyhow::ensure!(!foreign, "it is of another cluster");
+        Ok((db, state))
+    })
+}
+
+/// sled may panic on damaged files: that must not take the controller with it.
+pub(crate) fn with_sled<T: Send + 'static>(
+    dir: &Path,
+    read: impl FnOnce(sled::Db) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES);
     let opening = std::thread::Builder::new()
         .name("store-open".to_owned())
-        .spawn(move || {
-            let db = sled::Config::new()
-                .path(&dir)
-                .cache_capacity(CACHE_BYTES)
-                .open()?;
-            let state = read(&db)?;
-            let foreign = state.cluster.as_ref().is_some_and(|c| c.id != cluster_id);
-            anyhow::ensure!(!foreign, "it is of another cluster");
-            anyhow::Ok((db, state))
-        })?;
+        .spawn(move || read(config.open()?))?;
     opening
         .join()
         .map_err(|_| anyhow::anyhow!("sled panicked"))?
+}
+
+/// All rows (key, value), and the hash that was stored with them.
+pub(crate) fn rows(db: &sled::Db) -> anyhow::Result<(Vec<(IVec, IVec)>, IVec)> {
+    let mut rows = db.iter().collect::<Result<Vec<_>, _>>()?;
+    rows.retain(|(key, _)| key != HASH_KEY);
+    Ok((rows, db.get(HASH_KEY)?.context("no state hash")?))
 }
 
 fn read(db: &sled::Db) -> anyhow::Result<State> {
@@ -113,19 +124,9 @@ fn read(db: &sled::Db) -> anyhow::Result<State> {
         anyhow::ensure!(db.is_empty(), "rows without singletons");
         return Ok(State::default());
     }
-    let mut rows = Vec::new();
-    let mut hash = None;
-    for row in db.iter() {
-        let (key, value) = row?;
-        if key == HASH_KEY {
-            hash = Some(value);
-        } else {
-            rows.push((key, value));
-        }
-    }
+    let (rows, hash) = rows(db)?;
     let state = codec::decode_rows(rows.into_iter())?;
-    let stored = hash.context("no state hash")?;
-    anyhow::ensure!(stored == codec::copy_hash(&state), "its hash differs");
+    anyhow::ensure!(hash == codec::copy_hash(&state), "its hash differs");
     Ok(state)
 }
 

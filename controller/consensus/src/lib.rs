@@ -39,6 +39,7 @@ mod outbox;
 #[doc(hidden)]
 pub mod probe;
 mod replay;
+mod rewrite;
 mod seed;
 mod slog_bridge;
 mod state_machine;
@@ -54,6 +55,7 @@ pub use entry::{EntryKind, HardState, LogEntry, Membership, MembershipChange, Sn
 pub use error::{Error, MembershipError, ProposeError, ReadError};
 pub use handle::{Applied, Handle};
 pub use replay::{Replay, replay};
+pub use rewrite::{lock, rewrite};
 pub use seed::seed;
 pub use state_machine::StateMachine;
 pub use status::{Member, Role, Status};

@@ -9,6 +9,7 @@ use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{GetVersionRequest, GetVersionResponse};
 use nube_state::{State, member, version};
 use tonic::Code;
+use tonic::transport::Channel;
 
 use crate::cell::{Cell, SharedCell};
 
@@ -68,22 +69,26 @@ async fn ask(cell: &Cell, id: u64) -> Option<(u64, GetVersionResponse)> {
     if id == cell.config.id {
         return Some((id, own()));
     }
-    let mut client = PeerServiceClient::new(cell.peers.channel(id)?);
+    Some((id, ask_over(cell.peers.channel(id)?).await?))
+}
+
+/// Whether a controller answers, and runs one of the releases without `GetVersion`.
+pub async fn is_first_release(channel: Channel) -> bool {
+    let answer = ask_over(channel).await;
+    answer.is_some_and(|answer| answer.version == FIRST_RELEASES)
+}
+
+async fn ask_over(channel: Channel) -> Option<GetVersionResponse> {
+    let mut client = PeerServiceClient::new(channel);
     let answer = tokio::time::timeout(INTERVAL, client.get_version(GetVersionRequest {})).await;
     match answer.ok()? {
-        Ok(answer) => Some((id, answer.into_inner())),
-        Err(status) if status.code() == Code::Unimplemented => {
-            let version = FIRST_RELEASES.to_owned();
-            Some((
-                id,
-                GetVersionResponse {
-                    version,
-                    cluster_version_max: 0,
-                },
-            ))
-        }
+        Ok(answer) => Some(answer.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => Some(GetVersionResponse {
+            version: FIRST_RELEASES.to_owned(),
+            cluster_version_max: 0,
+        }),
         Err(status) => {
-            tracing::debug!(peer = id, "version not read: {status}");
+            tracing::debug!("a peer's version was not read: {status}");
             None
         }
     }

@@ -3,6 +3,7 @@
 //! 8949, with minicbor). Numbers are never reused, so a new version can read an old
 //! snapshot. Equal states always give equal bytes.
 
+pub mod format1;
 mod hash;
 mod rows;
 mod tables;
@@ -24,8 +25,8 @@ pub use crate::command::COMMAND_MAX;
 pub use hash::{copy_hash, replica_hash, state_hash};
 pub use rows::{decode_rows, rows};
 
-/// Version of all stored data. A replica that finds another version stops. Only
-/// development versions wrote formats 1 and 2.
+/// Version of all stored data. [`format1`] converts the first release's; no release wrote
+/// format 2.
 pub const FORMAT: u8 = 3;
 
 /// Store key of the singletons; no table has number 0.
@@ -61,10 +62,13 @@ pub enum CodecError {
 }
 
 fn advice(found: u8) -> &'static str {
-    if found > FORMAT {
-        "run a newer version here"
-    } else {
-        "it is from before the first release, and no release reads it; begin a new cluster"
+    match found {
+        format1::NUMBER => {
+            "a controller migrates it when it starts, after all controllers of the previous \
+             release have stopped (see upgrade.md)"
+        }
+        ..FORMAT => "no release wrote it; restore a backup",
+        _ => "run a newer version here",
     }
 }
 

@@ -224,7 +224,7 @@ pub(crate) fn store_key<R: Record>(key: &R::Key) -> Vec<u8> {
     bytes
 }
 
-fn record_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
+pub(crate) fn record_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(key.len() as u64).to_be_bytes());
     hasher.update(key);

@@ -77,6 +77,23 @@ pub(crate) fn hold(
     state.usage.put(run);
 }
 
+/// Starts to meter the images and disks that storage format 1 did not meter.
+pub(crate) fn meter_storage(state: &mut State) {
+    let before = state.clone();
+    let is_unmetered = |subject| newest(&before, subject).is_none();
+    for image in before.images.iter() {
+        if image.spec.clones_of.is_none() && is_unmetered(image.id.into()) {
+            let (project, size) = (image.spec.project, image.stored().0);
+            hold(state, image.id, project, nube_billing::IMAGE, size);
+        }
+    }
+    for instance in before.instances.iter() {
+        if is_unmetered(Subject::Disk(instance.id)) {
+            crate::instance::resize::meter_disk(state, instance);
+        }
+    }
+}
+
 /// Closes the open run of a subject, if there is one, at an instant that is not later
 /// than now.
 pub(crate) fn close(

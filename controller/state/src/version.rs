@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs |
+//! | 1 | revoked operator certificates; paused VMs; metering of storage migrated from format 1 |
 
 use minicbor::{Decode, Encode};
 
@@ -57,6 +57,7 @@ impl Own for RaiseClusterVersion {
             && let Some(cluster) = &mut state.cluster
         {
             cluster.version = Some(self.version);
+            crate::usage::meter_storage(state);
         }
         Ok(Outcome::Done)
     }

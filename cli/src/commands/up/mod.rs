@@ -234,13 +234,19 @@ fn text(path: &Path) -> Result<&str> {
 
 fn start_controllers(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
     let program = binary("cloud-controller")?;
-    for name in cell.controller_names(dir) {
-        let home = dir.join(&name);
-        if !Process::of(&home).is_running() {
-            let config = home.join("controller.toml");
-            Process::of(&home).start(&program, &["run", "--config", text(&config)?])?;
-            track.done(&format!("{name} started"));
-        }
+    let mut stopped = cell.controller_names(dir);
+    stopped.retain(|name| !Process::of(&dir.join(name)).is_running());
+    let config = |name: &str| dir.join(name).join("controller.toml");
+    // Each migrates old data when it starts: none may do so unless all of them can.
+    for name in &stopped {
+        let mut check = Command::new(&program);
+        check.args(["check-data", "--config"]).arg(config(name));
+        output(&mut check, &format!("checking the data of {name}"))?;
+    }
+    for name in &stopped {
+        let config = config(name);
+        Process::of(&dir.join(name)).start(&program, &["run", "--config", text(&config)?])?;
+        track.done(&format!("{name} started"));
     }
     Ok(())
 }

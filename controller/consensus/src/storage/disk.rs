@@ -7,6 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::files::{self, Disk, DiskLock, Files};
 use super::superblock::{Content, Superblock};
@@ -142,6 +143,34 @@ impl DiskStorage {
         };
         let mut superblock = Superblock::create(&files, &path, unformed(owner))?;
         form(&files, config, &Space::default(), &mut superblock, || first)
+    }
+
+    /// Creates a member that recovers as `member`, in a new directory.
+    pub(crate) fn recreate(config: &Config, member: &Recovered, body: &[u8]) -> Result<(), Error> {
+        let (files, dir) = (Files::real(), &config.dir);
+        let owner = Owner {
+            cluster_id: config.cluster_id,
+            id: config.id,
+        };
+        files.create_dir(dir)?;
+        let mut superblock = Superblock::create(&files, &dir.join("superblock"), unformed(owner))?;
+        let (snapshot, hard_state) = (&member.snapshot, member.hard_state);
+        SnapshotStore::open_with(&files, &dir.join("snapshots"), config.cluster_id)?
+            .write(snapshot, body)?;
+        let (wal, bytes, space) = (dir.join("wal"), config.segment_bytes, Space::default());
+        // A full disk is an error here, not a reason to wait.
+        space.stopping.store(true, Ordering::Relaxed);
+        let mut wal = Wal::create(&files, &wal, owner, bytes, space, snapshot, hard_state)?;
+        wal.append(&member.entries)?;
+        let mark = wal.sync()?;
+        files.sync_dir(dir)?;
+        superblock.update(|content| {
+            content.formed = true;
+            content.incarnation = member.incarnation;
+            content.mark = mark;
+            content.term = hard_state.term;
+            content.vote = hard_state.vote;
+        })
     }
 
     /// Gives this start its own number and makes it durable in log and superblock before any
