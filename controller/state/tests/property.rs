@@ -76,14 +76,15 @@ fn observed() -> impl Strategy<Value = Observed> {
         epoch,
         prop::bool::weighted(0.2),
         any::<u64>(),
+        prop_oneof![3 => Just(InstanceStage::Boot), 1 => Just(InstanceStage::Paused)],
     );
     parts.prop_map(
-        |(instance, state, applied_generation, epoch, found_dead, reboot_count)| Observed {
+        |(instance, state, applied_generation, epoch, found_dead, reboot_count, stage)| Observed {
             instance,
             epoch: PlacementEpoch(epoch),
             applied_generation,
             state,
-            stage: InstanceStage::Boot,
+            stage,
             reason: "ä".repeat(400),
             found_dead,
             reboot_count,
@@ -407,6 +408,8 @@ fn command() -> impl Strategy<Value = Command> {
         3 => images(),
         2 => (instance(), size, disk).prop_map(|(id, size, disk)| fixture::resize(id, size, disk)),
         1 => instance().prop_map(fixture::exec),
+        1 => (0..4_u32).prop_map(fixture::raise_version),
+        1 => prop::option::of(any::<u64>()).prop_map(fixture::revoke_operators),
         20 => networks::command(),
     ]
 }
@@ -712,13 +715,13 @@ fn every_command_takes_effect_somewhere() {
         let mut state = begun();
         for envelope in tree.current() {
             let index = state.index + 1;
-            let before = codec::state_hash(&state);
+            let before = codec::replica_hash(&state);
             apply(&mut state, index, &envelope);
             let (all, done) = effects
                 .entry(networks::number(&envelope.command))
                 .or_default();
             *all += 1;
-            *done += u32::from(codec::state_hash(&state) != before);
+            *done += u32::from(codec::replica_hash(&state) != before);
         }
     }
     // Keys sleep in restored cells alone: `tenancy.rs` confirms one there.

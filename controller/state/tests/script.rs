@@ -27,7 +27,7 @@ use nube_billing::Subject;
 use nube_state::command::{ChangeInstance, NodeSeen, Tick, Wish};
 use nube_state::image::DeleteImageVersions;
 use nube_state::security_group::{Peer, Protocol};
-use nube_state::{AddressTarget, SecurityRule, load_balancer};
+use nube_state::{AddressTarget, SecurityRule, load_balancer, operator, version};
 use nube_state::{
     Command, DiskFormat, HostFailurePolicy, Image, Instance, InstanceStage, InstanceState,
     JoinRole, Joined, Node, Outcome, Refusal, State, codec,
@@ -302,6 +302,12 @@ impl Story {
                 &numbers(words.pairs.get("voters").unwrap_or(&"")),
                 &numbers(words.pairs.get("silent").unwrap_or(&"")),
             ),
+            "version" => fixture::raise_version(number(words.word(1)) as u32),
+            // `revoke-operators except=5`: the caller's certificate was issued at second 5.
+            "revoke-operators" => {
+                let issued = words.pairs.get("except").map(|at| seconds(at).seconds());
+                fixture::revoke_operators(issued.map(|at| operator::number(at, 7)))
+            }
             _ => self.network_command(words),
         }
     }
@@ -457,6 +463,7 @@ impl Story {
                     "dead" => observed.found_dead = true,
                     "image" => observed.stage = InstanceStage::Image,
                     "boot" => observed.stage = InstanceStage::Boot,
+                    "paused" => observed.stage = InstanceStage::Paused,
                     other => panic!("`{other}` is no part of a report"),
                 }
             }
@@ -584,8 +591,22 @@ fn changes(before: &State, after: &State, answer: &mut String) {
     }
 }
 
-fn rows(state: &State) -> BTreeMap<String, String> {
+fn cluster_rows(state: &State) -> BTreeMap<String, String> {
     let mut rows = BTreeMap::new();
+    if version::of(state) > 0 {
+        rows.insert("cluster version".to_owned(), version::of(state).to_string());
+    }
+    if let Some(revoked) = state.cluster.and_then(|cluster| cluster.revoked_operators) {
+        let issued = |number: u64| shown_time(TimestampMs((number >> 32) * 1_000));
+        let kept = revoked.except.map_or("none".to_owned(), issued);
+        let row = format!("issued before {}, except {kept}", issued(revoked.below));
+        rows.insert("revoked".to_owned(), row);
+    }
+    rows
+}
+
+fn rows(state: &State) -> BTreeMap<String, String> {
+    let mut rows = cluster_rows(state);
     for node in state.nodes.iter() {
         rows.insert(node.facts.name.to_string(), shown_node(state, node));
     }

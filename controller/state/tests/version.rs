@@ -1,0 +1,66 @@
+//! The cluster version, and the log entries that version 1 enables.
+
+mod fixture;
+
+use fixture::recorded::record;
+use fixture::{Cell, launch_one, observed, raise_version, revoke_operators};
+use nube_state::{Command, InstanceStage, InstanceState, codec, operator, version};
+use nube_types::{InstanceId, NodeId};
+
+const NODE: NodeId = NodeId(1);
+const VM: InstanceId = InstanceId(1);
+
+fn running(stage: InstanceStage) -> Command {
+    let mut seen = observed(VM, InstanceState::Running, 1);
+    seen.stage = stage;
+    Command::ReportInstances(fixture::report(NODE, 1, 1_000, vec![seen]))
+}
+
+#[test]
+fn the_commands_of_version_1_are_recorded() {
+    let kept = Some(operator::number(1_700_000_000, 7));
+    let commands = [
+        raise_version(1),
+        revoke_operators(kept),
+        revoke_operators(None),
+    ];
+    record("version_1", &commands);
+}
+
+#[test]
+fn the_paused_stage_has_its_bytes() {
+    let bytes = minicbor::to_vec(InstanceStage::Paused).expect("encodes");
+    assert_eq!(bytes, [0x06]);
+}
+
+#[test]
+fn only_new_entries_need_version_1() {
+    assert_eq!(version::needed(&revoke_operators(None)), 1);
+    assert_eq!(version::needed(&running(InstanceStage::Paused)), 1);
+    assert_eq!(version::needed(&running(InstanceStage::Running)), 0);
+    assert_eq!(version::needed(&raise_version(1)), 0);
+}
+
+#[test]
+fn a_snapshot_keeps_the_version_the_revocation_and_the_pause() {
+    let mut cell = Cell::with_nodes(&[NODE]);
+    cell.done(launch_one(VM, NODE));
+    cell.done(raise_version(1));
+    cell.done(revoke_operators(Some(9)));
+    cell.done(running(InstanceStage::Paused));
+    let read = codec::decode_snapshot(&codec::encode_snapshot(&cell.state)).expect("own bytes");
+    assert_eq!(version::of(&read), 1);
+    assert!(operator::is_valid(&read, 9) && !operator::is_valid(&read, 8));
+    assert!(read.instances.get(&VM).expect("launched").is_paused());
+}
+
+#[test]
+fn a_revocation_covers_every_earlier_renewal_within_the_same_second() {
+    let mut cell = Cell::with_nodes(&[NODE]);
+    for random in [0, 7, u32::MAX] {
+        let issued = operator::next_number(&cell.state, random);
+        assert!(operator::is_valid(&cell.state, issued));
+        cell.done(revoke_operators(None));
+        assert!(!operator::is_valid(&cell.state, issued));
+    }
+}
