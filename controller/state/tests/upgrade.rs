@@ -5,8 +5,8 @@
 //! At a release, once, while its tree is checked out:
 //! `NEW_GOLDEN=1.2.0 cargo test -p nube-state --test upgrade`
 //! writes `1.2.0.txt` from `story`. A released file is never written again: where a
-//! test here fails, the code is wrong and not the file. `0.1.0-dev.txt` is of no
-//! release: until the first one, delete it and write it anew when a format changes.
+//! test here fails, the code is wrong and not the file. `0.1.0-dev.txt` is of release
+//! 4ca8fc2.
 
 #![expect(
     clippy::disallowed_methods,

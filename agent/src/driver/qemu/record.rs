@@ -8,7 +8,7 @@
 
 use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nube_types::{InstanceId, PlacementEpoch};
@@ -21,6 +21,10 @@ use crate::host::durable;
 const VERSION: u32 = 2;
 /// What the names of guests' disks begin with.
 const DISK: &str = "root-";
+/// The only disk of a version 1 record. It gets its current name as a hard link, and the
+/// record keeps version 1 while both name the same file, so the release that wrote it still
+/// starts the guest after a rollback.
+const DISK_1: &str = "root.qcow2";
 
 /// Files of one guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,11 +89,30 @@ impl Directory {
             let entry = entry?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if name.starts_with(DISK) && !name.starts_with(&kept) {
+            let is_replaced = name == DISK_1 && !self.has_version_1_disk(epoch)?;
+            if is_replaced || name.starts_with(DISK) && !name.starts_with(&kept) {
                 std::fs::remove_file(entry.path())?;
             }
         }
         Ok(())
+    }
+
+    fn has_version_1_disk(&self, epoch: PlacementEpoch) -> io::Result<bool> {
+        let inode = |path| match std::fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(|file| Some(file.ino())),
+        };
+        let old = inode(self.path.join(DISK_1))?;
+        Ok(old.is_some() && old == inode(self.overlay(epoch))?)
+    }
+
+    fn link_version_1_disk(&self, epoch: PlacementEpoch) -> io::Result<()> {
+        use io::ErrorKind::{AlreadyExists, NotFound};
+        match std::fs::hard_link(self.path.join(DISK_1), self.overlay(epoch)) {
+            // Linked before, or the guest never had a disk.
+            Err(error) if matches!(error.kind(), AlreadyExists | NotFound) => Ok(()),
+            linked => linked.and_then(|()| durable::sync_directory(&self.path)),
+        }
     }
 
     /// The same of a container: a file system, not a disk.
@@ -118,7 +141,11 @@ impl Directory {
             DirBuilder::new().mode(0o700).create(&self.path)?;
             self.path.parent().map_or(Ok(()), durable::sync_directory)?;
         }
-        durable::replace(&self.record(), &serde_json::to_vec(record)?, 0o600)
+        let mut record = record.clone();
+        if self.has_version_1_disk(record.spec.epoch)? {
+            record.version = 1;
+        }
+        durable::replace(&self.record(), &serde_json::to_vec(&record)?, 0o600)
     }
 
     /// The record; `None` when there is none: then nothing else was made.
@@ -128,12 +155,16 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let record: Record = serde_json::from_slice(&bytes)?;
+        let mut record: Record = serde_json::from_slice(&bytes)?;
+        if record.version == 1 {
+            self.link_version_1_disk(record.spec.epoch)?;
+            record.version = VERSION;
+        }
         if record.version == VERSION {
             return Ok(Some(record));
         }
         Err(io::Error::other(format!(
-            "record of version {}, written by another agent",
+            "record of version {}, written by a newer agent: run that one here",
             record.version
         )))
     }
