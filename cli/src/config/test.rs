@@ -241,5 +241,5 @@ fn no_cloud_says_how_to_make_one() {
         .and_then(|l| l.read())
         .expect_err("nothing there");
     assert_eq!(error.exit(), Exit::Unavailable);
-    assert!(error.render().contains("cloudctl up"));
+    assert!(error.render().contains("`cloudctl init` or `up`"));
 }

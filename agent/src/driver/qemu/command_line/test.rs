@@ -108,7 +108,12 @@ fn disk_boot_of_a_raw_image_on_hardware() {
     let mut spec = spec();
     spec.image.boot = None;
     spec.image.disk_format = DiskFormat::Raw;
-    check("disk_boot_kvm", &line(&spec, Accelerator::Kvm));
+    let with_vhost = Descriptors {
+        vhost: Some(24),
+        ..descriptors(&spec)
+    };
+    let line = arguments(&spec, Accelerator::Kvm, &with_vhost).expect("arguments");
+    check("disk_boot_kvm", &line);
 }
 
 #[test]
