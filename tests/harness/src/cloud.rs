@@ -141,6 +141,31 @@ impl Cloud {
         run(Command::new(bin("cloud-controller")?).args(args))
     }
 
+    /// Replaces the operator's certificate by one from the CA's key.
+    pub fn certify_operator(&self) -> anyhow::Result<()> {
+        let mut command = Command::new(bin("cloud-controller")?);
+        command.args(["certify-operator", "--config"]);
+        command.arg(self.dir.join("controller-1/controller.toml"));
+        command.arg("--out").arg(self.dir.join("pki"));
+        // A revocation also covers what is issued in the rest of its second.
+        eventually("the certificate works", Duration::from_secs(30), || {
+            run(&mut command)?.ok()?;
+            self.ctl(&["whoami"]).map(drop)
+        })
+    }
+
+    /// Writes a file for `--config` that uses the access key in `token`. Returns its path.
+    pub fn config_with_token(&self, token: &Path) -> anyhow::Result<String> {
+        let (file, ca) = (token.with_extension("toml"), self.dir.join("pki/ca.pem"));
+        let (port, ca, token) = (self.base_port, ca.display(), token.display());
+        let endpoints = format!("endpoints = [\"127.0.0.1:{port}\"]");
+        fs::write(
+            &file,
+            format!("{endpoints}\nca = \"{ca}\"\ntoken_file = \"{token}\"\n"),
+        )?;
+        Ok(file.display().to_string())
+    }
+
     /// `cloudctl up` again: starts what does not run.
     pub fn start(&self) -> anyhow::Result<String> {
         self.start_with(&["--memory-mib-per-node", NODE_MEMORY_MIB])

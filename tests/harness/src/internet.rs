@@ -20,7 +20,7 @@ pub struct Internet {
     name: String,
     link: String,
     /// Tests run side by side, and all of them use the same addresses.
-    _turn: File,
+    _turn: Option<File>,
 }
 
 fn ip(args: &[&str]) -> anyhow::Result<String> {
@@ -35,6 +35,11 @@ impl Internet {
     pub fn create() -> anyhow::Result<Self> {
         let turn = File::create(std::env::temp_dir().join("nube-internet.lock"))?;
         turn.lock()?;
+        Self::make(Some(turn))
+    }
+
+    /// A test in a network namespace of its own needs no turn.
+    pub(crate) fn make(turn: Option<File>) -> anyhow::Result<Self> {
         let pid = std::process::id();
         let internet = Self {
             _turn: turn,

@@ -5,6 +5,7 @@
 mod cloud;
 mod host;
 mod internet;
+mod isolated;
 pub mod lab;
 mod room;
 mod run;
@@ -12,5 +13,6 @@ mod run;
 pub use cloud::{Cloud, Size, image, micro_image};
 pub use host::{Leftovers, Process, guest_of, keeper_of, machines};
 pub use internet::Internet;
+pub use isolated::{isolated, shell};
 pub use room::Room;
 pub use run::{Finished, eventually, run};

@@ -48,6 +48,19 @@ const MACHINE_PATHS_MEANT: &[(&str, &str, &str)] = &[
         "/root/",
         "where a guest's first process mounts its disk",
     ),
+    (
+        "proto/os/tests/firewall.rs",
+        "the advice is printed for a shell, so the test gives it to one",
+    ),
+    ("tests/e2e/tests/e2e/host_network.rs", "as above"),
+    (
+        "tests/e2e/tests/e2e/full_disk.rs",
+        "a guest's own shell, with constant text",
+    ),
+    (
+        "tests/harness/src/isolated.rs",
+        "tests prepare their own namespaces with scripts of their own",
+    ),
 ];
 /// Lines after a shell's name in which its `-c` is looked for: an argument vector
 /// that rustfmt broke is no longer.
