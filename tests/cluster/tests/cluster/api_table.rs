@@ -29,7 +29,8 @@ AddressService: RemoveAddressPool o
 AgentService: Attach A, FetchBlob A, Session A
 BillingService: ExplainBillLine v, GetBill v, ListUsage v, VerifyBill v
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
-ClusterService: RemoveMember a, TransferLeadership o
+ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertificates a
+ClusterService: TransferLeadership o
 EventService: ListEvents v
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
 ImageService: RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
@@ -44,7 +45,8 @@ LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
-PeerService: FetchFile C, InstallSnapshot C, KeepFile C, Messages C, Propose C, ReadClock C
+PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
+PeerService: ReadClock C
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: SetProjectIsolation p, SetProjectQuota a
@@ -269,6 +271,7 @@ fn every_method_refuses_every_wrong_identity_and_every_bad_value() -> anyhow::Re
     let probes = runtime().block_on(foreign_table(&world, &methods))?;
     world.agent.resume()?;
     let repeated = runtime().block_on(repeat::repeat_table(&world.cloud, &methods))?;
+    world.cloud.certify_operator()?;
     println!(
         "{} methods: {identities} identity rows, {values} value rows, {probes} cross-project \
          probes, {repeated} repetitions by weaker keys",

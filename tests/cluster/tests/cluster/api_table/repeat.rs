@@ -89,7 +89,7 @@ const CALLS: &[(&str, &str)] = &[
     ("NetworkService/DeleteNetwork", r#"{"network": "lan"}"#),
     (
         "InstanceService/LaunchInstances",
-        r#"{"name": "once", "image": "micro", "labels": {"app": "web"}}"#,
+        r#"{"name": "once", "image": "micro", "node": "node-1", "labels": {"app": "web"}}"#,
     ),
     (
         "SecurityGroupService/CreateSecurityGroup",
@@ -175,6 +175,8 @@ const CALLS: &[(&str, &str)] = &[
     ("InstanceService/StopInstance", r#"{"instance": "once"}"#),
     ("InstanceService/StartInstance", r#"{"instance": "once"}"#),
     ("InstanceService/DeleteInstance", r#"{"instance": "once"}"#),
+    // Locks `cloudctl` out, so the caller has to issue a new certificate afterwards.
+    ("ClusterService/RevokeOperatorCertificates", "{}"),
     // Last, because no other call finds a host afterwards.
     (
         "NodeService/RemoveNode",
