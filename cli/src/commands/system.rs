@@ -201,7 +201,7 @@ fn taken(address: &str) -> Option<Problem> {
     let error = TcpListener::bind(address).err()?;
     let (cause, advice) = match error.kind() {
         ErrorKind::AddrInUse => (
-            format!("port of {address} is in use"),
+            format!("another program listens on {address}"),
             "stop the program that `ss -ltnp` shows there, or choose another port",
         ),
         _ => (

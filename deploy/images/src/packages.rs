@@ -52,6 +52,8 @@ pub fn fetch(build: &Build<'_>) -> Result<Vec<Package>> {
     let mut command = tools::command("mmdebstrap");
     // Nothing is installed: only apt's lists and keys for the guest's release are wanted.
     command.args(["--mode=chrootless", "--variant=extract"]);
+    // Debian 13 refuses this mode to root because of maintainer scripts, which do not run here.
+    command.arg("--skip=check/chrootless");
     command.arg(tools::hook("extract", &build.source("micro/download")));
     command.env("NUBE_DOWNLOADS", &arriving);
     command.env("NUBE_PACKAGES", PACKAGES.join(" "));
