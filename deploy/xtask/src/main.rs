@@ -9,6 +9,7 @@ mod deb;
 mod fuzz;
 mod image;
 mod museum;
+mod release;
 mod sim;
 mod tests;
 mod workspace;
@@ -47,6 +48,8 @@ enum Command {
     Image(image::Args),
     /// Build the Debian package
     Deb(deb::Args),
+    /// Record the compatibility fixtures of a release (tests/releases)
+    ReleaseFixtures(release::Args),
 }
 
 fn main() -> ExitCode {
@@ -75,5 +78,6 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Museum(args) => museum::run(&args),
         Command::Image(args) => image::run(&args),
         Command::Deb(args) => deb::run(&args),
+        Command::ReleaseFixtures(args) => release::run(&args),
     }
 }

@@ -189,6 +189,11 @@ pub const ROOMS: &[Room] = &[
         must_not_reach: NO_REPLICA,
     },
     Room {
+        package: "nube-release-tests",
+        may_know: &["nube-harness"],
+        must_not_reach: NO_REPLICA,
+    },
+    Room {
         package: "nube-e2e",
         may_know: &["nube-types", "nube-proto", "nube-harness"],
         must_not_reach: NO_REPLICA,

@@ -27,7 +27,7 @@ impl Kind {
     fn of_package(name: &str) -> Self {
         match name {
             "nube-cluster-tests" => Self::Clouds,
-            "nube-e2e" => Self::Guests,
+            "nube-e2e" | "nube-release-tests" => Self::Guests,
             "nube-stock-tests" => Self::Stock,
             _ => Self::Unit,
         }

@@ -1,0 +1,9 @@
+//! Compatibility with earlier releases: builds them, records what they store and print, and
+//! compares that with the current programs. See `README.md`.
+
+pub mod cluster;
+pub mod fixture;
+pub mod interface;
+pub mod listings;
+pub mod programs;
+pub mod scenario;

@@ -1,0 +1,235 @@
+//! What a release's `cloudctl` printed about a cluster, and the comparison with what the
+//! current one prints. Every recorded field must be equal; new fields are allowed.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Map, Value};
+
+use crate::cluster::Cluster;
+use crate::scenario::Scenario;
+
+/// The output of each command line: JSON, or CSV as a string.
+pub type Listings = BTreeMap<String, Value>;
+
+const OF_CLUSTER: [&str; 6] = [
+    "project list",
+    "principal list",
+    "node list",
+    "type list",
+    "address pool list",
+    "events --all-projects --last 100000",
+];
+const OF_PROJECT: [&str; 10] = [
+    "list --all",
+    "image list",
+    "ssh-key list",
+    "access-key list",
+    "network list",
+    "subnet list",
+    "security-group list",
+    "address list",
+    "load-balancer list",
+    "bill usage",
+];
+const BILLS: [&str; 3] = ["bill --by line", "bill --by day", "bill --by instance"];
+
+/// Fields that change with time or because the agent is not running.
+const VOLATILE: [&str; 7] = [
+    ".revision",
+    ".as_of_ms",
+    ".instances[].node_reachable",
+    ".nodes[].state",
+    ".nodes[].revision",
+    ".nodes[].last_seen_at_ms",
+    // The sum of the lines, some of which are open.
+    ".total_nanos",
+];
+/// Lists that may get new items, in any position.
+const EXTENSIBLE: [&str; 5] = [
+    ".events",
+    ".intervals",
+    ".lines",
+    ".rows",
+    ".instance_types",
+];
+/// Fields of an open interval or bill line that grow.
+const GROWING: [&str; 3] = ["seconds", "mib_seconds", "amount_nanos"];
+/// Fields that are final only when it has been closed.
+const UNSETTLED: [&str; 6] = [
+    "open",
+    "amount",
+    "minimum_seconds",
+    "ended_at_ms",
+    "end_index",
+    "end_reason",
+];
+
+/// `--from DAY --to DAY` around now, so that the same bill is printed in any later month.
+pub fn period() -> Result<String> {
+    let day = |when: &str| {
+        let mut date = std::process::Command::new("date");
+        nube_harness::run(date.args(["-u", "+%F", "-d", when]))?.ok()
+    };
+    let (from, to) = (day("yesterday")?, day("now")?);
+    Ok(format!("--from {} --to {}", from.trim(), to.trim()))
+}
+
+pub fn record(cluster: &Cluster, scenario: &mut Scenario<'_>) -> Result<Listings> {
+    let period = period()?;
+    let mut lines = Vec::from(OF_CLUSTER.map(String::from));
+    let mut tables = Vec::new();
+    for project in ["--project default", "--project shop"] {
+        lines.extend(OF_PROJECT.map(|line| format!("{line} {project}")));
+        lines.push(format!("bill {period} {project}"));
+        if cluster.programs.has_containers()? {
+            lines.push(format!("snapshot list {project}"));
+        }
+        tables.push(format!("bill usage {project} -o csv"));
+        tables.extend(BILLS.map(|line| format!("{line} {period} {project} -o csv")));
+    }
+    let mut listings = Listings::new();
+    for line in lines {
+        listings.insert(line.clone(), scenario.step(&line)?);
+    }
+    for line in tables {
+        let table = cluster.ctl(&line)?;
+        let command = line.split(" --from").next().unwrap_or_default();
+        let command = command.split(" --project").next().unwrap_or_default();
+        let header = table.lines().next().unwrap_or_default();
+        scenario.facts.insert(format!("csv {command}: {header}"));
+        listings.insert(line, table.into());
+    }
+    Ok(listings)
+}
+
+/// Repeats each command, and fails with all differences.
+pub fn compare(cluster: &Cluster, listings: &Listings) -> Result<()> {
+    let mut found = Vec::new();
+    // A day's row sums up lines that start after the recording, too.
+    let is_final = |(line, _): &(&String, &Value)| !line.starts_with("bill --by day");
+    for (line, recorded) in listings.iter().filter(is_final) {
+        let differences = match recorded {
+            Value::String(table) => differences(&rows(table), &rows(&cluster.ctl(line)?)),
+            _ => differences(recorded, &cluster.json(line)?),
+        };
+        found.extend(differences.iter().map(|text| format!("`{line}`: {text}")));
+    }
+    ensure!(found.is_empty(), "changed:\n{}", found.join("\n"));
+    Ok(())
+}
+
+/// No value in a bill contains a comma.
+fn rows(table: &str) -> Value {
+    let mut lines = table.lines();
+    let header: Vec<&str> = lines.next().unwrap_or_default().split(',').collect();
+    let row = |line: &str| -> Map<String, Value> {
+        let cells = header.iter().zip(line.split(','));
+        cells
+            .map(|(name, cell)| ((*name).to_owned(), cell.into()))
+            .collect()
+    };
+    serde_json::json!({ "rows": lines.map(row).collect::<Vec<_>>() })
+}
+
+/// Each recorded value that is missing from `current` or differs there.
+#[must_use]
+pub fn differences(recorded: &Value, current: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    walk("", recorded, current, &mut found);
+    found
+}
+
+fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) {
+    match (recorded, current) {
+        _ if VOLATILE.contains(&path) && !current.is_null() => {}
+        (Value::Object(fields), Value::Object(_)) => {
+            let is_open = is_open(recorded);
+            for (name, value) in fields {
+                let (name, now) = (name.as_str(), &current[name]);
+                let has_grown = GROWING.contains(&name) && number(now).ok() >= number(value).ok();
+                if !(is_open && (has_grown || UNSETTLED.contains(&name))) {
+                    walk(&format!("{path}.{name}"), value, now, found);
+                }
+            }
+        }
+        (Value::Array(items), Value::Array(now)) => walk_list(path, items, now, found),
+        _ if recorded == current => {}
+        // The overlay has been encrypted since 4ca8fc2, which takes 80 bytes of each packet.
+        _ if path.ends_with(".mtu") && *recorded == 1450 && *current == 1370 => {}
+        _ => found.push(format!("{path} was {recorded}, is {current}")),
+    }
+}
+
+fn walk_list(path: &str, recorded: &[Value], current: &[Value], found: &mut Vec<String>) {
+    let item_path = format!("{path}[]");
+    if EXTENSIBLE.contains(&path) {
+        for item in recorded {
+            let candidates = current.iter().map(|candidate| {
+                let mut found = Vec::new();
+                walk(&item_path, item, candidate, &mut found);
+                found
+            });
+            let closest = candidates.min_by_key(Vec::len);
+            found.extend(closest.unwrap_or_else(|| vec![format!("{path} is empty")]));
+        }
+        return;
+    }
+    // A deleted instance is listed for one hour.
+    let is_expected = |item: &&Value| {
+        item["state"] != "INSTANCE_STATE_DELETED" || current.iter().any(|c| c["id"] == item["id"])
+    };
+    let recorded: Vec<&Value> = recorded.iter().filter(is_expected).collect();
+    if recorded.len() != current.len() {
+        let (before, now) = (recorded.len(), current.len());
+        return found.push(format!("{path} had {before} items, has {now}"));
+    }
+    for (item, now) in recorded.into_iter().zip(current) {
+        // Since 4ca8fc2, `list` sorts by name.
+        let same = current.iter().find(|now| now["id"] == item["id"]);
+        let now = same.filter(|_| path == ".instances").unwrap_or(now);
+        walk(&item_path, item, now, found);
+    }
+}
+
+fn is_open(item: &Value) -> bool {
+    item["open"] == true || item["open"] == "true" || item["ended_at_ms"] == "0"
+}
+
+/// proto3 JSON writes 64-bit integers as strings.
+pub fn number(value: &Value) -> Result<u64> {
+    Ok(value.as_str().context("not a string")?.parse()?)
+}
+
+#[cfg(test)]
+mod test {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_new_fields_and_volatile_values_may_differ() {
+        let old = json!({"revision": "1", "keys": [{"id": "a", "revision": "1"}]});
+        let count = |new: Value| differences(&old, &new).len();
+        let key = json!({"id": "a", "revision": "1", "new": 1});
+        assert_eq!(count(json!({"revision": "2", "keys": [key]})), 0);
+        assert_eq!(count(json!({"keys": [key]})), 1);
+        assert_eq!(count(json!({"revision": "1", "keys": []})), 1);
+        assert_eq!(count(json!({"revision": "1", "keys": [key, key]})), 1);
+        let changed = json!({"id": "a", "revision": "2"});
+        assert_eq!(count(json!({"revision": "1", "keys": [changed]})), 1);
+    }
+
+    #[test]
+    fn a_closed_line_is_exact_and_an_open_one_only_grows() {
+        let count = |old: &str, new: &str| {
+            let table = |row| rows(&format!("line,amount_nanos,open\n{row}"));
+            differences(&table(old), &table(new)).len()
+        };
+        assert_eq!(count("a,5,false", "b,1,true\na,5,false"), 0);
+        assert_eq!(count("a,5,false", "a,6,false"), 1);
+        assert_eq!(count("a,5,false", ""), 1);
+        assert_eq!(count("a,5,true", "a,6,false"), 0);
+        assert_eq!(count("a,5,true", "a,4,true"), 1);
+    }
+}

@@ -1,0 +1,123 @@
+//! The three programs and the guest images of one version: the current one, or a release
+//! that is built from git.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use nube_harness::run;
+
+pub const NAMES: [&str; 3] = ["cloudctl", "cloud-controller", "cloud-agent"];
+
+#[derive(Debug, Clone)]
+pub struct Programs {
+    pub source: PathBuf,
+    binaries: PathBuf,
+    images: PathBuf,
+}
+
+#[must_use]
+pub fn workspace() -> PathBuf {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    here.ancestors().nth(2).unwrap_or(here).to_owned()
+}
+
+impl Programs {
+    /// For tests only: their programs are in `deps`, one level below the binaries.
+    pub fn current() -> Result<Self> {
+        let own = std::env::current_exe()?;
+        let binaries = own.ancestors().nth(2).context("find the binaries")?;
+        let is_built = NAMES.iter().all(|name| binaries.join(name).exists());
+        ensure!(is_built, "needs the programs: run `cargo build`");
+        Ok(Self {
+            source: workspace(),
+            binaries: binaries.to_owned(),
+            images: workspace().join("target/images"),
+        })
+    }
+
+    /// Builds the release and its images in `target/releases/COMMIT`, unless they are there.
+    pub fn release(commit: &str) -> Result<Self> {
+        let releases = workspace().join("target/releases");
+        let dir = releases.join(commit);
+        fs::create_dir_all(&dir)?;
+        // All releases share one target directory.
+        let lock = File::create(releases.join("lock"))?;
+        lock.lock()?;
+        let programs = Self {
+            source: dir.join("src"),
+            binaries: dir.join("bin"),
+            images: dir.join("images"),
+        };
+        if !programs.binaries.exists() {
+            programs.check_out(commit)?;
+            programs.build(&releases.join("build"))?;
+        }
+        programs.build_image("micro")?;
+        if programs.has_containers()? {
+            programs.build_image("micro-container")?;
+        }
+        Ok(programs)
+    }
+
+    #[must_use]
+    pub fn command(&self, name: &str) -> Command {
+        Command::new(self.binaries.join(name))
+    }
+
+    pub fn image(&self, name: &str) -> Result<PathBuf> {
+        let dir = self.images.join(name);
+        ensure!(dir.exists(), "needs `cargo xtask image {name}`");
+        Ok(dir)
+    }
+
+    /// Containers came in the same release as `exec`, snapshots and image sharing.
+    pub fn has_containers(&self) -> Result<bool> {
+        Ok(run(self.command("cloudctl").args(["exec", "--help"]))?.code == Some(0))
+    }
+
+    fn check_out(&self, commit: &str) -> Result<()> {
+        let archive = tempfile::NamedTempFile::new()?;
+        let mut git = Command::new("git");
+        git.current_dir(workspace()).args(["archive", commit, "-o"]);
+        run(git.arg(archive.path()))?
+            .ok()
+            .context("needs the full git history")?;
+        fs::create_dir_all(&self.source)?;
+        // With the commit's file times, cargo would reuse the crates of another release.
+        let mut tar = Command::new("tar");
+        tar.args(["--extract", "--touch", "--file"]);
+        run(tar.arg(archive.path()).current_dir(&self.source))?.ok()?;
+        Ok(())
+    }
+
+    fn build(&self, target: &Path) -> Result<()> {
+        let names = || NAMES.into_iter().chain(["xtask"]);
+        let mut cargo = Command::new("cargo");
+        cargo.args(["build", "--locked", "--workspace"]);
+        cargo.args(names().flat_map(|name| ["--bin", name]));
+        cargo.env("CARGO_TARGET_DIR", target).env_remove("PROTOC");
+        cargo.env("CARGO_INCREMENTAL", "0");
+        cargo.env("CARGO_PROFILE_DEV_DEBUG", "false");
+        run(cargo.current_dir(&self.source))?.ok()?;
+        let unfinished = self.binaries.with_extension("new");
+        fs::create_dir_all(&unfinished)?;
+        for name in names() {
+            fs::copy(target.join("debug").join(name), unfinished.join(name))?;
+        }
+        Ok(fs::rename(unfinished, &self.binaries)?)
+    }
+
+    fn build_image(&self, name: &str) -> Result<()> {
+        let out = self.images.join(name);
+        if !out.join("image.json").exists() {
+            let mut xtask = self.command("xtask");
+            xtask.args(["image", name, "--out"]).arg(out);
+            // Otherwise it takes this workspace for its own.
+            xtask.env_remove("CARGO_MANIFEST_DIR");
+            run(xtask.current_dir(&self.source))?.ok()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,41 @@
+//! Tests that an upgrade from any release keeps the cluster and its clients working.
+
+mod fixtures;
+mod interfaces;
+mod migration;
+mod upgrades;
+
+use anyhow::Result;
+use nube_release_tests::fixture;
+
+/// The only release with storage format 1.
+const FORMAT_1: &str = "042676a";
+/// The first release with storage format 3.
+const FORMAT_3: &str = "4ca8fc2";
+
+/// Each release, and the checksum of its fixtures. Never change a row.
+const RELEASES: [(&str, &str); 2] = [
+    (
+        FORMAT_1,
+        "aa665e337eeeeae376f0f97370c86bda8a1f20a14b11b5bfa8a1fd18383e25ff",
+    ),
+    (
+        FORMAT_3,
+        "0cc7361dedca6f5c73708636f508e61cbdcaa9c11245ed58d5ee8b7b0d2e61d7",
+    ),
+];
+
+#[test]
+fn no_fixture_has_been_edited() -> Result<()> {
+    for (commit, checksum) in RELEASES {
+        let advice = "restore the fixtures and fix the programs instead";
+        assert_eq!(fixture::checksum(commit)?, checksum, "{commit}: {advice}");
+    }
+    for entry in std::fs::read_dir(fixture::dir(""))? {
+        let path = entry?.path();
+        let is_listed = RELEASES.iter().any(|(commit, _)| path.ends_with(commit));
+        let is_release = path.join("interface.txt").exists();
+        assert_eq!(is_listed, is_release, "{} and RELEASES", path.display());
+    }
+    Ok(())
+}

@@ -1,0 +1,231 @@
+//! Upgrades of clusters with real guests, from releases that are built from git.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use nube_harness::{Process, eventually, guest_of, keeper_of, run};
+use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
+use nube_release_tests::listings::{self, Listings};
+use nube_release_tests::programs::Programs;
+
+use crate::{FORMAT_1, FORMAT_3};
+
+fn create(cluster: &Cluster, nodes: u32) -> Result<()> {
+    cluster.ctl(&format!("up {}", cluster.sizes(3, nodes)?))?;
+    cluster.ctl("ssh-key generate me")?;
+    cluster.import("micro")?;
+    if cluster.programs.has_containers()? {
+        cluster.import("micro-container")?;
+    }
+    Ok(())
+}
+
+fn ctl_of(cluster: &Cluster, programs: &Programs, line: &str) -> Result<String> {
+    run(&mut cluster.command(programs, "cloudctl", line))?.ok()
+}
+
+fn stop_and_upgrade(commit: &str) -> Result<()> {
+    let old = Programs::release(commit)?;
+    let mut guests = vec![("vm", "micro")];
+    guests.extend(old.has_containers()?.then_some(("box", "micro-container")));
+    let test = |cluster: &mut Cluster| {
+        create(cluster, 1)?;
+        cluster.ctl("launch micro --name gone --wait running")?;
+        cluster.ctl("delete gone --wait")?;
+        let mut host_keys = Vec::new();
+        for (name, image) in &guests {
+            cluster.ctl(&format!("launch {image} --name {name}"))?;
+            cluster.ssh(name, "echo before the upgrade > /note && sync")?;
+            host_keys.push(cluster.json(&format!("show {name}"))?["ssh_host_public_key"].clone());
+        }
+        let mut bills = Listings::new();
+        for line in [format!("bill {}", listings::period()?), "bill usage".into()] {
+            bills.insert(line.clone(), cluster.json(&line)?);
+        }
+        cluster.ctl("down")?;
+
+        cluster.programs = Programs::current()?;
+        cluster.ctl("up")?;
+        for ((name, image), host_key) in guests.iter().zip(host_keys) {
+            // `ssh` accepts only the host key that `show` prints.
+            assert_eq!(cluster.ssh(name, "cat /note")?, "before the upgrade\n");
+            let instance = cluster.json(&format!("show {name}"))?;
+            assert!(host_key.is_string() && instance["ssh_host_public_key"] == host_key);
+            cluster.ctl(&format!("launch {image} --name new-{name}"))?;
+            cluster.ssh(&format!("new-{name}"), "test ! -e /note")?;
+        }
+        listings::compare(cluster, &bills)?;
+
+        cluster.programs = old.clone();
+        listings::compare(cluster, &bills)?;
+        for line in [
+            "status",
+            "launch micro --name by-old-client",
+            "ssh by-old-client -- true",
+            "logs by-old-client",
+            "delete by-old-client --wait",
+            "events",
+            "type list",
+            "bill -o csv",
+            "bill verify",
+        ] {
+            cluster.ctl(line)?;
+        }
+        cluster.programs = Programs::current()?;
+        Ok(())
+    };
+    isolated(|| Cluster::new(old.clone())?.check(test))
+}
+
+#[test]
+#[ignore = "long: builds a release"]
+fn a_stopped_cluster_of_042676a_is_upgraded() -> Result<()> {
+    stop_and_upgrade(FORMAT_1)
+}
+
+#[test]
+#[ignore = "long: builds a release"]
+fn a_stopped_cluster_of_4ca8fc2_is_upgraded() -> Result<()> {
+    stop_and_upgrade(FORMAT_3)
+}
+
+#[test]
+#[ignore = "long: builds a release"]
+fn a_running_cluster_of_4ca8fc2_is_upgraded_one_process_at_a_time() -> Result<()> {
+    let (old, new) = (Programs::release(FORMAT_3)?, Programs::current()?);
+    let test = |cluster: &mut Cluster| {
+        create(cluster, 2)?;
+        for (name, image) in [("vm", "micro"), ("box", "micro-container")] {
+            cluster.ctl(&format!("launch {image} --name {name} --count 2"))?;
+            let node = |number| cluster.json(&format!("show {name}-{number}"));
+            assert_ne!(node(1)?["node_id"], node(2)?["node_id"]);
+        }
+        let before = guest_processes(cluster)?;
+        cluster.programs = new.clone();
+        under_load(cluster, [&old, &new], || replace_all(cluster, &old))?;
+
+        assert_eq!(guest_processes(cluster)?, before);
+        for (name, _) in &before {
+            cluster.ssh(name, "true")?;
+        }
+        cluster.ctl("cluster revoke-certificates --yes")?;
+        cluster.verify_bill().map(drop)
+    };
+    isolated(|| Cluster::new(old.clone())?.check(test))
+}
+
+fn guest_processes(cluster: &Cluster) -> Result<Vec<(&'static str, Process)>> {
+    let names = ["vm-1", "vm-2", "box-1", "box-2"];
+    let processes = names.into_iter().map(|name| {
+        let instance = cluster.json(&format!("show {name}"))?;
+        ensure!(instance["state"] == "INSTANCE_STATE_RUNNING", "{instance}");
+        let id = instance["id"].as_str().context("an id")?;
+        let find = if name.starts_with("vm") {
+            guest_of
+        } else {
+            keeper_of
+        };
+        Ok((name, find(id)?))
+    });
+    processes.collect()
+}
+
+/// Runs `work` while a client of each version reads and writes. No call may fail.
+fn under_load(
+    cluster: &Cluster,
+    clients: [&Programs; 2],
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let is_done = &AtomicBool::new(false);
+    let load = |number: usize| -> Result<u32> {
+        let mut rounds = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            for line in [
+                format!("security-group create load-{number}"),
+                format!("security-group show load-{number}"),
+                format!("security-group delete load-{number}"),
+                "list".into(),
+                "bill".into(),
+            ] {
+                ctl_of(cluster, clients[number], &line)?;
+            }
+            rounds += 1;
+        }
+        Ok(rounds)
+    };
+    std::thread::scope(|scope| {
+        let threads = [0, 1].map(|number| scope.spawn(move || load(number)));
+        // `work` must not panic: the clients would never stop.
+        let result = work();
+        is_done.store(true, Ordering::Relaxed);
+        for thread in threads {
+            let rounds = thread.join().expect("no client panics")?;
+            println!("a client made {rounds} rounds of calls");
+            ensure!(rounds > 0, "there was no load");
+        }
+        result
+    })
+}
+
+/// A new agent serves old controllers, and an old agent serves new ones.
+fn replace_all(cluster: &Cluster, old: &Programs) -> Result<()> {
+    let new = &cluster.programs;
+    let replace = |member: &str, programs: &Programs| {
+        cluster.stop(member)?;
+        // It starts only what is not running, and waits until that is ready.
+        ctl_of(cluster, programs, "up").map(drop)
+    };
+    replace("node-1", new)?;
+    replace("controller-1", new)?;
+    assert_held_back(cluster, 1, &["controller 2", "controller 3", "node node-2"])?;
+    replace("controller-2", new)?;
+    assert_held_back(cluster, 2, &["controller 3", "node node-2"])?;
+
+    // It has been the leader with the new release, and is rolled back.
+    replace("controller-2", old)?;
+    assert_held_back(cluster, 1, &["controller 2", "controller 3", "node node-2"])?;
+    replace("controller-2", new)?;
+    assert_held_back(cluster, 1, &["controller 3", "node node-2"])?;
+
+    replace("controller-3", new)?;
+    eventually("the cluster version rises", PATIENCE, || {
+        ensure!(cluster_version(cluster)? > 0, "it is 0");
+        Ok(())
+    })?;
+    wait_until_left(cluster, &["node node-2"])?;
+    replace("node-2", new)?;
+    wait_until_left(cluster, &[])
+}
+
+fn cluster_version(cluster: &Cluster) -> Result<u64> {
+    let status = cluster.json("cluster status")?;
+    status["cluster_version"].as_u64().context("no version")
+}
+
+/// With a new controller as the leader, the features of the next cluster version stay off.
+fn assert_held_back(cluster: &Cluster, leader: u32, left: &[&str]) -> Result<()> {
+    eventually("the leader changes", PATIENCE, || {
+        cluster.ctl(&format!("cluster transfer-leader {leader}"))?;
+        let status = cluster.json("cluster status")?;
+        ensure!(status["leader_id"] == leader.to_string(), "{status}");
+        Ok(())
+    })?;
+    wait_until_left(cluster, left)?;
+    let refusal = cluster.try_ctl("cluster revoke-certificates --yes")?;
+    let error = refusal.refused(1)?;
+    ensure!(error.contains("upgrade"), "{error}");
+    ensure!(cluster_version(cluster)? == 0, "the version has risen");
+    Ok(())
+}
+
+fn wait_until_left(cluster: &Cluster, expected: &[&str]) -> Result<()> {
+    eventually("`status` shows what is left to upgrade", PATIENCE, || {
+        let text = cluster.ctl("status")?;
+        let lines = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("to upgrade: "));
+        let left: Vec<&str> = lines.filter_map(|line| line.split(" (").next()).collect();
+        ensure!(left == expected, "expected {expected:?}: {text}");
+        Ok(())
+    })
+}
