@@ -276,3 +276,42 @@ fn a_host_that_has_to_clean_up_takes_nothing_in() {
     cell.lose(OTHER);
     assert_eq!(cell.moves(), [], "its first host still has the old disk");
 }
+
+#[test]
+fn an_avoided_host_takes_a_replacement_only_if_no_other_fits() {
+    let (mut cell, third) = (Cell::new(), NodeId(3));
+    cell.done(Command::RegisterNode(facts(third, "c")));
+    cell.launch(1, LOST, HostFailurePolicy::Replace);
+    cell.lose(LOST);
+    let target = |avoid: &[NodeId]| {
+        let commands = replacements(&cell.state, &cell.hosts, &|_| avoid.to_vec());
+        match &commands[..] {
+            [Command::ReplaceInstance(command)] => command.to,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(target(&[OTHER]), third);
+    assert_eq!(target(&[third]), OTHER);
+    assert_eq!(target(&[OTHER, third]), target(&[]));
+}
+
+#[test]
+fn the_host_is_told_which_vms_require_kvm() {
+    let mut cell = Cell::new();
+    cell.launch(1, OTHER, HostFailurePolicy::Keep);
+    for (accelerator, isolation, required) in [
+        (None, None, false),
+        (Some(Accelerator::Tcg), Some(Isolation::None), false),
+        (Some(Accelerator::Kvm), None, true),
+        (None, Some(Isolation::Hardware), true),
+    ] {
+        let launched = cell.state.instances.get(&InstanceId(1));
+        let mut instance = launched.expect("launched").clone();
+        (instance.needs.accelerator, instance.needs.isolation) = (accelerator, isolation);
+        cell.state.instances.put(instance);
+        let secret = crate::secret::Secret::new([1; 32]);
+        let desired = crate::agents::desired::of_node(&cell.state, &secret, OTHER);
+        let spec = desired.instances[0].spec.as_ref().expect("it should run");
+        assert_eq!(spec.requires_kvm, required, "{accelerator:?} {isolation:?}");
+    }
+}
