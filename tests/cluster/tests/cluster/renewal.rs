@@ -1,6 +1,9 @@
 //! Certificates of a minute: every process renews its own, over and over, and
 //! nobody notices.
 
+mod late;
+mod operator;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,6 +12,13 @@ use nube_harness::{Cloud, Size, eventually};
 use nube_tls::Life;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    // With a choice of providers rustls panics. An error means that one is chosen already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build()?.block_on(work)
+}
 
 fn life(cloud: &Cloud, member: &str) -> anyhow::Result<Life> {
     let path: PathBuf = cloud.dir().join(member).join("tls.pem");
@@ -39,8 +49,12 @@ fn certificates_of_a_minute_are_renewed_and_nobody_notices() -> anyhow::Result<(
         anyhow::ensure!(text != short, "no such key in {}", path.display());
         std::fs::write(&path, short)?;
     }
-    // Both sides take the shorter life at their start: controllers by
-    // themselves, the node by `up`, which holds the CA's key.
+    // Controllers take the shorter life at their start. An agent keeps the certificate that
+    // it has, so it gets a short one here.
+    let dir = cloud.dir().display().to_string();
+    cloud
+        .controller(&["certify", "--dir", &dir, "node-1"])?
+        .ok()?;
     cloud.start()?;
     let members = cloud.members();
     let mut first = Vec::new();

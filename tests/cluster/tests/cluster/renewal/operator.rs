@@ -1,0 +1,132 @@
+//! Renewal and revocation of operator certificates.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use nube_cluster_tests::door::Door;
+use nube_cluster_tests::raw;
+use nube_harness::{Cloud, Size, eventually, isolated};
+use nube_proto::v1::cluster_service_client::ClusterServiceClient;
+use nube_proto::v1::watch_service_client::WatchServiceClient;
+use nube_proto::v1::{RenewOperatorCertificateRequest, WatchRequest};
+use tonic::Code;
+
+use super::block_on;
+
+const SIZE: Size = Size {
+    controllers: 1,
+    nodes: 1,
+};
+const REVOKE: [&str; 3] = ["cluster", "revoke-certificates", "--yes"];
+/// What the API promises for the open calls of a revoked caller.
+const STREAMS_END: Duration = Duration::from_secs(5);
+
+fn admission(door: &Door) -> anyhow::Result<Code> {
+    block_on(async {
+        let (channel, path) = (door.connect(0).await?, "/nube.v1.NodeService/ListNodes");
+        let answer = raw::call(&channel, door, path, bytes::Bytes::new()).await;
+        Ok(answer.map_or_else(|status| status.code(), |_| Code::Ok))
+    })
+}
+
+fn await_version(cloud: &Cloud) -> anyhow::Result<()> {
+    eventually("cluster version 1", Duration::from_secs(60), || {
+        let cluster = cloud.json(&["cluster", "status"])?;
+        anyhow::ensure!(
+            cluster["cluster_version"].as_u64() >= Some(1),
+            "{cluster:#}"
+        );
+        Ok(())
+    })
+}
+
+/// Revokes with the operator's own certificate, while a copy of it has a watch open.
+fn revocation_ends_copies(cloud: &Cloud) -> anyhow::Result<()> {
+    await_version(cloud)?;
+    let copy = Door::operator(cloud)?;
+    block_on(async {
+        let mut client = WatchServiceClient::new(copy.connect(0).await?);
+        let mut watch = client.watch(WatchRequest::default()).await?.into_inner();
+        // On another thread, so that the connection keeps answering pings.
+        let mut revoke = cloud.command(&REVOKE)?;
+        let revoked = tokio::task::spawn_blocking(move || nube_harness::run(&mut revoke));
+        revoked.await??.ok()?;
+        let end = async {
+            while watch.message().await?.is_some() {}
+            Ok::<_, tonic::Status>(())
+        };
+        let end = tokio::time::timeout(STREAMS_END, end).await;
+        let status = end
+            .context("the watch goes on")?
+            .err()
+            .context("a reason")?;
+        let refusals = [Code::Unauthenticated, Code::PermissionDenied];
+        anyhow::ensure!(refusals.contains(&status.code()), "{status:?}");
+        Ok(())
+    })?;
+    assert_eq!(admission(&copy)?, Code::Unauthenticated);
+    assert_eq!(admission(&Door::operator(cloud)?)?, Code::Ok);
+    Ok(())
+}
+
+/// An admin's access key gets no certificate, but can revoke them all.
+fn an_access_key_revokes_all(cloud: &Cloud) -> anyhow::Result<()> {
+    cloud.ctl(&["principal", "create", "ann"])?;
+    cloud.ctl(&["principal", "role", "ann", "admin", "--cell"])?;
+    let token = cloud.scratch().join("token");
+    let create = ["access-key", "create", "--principal", "ann", "--cell"];
+    let save = [
+        "--role",
+        "admin",
+        "--save",
+        token.to_str().context("UTF-8")?,
+    ];
+    cloud.ctl(&[&create[..], &save].concat())?;
+    let door = Door::stranger(cloud)?.with_token(std::fs::read_to_string(&token)?.trim());
+    let request = door.request(RenewOperatorCertificateRequest {
+        certificate_signing_request: nube_tls::KeyRequest::generate()?.der.into(),
+    })?;
+    let answer = block_on(async {
+        let mut client = ClusterServiceClient::new(door.connect(0).await?);
+        Ok(client.renew_operator_certificate(request).await)
+    })?;
+    assert_eq!(
+        answer.err().map(|status| status.code()),
+        Some(Code::PermissionDenied)
+    );
+
+    let config = cloud.config_with_token(&token)?;
+    cloud.ctl(&[&["--config", &config], &REVOKE[..]].concat())?;
+    for command in [["cluster", "status"], ["cluster", "renew-certificate"]] {
+        let refusal = cloud.try_ctl(&command)?.refused(7)?;
+        assert!(refusal.contains("certify-operator"), "{refusal}");
+    }
+    assert_eq!(admission(&door)?, Code::Ok);
+    cloud.certify_operator()
+}
+
+#[test]
+fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyhow::Result<()> {
+    isolated(|_| {
+        let cloud = Cloud::up_bare(SIZE)?;
+        let certificate = || std::fs::read(cloud.dir().join("pki/operator.pem"));
+        let (first, before) = (Door::operator(&cloud)?, certificate()?);
+        cloud.start()?;
+        assert_eq!(certificate()?, before, "`up` keeps one that is not due");
+        cloud.ctl(&["cluster", "renew-certificate"])?;
+        assert_ne!(certificate()?, before);
+        assert_eq!(admission(&first)?, Code::Ok, "a renewal revokes nothing");
+        revocation_ends_copies(&cloud)?;
+        assert_eq!(admission(&first)?, Code::Unauthenticated);
+        an_access_key_revokes_all(&cloud)?;
+
+        let file = cloud.scratch().join("backup");
+        cloud.ctl(&["cluster", "backup", file.to_str().context("UTF-8")?])?;
+        let (restored, secret) = (Cloud::empty(SIZE)?, "controller-1/cluster.secret");
+        restored
+            .restore(&file, &cloud.dir().join(secret), false)?
+            .ok()?;
+        restored.start()?;
+        revocation_ends_copies(&restored)
+    })
+}
