@@ -32,6 +32,19 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "cli/src/commands/identity.rs",
         "as above, with nothing that a user names",
     ),
+    (
+        "proto/os/tests/firewall.rs",
+        "the advice is printed for a shell, so the test gives it to one",
+    ),
+    ("tests/e2e/tests/e2e/host_network.rs", "as above"),
+    (
+        "tests/e2e/tests/e2e/full_disk.rs",
+        "a guest's own shell, with constant text",
+    ),
+    (
+        "tests/harness/src/isolated.rs",
+        "tests prepare their own namespaces with scripts of their own",
+    ),
 ];
 /// Paths that exist only where somebody builds.
 const MACHINE_PATHS: &[&str] = &["/home/", "/root/"];
@@ -47,19 +60,6 @@ const MACHINE_PATHS_MEANT: &[(&str, &str, &str)] = &[
         "deploy/images/",
         "/root/",
         "where a guest's first process mounts its disk",
-    ),
-    (
-        "proto/os/tests/firewall.rs",
-        "the advice is printed for a shell, so the test gives it to one",
-    ),
-    ("tests/e2e/tests/e2e/host_network.rs", "as above"),
-    (
-        "tests/e2e/tests/e2e/full_disk.rs",
-        "a guest's own shell, with constant text",
-    ),
-    (
-        "tests/harness/src/isolated.rs",
-        "tests prepare their own namespaces with scripts of their own",
     ),
 ];
 /// Lines after a shell's name in which its `-c` is looked for: an argument vector
