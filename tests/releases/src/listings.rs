@@ -157,6 +157,8 @@ fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) 
         _ if recorded == current => {}
         // The overlay has been encrypted since 4ca8fc2, which takes 80 bytes of each packet.
         _ if path.ends_with(".mtu") && *recorded == 1450 && *current == 1370 => {}
+        // One hour after its deletion, an instance's name disappears from the bill.
+        _ if is_billed_name(path) && recorded == "gone" && current == "" => {}
         _ => found.push(format!("{path} was {recorded}, is {current}")),
     }
 }
@@ -192,7 +194,13 @@ fn walk_list(path: &str, recorded: &[Value], current: &[Value], found: &mut Vec<
     }
 }
 
-fn is_open(item: &Value) -> bool {
+fn is_billed_name(path: &str) -> bool {
+    (path.starts_with(".lines[]") || path.starts_with(".rows[]")) && path.ends_with("_name")
+}
+
+/// Whether an interval or a bill line still accrues.
+#[must_use]
+pub fn is_open(item: &Value) -> bool {
     item["open"] == true || item["open"] == "true" || item["ended_at_ms"] == "0"
 }
 

@@ -2,6 +2,7 @@
 //! byte-identical, and a repeat must finish.
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -159,6 +160,16 @@ fn data_of_a_newer_release_is_left_alone() -> Result<()> {
     })
 }
 
+/// `Room::fill` leaves the blocks that are reserved for root, and the controller is root.
+fn fill(disk: &Room, free_bytes: u64) -> Result<PathBuf> {
+    let path = disk.fill(0)?;
+    let mut file = fs::File::options().append(true).open(&path)?;
+    while file.write_all(&[0; 4096]).is_ok() {}
+    file.set_len(file.metadata()?.len() - free_bytes)?;
+    file.sync_all()?;
+    Ok(path)
+}
+
 #[test]
 fn a_repeat_finishes_after_a_full_disk() -> Result<()> {
     let disk = Room::make("256M")?;
@@ -167,7 +178,7 @@ fn a_repeat_finishes_after_a_full_disk() -> Result<()> {
             let listings = open(FORMAT_1, SINGLE, cluster)?;
             // Too little for the copy of the store, and then for the new log.
             for free_bytes in [16 << 10, 4 << 20] {
-                let filler = disk.fill(free_bytes)?;
+                let filler = fill(&disk, free_bytes)?;
                 assert_refused(cluster, "space left")?;
                 fs::remove_file(filler)?;
             }

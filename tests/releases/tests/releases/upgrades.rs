@@ -1,5 +1,6 @@
 //! Upgrades of clusters with real guests, from releases that are built from git.
 
+use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
@@ -24,6 +25,21 @@ fn ctl_of(cluster: &Cluster, programs: &Programs, line: &str) -> Result<String> 
     run(&mut cluster.command(programs, "cloudctl", line))?.ok()
 }
 
+/// A run that `down` interrupts is billed only to its host's last recorded heartbeat, so an
+/// open item can shrink.
+fn closed_bills(cluster: &Cluster) -> Result<Listings> {
+    let bill = format!("bill {}", listings::period()?);
+    let mut bills = Listings::new();
+    for (line, list) in [(bill.as_str(), "lines"), ("bill usage", "intervals")] {
+        let mut printed = cluster.json(line)?;
+        let items = printed[list].as_array_mut().context(list)?;
+        items.retain(|item| !listings::is_open(item));
+        ensure!(!items.is_empty(), "`{line}` has nothing closed");
+        bills.insert(line.to_owned(), printed);
+    }
+    Ok(bills)
+}
+
 fn stop_and_upgrade(commit: &str) -> Result<()> {
     let old = Programs::release(commit)?;
     let mut guests = vec![("vm", "micro")];
@@ -38,10 +54,7 @@ fn stop_and_upgrade(commit: &str) -> Result<()> {
             cluster.ssh(name, "echo before the upgrade > /note && sync")?;
             host_keys.push(cluster.json(&format!("show {name}"))?["ssh_host_public_key"].clone());
         }
-        let mut bills = Listings::new();
-        for line in [format!("bill {}", listings::period()?), "bill usage".into()] {
-            bills.insert(line.clone(), cluster.json(&line)?);
-        }
+        let bills = closed_bills(cluster)?;
         cluster.ctl("down")?;
 
         cluster.programs = Programs::current()?;
@@ -189,17 +202,13 @@ fn replace_all(cluster: &Cluster, old: &Programs) -> Result<()> {
 
     replace("controller-3", new)?;
     eventually("the cluster version rises", PATIENCE, || {
-        ensure!(cluster_version(cluster)? > 0, "it is 0");
+        let status = cluster.json("cluster status")?;
+        ensure!(status["cluster_version"].as_u64() > Some(0), "{status}");
         Ok(())
     })?;
     wait_until_left(cluster, &["node node-2"])?;
     replace("node-2", new)?;
     wait_until_left(cluster, &[])
-}
-
-fn cluster_version(cluster: &Cluster) -> Result<u64> {
-    let status = cluster.json("cluster status")?;
-    status["cluster_version"].as_u64().context("no version")
 }
 
 /// With a new controller as the leader, the features of the next cluster version stay off.
@@ -211,10 +220,21 @@ fn assert_held_back(cluster: &Cluster, leader: u32, left: &[&str]) -> Result<()>
         Ok(())
     })?;
     wait_until_left(cluster, left)?;
-    let refusal = cluster.try_ctl("cluster revoke-certificates --yes")?;
-    let error = refusal.refused(1)?;
+    let revoke = "cluster revoke-certificates --yes";
+    cluster.try_ctl(revoke)?.refused(1)?;
+    // An old controller knows neither the method nor the version, so also ask a new one.
+    let mut config: toml::Table = fs::read_to_string(cluster.dir().join("client.toml"))?.parse()?;
+    let endpoint = format!("127.0.0.1:{}", 7100 + leader);
+    config.insert("endpoints".into(), vec![endpoint].into());
+    fs::write(cluster.dir().join("leader.toml"), config.to_string())?;
+    let to_leader = "--config cluster/leader.toml";
+    let error = cluster
+        .try_ctl(&format!("{to_leader} {revoke}"))?
+        .refused(1)?;
     ensure!(error.contains("upgrade"), "{error}");
-    ensure!(cluster_version(cluster)? == 0, "the version has risen");
+    let status = cluster.json(&format!("{to_leader} cluster status"))?;
+    ensure!(status["answered_by"] == status["leader_id"], "{status}");
+    ensure!(status["cluster_version"] == 0, "{status}");
     Ok(())
 }
 
