@@ -37,8 +37,10 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     let local = Cell::read(&dir).ok().flatten();
     let is_host = Service::Agent.is_configured() && dir == std::path::Path::new(system::HOME);
     let looks_here = args.host || local.is_some() || is_host;
+    // The nodes of `up` have network namespaces of their own, which this process does not see.
+    let repeats_node = looks_here && local.is_none();
     match Client::open(&app.global) {
-        Ok(client) => checks.extend(of_cloud(&client, args, looks_here).await),
+        Ok(client) => checks.extend(of_cloud(&client, args, repeats_node).await),
         // A host that has joined has no operator's certificate, and needs none.
         Err(_) if is_host && !args.launch && !locations.config.exists() => {}
         Err(error) => checks.push(no_client(&error.render())),
@@ -78,7 +80,7 @@ fn drop_own_problems(load: &mut load::Load) {
     }
 }
 
-async fn of_cloud(client: &Client, args: &Doctor, looks_here: bool) -> Vec<Check> {
+async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Check> {
     let answers = look::controllers(client).await;
     let mut checks = cell::check(&answers);
     if !cell::can_read(&answers) {
@@ -98,7 +100,7 @@ async fn of_cloud(client: &Client, args: &Doctor, looks_here: bool) -> Vec<Check
     };
     match look::load(client).await {
         Ok(mut load) => {
-            if looks_here && rustix::process::geteuid().is_root() {
+            if repeats_node && rustix::process::geteuid().is_root() {
                 drop_own_problems(&mut load);
             }
             checks.extend(load::check(&load));
