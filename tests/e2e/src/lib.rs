@@ -1,6 +1,7 @@
 //! Code that several of the end-to-end tests share.
 
 pub mod disk;
+pub mod doctor;
 pub mod mirror;
 pub mod moment;
 pub mod registry;
@@ -107,4 +108,16 @@ pub fn ask(internet: &Internet, address: &str, port: u16) -> anyhow::Result<Stri
         stream.read_to_string(&mut answer)?;
         Ok(answer.lines().last().context("an empty answer")?.to_owned())
     })
+}
+
+/// Restarts a node's agent with another path for a key of its `agent.toml`.
+pub fn configure_agent(cloud: &Cloud, node: &str, key: &str, path: &Path) -> anyhow::Result<()> {
+    cloud.process(node)?.kill()?;
+    let file = cloud.dir().join(node).join("agent.toml");
+    let (text, assignment) = (std::fs::read_to_string(&file)?, format!("{key} = "));
+    let others = text.lines().filter(|line| !line.starts_with(&assignment));
+    let others = others.collect::<Vec<_>>().join("\n");
+    let path = path.display();
+    std::fs::write(&file, format!("{assignment}\"{path}\"\n{others}\n"))?;
+    cloud.start().map(drop)
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_e2e::moment::kept;
-use nube_harness::{Cloud, Room, Size, eventually, micro_image};
+use nube_e2e::{configure_agent, doctor};
+use nube_harness::{Cloud, Room, Size, eventually, guest_of, isolated, micro_image, shell};
 
 const MIB: u64 = 1 << 20;
 /// Controllers leave as much to their log.
@@ -71,4 +72,81 @@ fn a_full_disk_refuses_in_words_and_keeps_nothing() -> anyhow::Result<()> {
     }
     assert_eq!(cloud.ssh("copy", &["cat kept"])?, "written");
     cloud.verify_bill()
+}
+
+/// Appends numbered blocks until the file `enough` appears.
+const WRITER: &str = "(n=0; until [ -e enough ]; do
+        n=$((n + 1)); yes $n | head -c 262144 >> data; sync; sleep 0.2
+    done; echo $n > blocks) </dev/null >/dev/null 2>&1 &";
+const EXPECTED: &str = "for n in $(seq $(cat blocks)); do yes $n | head -c 262144; done | md5sum";
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn billed_seconds(cloud: &Cloud) -> anyhow::Result<u64> {
+    let bill = cloud.json(&["bill"])?;
+    let lines = bill["lines"].as_array().context("lines")?.iter();
+    let of_vm = lines.filter(|line| line["resource"] == "n1.micro");
+    let seconds = of_vm.filter_map(|line| line["seconds"].as_str()?.parse::<u64>().ok());
+    Ok(seconds.sum())
+}
+
+fn await_pause(cloud: &Cloud, paused: bool) -> anyhow::Result<()> {
+    eventually(&format!("paused is {paused}"), PATIENCE, || {
+        let listed = cloud.ctl(&["ls"])?;
+        anyhow::ensure!(listed.contains("paused") == paused, "{listed}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Result<()> {
+    isolated(|_| {
+        let room = Room::make("4G")?;
+        let cloud = Cloud::up(Size {
+            controllers: 1,
+            nodes: 1,
+        })?;
+        // Only the node's data: the controller has to record the pause.
+        let data = cloud.dir().join("node-1/data");
+        shell(&format!(
+            "cp -a {} {}",
+            data.display(),
+            room.path().display()
+        ))?;
+        configure_agent(&cloud, "node-1", "data_dir", &room.path().join("data"))?;
+        let id = cloud.launch("web")?["id"].clone();
+        let id = id.as_str().context("an id")?;
+        let qemu = guest_of(id)?;
+        cloud.ssh("web", &[WRITER])?;
+
+        let filler = room.fill(0)?;
+        await_pause(&cloud, true)?;
+        let billed = billed_seconds(&cloud)?;
+        let check = doctor::failure(&cloud, &[], "paused instances")?;
+        assert_eq!(check["found"], "web");
+        cloud.process("node-1")?.kill()?;
+        cloud.start()?;
+        // Long enough for the new agent's first report, and for a meter to show.
+        std::thread::sleep(Duration::from_secs(4));
+        await_pause(&cloud, true)?;
+        assert_eq!(billed_seconds(&cloud)?, billed);
+        let events = cloud.ctl(&["events", "web"])?;
+        assert!(!events.contains("paused → running"), "{events}");
+
+        std::fs::remove_file(filler)?;
+        await_pause(&cloud, false)?;
+        cloud.ssh(
+            "web",
+            &["touch enough; until [ -s blocks ]; do sleep 1; done"],
+        )?;
+        let forget = "echo 3 > /proc/sys/vm/drop_caches";
+        cloud.ctl(&["exec", "web", "--", "sh", "-c", forget])?;
+        let written = cloud.ssh("web", &["md5sum < data"])?;
+        assert_eq!(written, cloud.ssh("web", &[EXPECTED])?);
+        assert_eq!(guest_of(id)?, qemu, "it was never started again");
+        eventually("it is billed again", PATIENCE, || {
+            anyhow::ensure!(billed_seconds(&cloud)? > billed, "still {billed} s");
+            Ok(())
+        })?;
+        cloud.verify_bill()
+    })
 }
