@@ -223,14 +223,8 @@ async fn serve<D: Driver>(
     );
     metrics::start(&config, view.clone());
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
-    let hello = hello(
-        &config,
-        (facts, answer),
-        driver.name(),
-        agent_epoch,
-        overlay,
-    );
-    let hello = watch::Sender::new(hello);
+    let known = (facts, answer);
+    let hello = watch::Sender::new(hello(&config, known, driver.name(), agent_epoch, overlay));
     let shared = Arc::new(link::Shared {
         hello: hello.subscribe(),
         keys,
@@ -319,6 +313,7 @@ fn probe(config: &Config, facts: &Fingerprint) -> anyhow::Result<Option<Probe>> 
     let probe = Probe {
         agent: std::env::current_exe().context("cannot find this program")?,
         qemu: config.qemu.clone(),
+        device: "/dev/kvm".into(),
         memory: config.data_dir.join("accelerator.json"),
         boot_id: facts.boot_id.clone(),
     };

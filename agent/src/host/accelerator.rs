@@ -94,6 +94,8 @@ pub struct Probe {
     /// A program that runs [`probe_child`] when called with `kvm-probe`.
     pub agent: PathBuf,
     pub qemu: PathBuf,
+    /// `/dev/kvm`.
+    pub device: PathBuf,
     /// The file that keeps a "yes".
     pub memory: PathBuf,
     pub boot_id: String,
@@ -130,7 +132,7 @@ impl Probe {
         if let Some(answer) = recall(&self.memory, &self.boot_id) {
             return answer;
         }
-        let answer = probe(&self.agent, &self.qemu).await;
+        let answer = probe(&self.agent, &self.qemu, &self.device).await;
         if answer.accelerator == Accelerator::Kvm
             && let Err(error) = self.remember(&answer)
         {
@@ -165,13 +167,13 @@ fn recall(memory: &Path, boot_id: &str) -> Option<Answer> {
     (is_yes && remembered.boot_id == boot_id).then_some(remembered.answer)
 }
 
-async fn probe(agent: &Path, qemu: &Path) -> Answer {
+async fn probe(agent: &Path, qemu: &Path, device: &Path) -> Answer {
     let no = |reason: String| Answer {
         accelerator: Accelerator::Tcg,
         reason,
     };
-    if !Path::new("/dev/kvm").exists() {
-        return no("/dev/kvm does not exist".to_owned());
+    if !device.exists() {
+        return no(format!("{} does not exist", device.display()));
     }
     match probe_by_child(agent).await {
         Err(error) => return no(format!("the KVM probe could not run: {error}")),
@@ -300,11 +302,39 @@ mod test {
     }
 
     #[tokio::test]
+    async fn the_probe_is_repeated_until_kvm_works() {
+        let directory = tempfile::tempdir().expect("directory");
+        let program = |name: &str, script: String| {
+            let (path, text) = (
+                directory.path().join(name),
+                format!("#!/bin/sh\n{script}\n"),
+            );
+            durable::replace(&path, text.as_bytes(), 0o755).expect("written");
+            path
+        };
+        let fails_once = format!("[ -e $0.tried ] && echo {PASSED}; touch $0.tried");
+        let probe = Probe {
+            agent: program("agent", fails_once),
+            qemu: program("qemu", format!("exit {SECTOR_EXIT_CODE}")),
+            device: directory.path().join("kvm"),
+            memory: directory.path().join("accelerator.json"),
+            boot_id: "boot-1".to_owned(),
+        };
+        assert!(probe.once().await.reason.ends_with("kvm does not exist"));
+        std::fs::write(&probe.device, "").expect("the module has loaded");
+        let answer = tokio::time::timeout(4 * RETRY_MAX, probe.until_kvm()).await;
+        let answer = answer.expect("the second run passes");
+        assert_eq!(answer.accelerator, Accelerator::Kvm);
+        assert_eq!(recall(&probe.memory, "boot-1"), Some(answer));
+    }
+
+    #[tokio::test]
     async fn a_failed_probe_means_emulation_and_is_neither_saved_nor_recalled() {
         let directory = tempfile::tempdir().expect("directory");
         let probe = Probe {
             agent: "/nonexistent/agent".into(),
             qemu: "/nonexistent/qemu".into(),
+            device: "/dev/null".into(),
             memory: directory.path().join("accelerator.json"),
             boot_id: "boot-1".to_owned(),
         };

@@ -326,23 +326,26 @@ pub(super) fn machine(
         let memory = inherited.add(memory);
         arguments.extend(beginning.arguments(memory, spec.memory_mib));
     }
+    let (group, view) = access(accelerator).map_err(fault("open /dev/kvm"))?;
     let launch = Launch {
         program: config.qemu.clone(),
         arguments,
         inherited: inherited.0,
         cgroups: cgroups.open_doors(&cgroup).map_err(fault("open cgroup"))?,
         uid: record.uid,
-        group: match accelerator {
-            Accelerator::Kvm => kvm_group().map_err(fault("open /dev/kvm"))?,
-            Accelerator::Tcg => None,
-        },
-        view: match accelerator {
-            Accelerator::Kvm => View::ProgramAndKvm,
-            Accelerator::Tcg => View::Program,
-        },
+        group,
+        view,
         fencer: fencer(config, spec)?,
     };
     Ok((launch, kept))
+}
+
+/// The extra group that QEMU needs, and what it may see of the host.
+fn access(accelerator: Accelerator) -> io::Result<(Option<u32>, View)> {
+    Ok(match accelerator {
+        Accelerator::Kvm => (kvm_group()?, View::ProgramAndKvm),
+        Accelerator::Tcg => (None, View::Program),
+    })
 }
 
 /// Placement has checked this too, but a host can come back from a reboot without KVM.
@@ -416,4 +419,20 @@ async fn died(stderr: OwnedFd, seen: Option<DriverError>) -> DriverError {
         (text, _) => text,
     };
     DriverError::host("start machine", cause)
+}
+
+#[cfg(test)]
+mod test {
+    use super::super::qmp;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_qemu_is_explained_by_what_the_agent_saw() {
+        let silence = || OwnedFd::from(io::pipe().expect("a pipe").0);
+        let slow = || DriverError::host("greet machine", qmp::Error::Deadline("greeting".into()));
+        let reason = died(silence(), Some(slow())).await;
+        assert_eq!(reason.to_string(), slow().to_string());
+        let reason = died(silence(), None).await.to_string();
+        assert!(reason.ends_with("exited without a message"), "{reason}");
+    }
 }

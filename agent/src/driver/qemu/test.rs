@@ -18,6 +18,7 @@ mod console;
 mod copy;
 mod lease;
 mod moment;
+mod refusal;
 
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 /// A driver's configuration in an emulated host; gone with all in it at the
@@ -304,6 +305,39 @@ fn check_jail(run: &Run) {
         carried.clone().count() > 0 && carried.clone().all(|count| count == "0"),
         "{links}"
     );
+}
+
+#[test]
+fn a_version_1_disk_serves_both_releases_until_the_placement_changes() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (image, files) = empty_image(home.path());
+    let mut spec = spec(1, image);
+    let directory = Directory::of(home.path(), spec.instance);
+    let record = Record::new(7, &spec, &files);
+    let (path, old_disk) = (
+        directory.path().join("record.json"),
+        directory.path().join("root.qcow2"),
+    );
+    let text = serde_json::to_string(&record).expect("JSON");
+    std::fs::create_dir(directory.path()).expect("directory");
+    std::fs::write(&path, text.replace(r#""version":2"#, r#""version":1"#)).expect("record");
+    std::fs::write(&old_disk, "tenant data").expect("disk");
+    let prepare = |spec: &GuestSpec| {
+        directory
+            .write(&Record::new(7, spec, &files))
+            .expect("written");
+        directory.remove_disks_before(spec.epoch).expect("removed");
+        let text = std::fs::read_to_string(&path).expect("record");
+        (text.contains(r#""version":1"#), old_disk.exists())
+    };
+
+    assert_eq!(directory.read().expect("read"), Some(record));
+    assert_eq!(prepare(&spec), (true, true));
+    let disk = std::fs::read_to_string(directory.overlay(spec.epoch));
+    assert_eq!(disk.expect("linked"), "tenant data");
+
+    spec.epoch.0 += 1;
+    assert_eq!(prepare(&spec), (false, false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -375,3 +375,37 @@ async fn networks_with_the_same_addresses_stay_apart() {
             .is_empty()
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_rule_goes_even_if_a_route_fails() {
+    let scratch = Scratch::new(0);
+    let networks = networks(&scratch);
+    let ports = [(InstanceId(1), port(11))];
+    networks.ensure(&ports).await.expect("ports");
+    let guests: BTreeMap<_, _> = ports.clone().into();
+    let closed = Closed {
+        ranges: Vec::new(),
+        except: BTreeSet::new(),
+    };
+    let (allowed, mut revoked) = (open(&ports), open(&ports));
+    revoked.groups.values_mut().for_each(Vec::clear);
+    let apply = |spec| networks.apply(3, Some(spec), None, &guests, &closed);
+    let set_tap = async |state: &'static str| {
+        let (namespace, mut ip) = (networks.namespace(3), std::process::Command::new("ip"));
+        ip.args(["link", "set", &tap_name(InstanceId(1)), state]);
+        let status = namespace.run(move || ip.status()).await;
+        assert!(status.expect("needs ip").success());
+    };
+    apply(&allowed).await.expect("applied");
+    // The kernel removes the routes of a link that is down, and takes no new ones.
+    set_tap("down").await;
+    apply(&revoked).await.expect_err("the route fails");
+    set_tap("up").await;
+    let rest = apply(&revoked).await.expect("applied");
+    assert!(
+        rest.contains_key("route") && !rest.contains_key("rules"),
+        "{rest:?}"
+    );
+    let back = apply(&allowed).await.expect("applied");
+    assert!(back.contains_key("rules"), "{back:?}");
+}
