@@ -216,7 +216,8 @@ fn assert_held_back(cluster: &Cluster, leader: u32, left: &[&str]) -> Result<()>
     eventually("the leader changes", PATIENCE, || {
         cluster.ctl(&format!("cluster transfer-leader {leader}"))?;
         let status = cluster.json("cluster status")?;
-        ensure!(status["leader_id"] == leader.to_string(), "{status}");
+        let current = listings::number(&status["leader_id"])?;
+        ensure!(current == u64::from(leader), "{status}");
         Ok(())
     })?;
     wait_until_left(cluster, left)?;
