@@ -33,6 +33,7 @@ enum Kind {
     HostRemoved,
     GuestEnds,
     Lie,
+    HostDiskFull,
 }
 
 fn kinds(faults: &Faults) -> Vec<Kind> {
@@ -57,6 +58,7 @@ fn kinds(faults: &Faults) -> Vec<Kind> {
         (faults.host_removals, Kind::HostRemoved),
         (faults.guest_ends, Kind::GuestEnds),
         (faults.lying_agents, Kind::Lie),
+        (faults.full_host_disks, Kind::HostDiskFull),
     ];
     all.into_iter()
         .filter(|(on, _)| *on)
@@ -255,6 +257,7 @@ impl World {
             }
             Kind::HostRemoved => self.lose_host(agent),
             Kind::GuestEnds => self.end_a_guest(agent),
+            Kind::HostDiskFull => self.fill_host_disk(agent),
             Kind::Lie => {
                 let lies = !self.agents[agent].lies;
                 self.agents[agent].lies = lies;
@@ -305,6 +308,7 @@ impl World {
         }
         for agent in 0..self.agents.len() {
             self.host_back(agent);
+            self.end_early_pauses(agent);
             if std::mem::take(&mut self.agents[agent].lies) {
                 // An agent that has lied starts again and reports everything anew.
                 self.agent_kill(agent);

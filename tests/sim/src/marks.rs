@@ -32,6 +32,9 @@ impl Marks {
 /// Every situation that some good run must contain. A run over many seeds lists those
 /// that were not reached.
 pub const SOMETIMES: &[&str] = &[
+    "a VM stayed paused to the end",
+    "a call waited for the cluster version",
+    "a paused VM resumed",
     "a call was carried to the leader",
     "a call was repeated under its request id",
     "a deposed leader was asked to read",

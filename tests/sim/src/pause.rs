@@ -42,6 +42,7 @@ pub(crate) fn concerns(event: &Event) -> Option<(Machine, bool)> {
         Event::AgentTick { agent, .. }
         | Event::AgentWake { agent, .. }
         | Event::AgentStart { agent }
+        | Event::HostSpace { agent }
         | Event::Connect { agent, .. }
         | Event::StepDone { agent, .. }
         | Event::GuestEnds { agent, .. } => (Machine::Host(*agent), true),

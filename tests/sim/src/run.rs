@@ -128,6 +128,13 @@ fn converge(world: &mut World) -> u64 {
     if world.controllers.iter().any(|c| c.id > newest && !c.over) {
         world.judge.marks.hit("a newcomer became a voter");
     }
+    if world
+        .agents
+        .iter()
+        .any(|agent| !agent.host.paused.is_empty())
+    {
+        world.judge.marks.hit("a VM stayed paused to the end");
+    }
     let effects = world.effects();
     world.note("settled", took_ms, effects.iter().sum());
     for i in world.judge.reference.state().instances.iter() {
@@ -303,6 +310,10 @@ impl World {
             if runs != (instance.state == InstanceState::Running) {
                 let word = instance.state.word();
                 return Some(format!("{id} is {word}, and on host {agent} runs: {runs}"));
+            }
+            let paused = known.host.paused.contains(id);
+            if paused != instance.is_paused() || instance.is_metered(state) != (runs && !paused) {
+                return Some(format!("{id} is shown or billed wrongly; paused: {paused}"));
             }
         }
         let lost = runs.find(|i| !known.host.guests.contains_key(&i.id));

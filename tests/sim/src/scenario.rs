@@ -73,6 +73,8 @@ pub struct Faults {
     pub guest_ends: bool,
     /// Agents send false reports about their own instances and about others.
     pub lying_agents: bool,
+    /// The disks of hosts are full, which pauses their VMs.
+    pub full_host_disks: bool,
 }
 
 /// A kind of fault: its name, whether it is on, and how to turn it off.
@@ -92,6 +94,7 @@ const SWITCHES: &[Switch] = switches! {
     loss_permille twice_permille late_permille partitions one_way crashes pauses clock_jumps
     clock_drift transfers membership slow_disks failing_disks full_disks rot agent_crashes
     agent_amnesia host_crashes host_pauses host_cuts host_removals failing_verbs guest_ends lying_agents
+    full_host_disks
 };
 
 fn is_on<T: Default + PartialEq>(value: &T) -> bool {
@@ -121,6 +124,8 @@ pub struct Scenario {
     pub keep_entries: u64,
     /// Size of a log segment.
     pub segment_bytes: u64,
+    /// When the leader learns that every controller supports the newest cluster version.
+    pub upgraded_at_ms: u64,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
     pub only: Option<Vec<u64>>,
@@ -156,6 +161,7 @@ impl Scenario {
             snapshot_every: random.random_range(40..=400),
             keep_entries: random.random_range(5..=60),
             segment_bytes: 0,
+            upgraded_at_ms: 0,
             faults: Faults::default(),
             only: None,
             drawn: Faults::draw(&mut random),
@@ -164,6 +170,10 @@ impl Scenario {
         scenario.segment_bytes = [64 << 10, 256 << 10][random.random_range(0..2)];
         if cut.harsh {
             scenario.harden(&mut random);
+        }
+        scenario.drawn.full_host_disks = random.random_bool(0.35);
+        if random.random_bool(0.3) {
+            scenario.upgraded_at_ms = random.random_range(0..scenario.trouble_ms);
         }
         scenario.cut(cut);
         scenario

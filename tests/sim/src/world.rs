@@ -157,6 +157,10 @@ pub enum Event {
     HostBack {
         agent: usize,
     },
+    /// The disk of a host has space again.
+    HostSpace {
+        agent: usize,
+    },
     /// An operator asks for the removal of a host.
     RemoveHost {
         agent: usize,
@@ -354,6 +358,7 @@ impl World {
             Event::StepDone { agent, life, step } => self.step_done(agent, life, *step),
             Event::GuestEnds { agent, ended } => self.guest_ends(agent, *ended),
             Event::HostBack { agent } => self.host_back(agent),
+            Event::HostSpace { agent } => self.host_space(agent),
             Event::RemoveHost { agent } => self.remove_host(agent),
             Event::Fencer { agent } => self.fencer(agent),
             Event::Space { at } => self.space(at),

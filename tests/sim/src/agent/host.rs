@@ -1,7 +1,7 @@
 //! A simulated host: what really exists on it, whatever controllers and agent believe. Steps take
 //! time, can fail, and can be half done when the agent dies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_agent::driver::{GuestEnded, GuestExit, GuestSpec, Recovered, Run};
 use nube_agent::instance::record::Record;
@@ -14,6 +14,10 @@ pub struct Host {
     /// Grows with each boot of the host.
     pub boot: u64,
     pub guests: BTreeMap<InstanceId, Guest>,
+    /// The running VMs that the full disk has paused.
+    pub paused: BTreeSet<InstanceId>,
+    /// Whether a VM was paused before the cluster version could record that.
+    pub paused_early: bool,
     pub journal: BTreeMap<InstanceId, Record>,
     /// From the journal: the highest term that the agent has obeyed.
     pub leader_term: u64,
@@ -138,6 +142,7 @@ impl Host {
     /// A run ends, for whatever reason.
     pub fn end(&mut self, instance: InstanceId, exit: GuestExit) -> Option<GuestEnded> {
         let run = self.guests.get_mut(&instance)?.run.take()?;
+        self.paused.remove(&instance);
         Some(GuestEnded {
             instance,
             run,
@@ -150,6 +155,7 @@ impl Host {
         for guest in self.guests.values_mut() {
             guest.run = None;
         }
+        self.paused.clear();
         self.boot += 1;
     }
 

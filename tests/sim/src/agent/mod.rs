@@ -1,6 +1,7 @@
 //! A simulated agent: the real hub and the real core of the reconciler on a simulated host. The
 //! replaced code around them only keeps files and sends messages.
 
+mod full_disk;
 pub mod host;
 mod lie;
 pub mod links;

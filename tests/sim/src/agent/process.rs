@@ -74,6 +74,7 @@ impl World {
         });
         self.note("agent starts", agent as u64, agent_epoch);
         self.core(agent, Input::Started);
+        self.tell_paused(agent);
         self.after(1, Event::AgentTick { agent, life });
     }
 
@@ -331,7 +332,7 @@ impl World {
 
     /// The guest shuts down some time after the power button was pressed, or never.
     fn button(&mut self, agent: usize, life: u64, instance: InstanceId) {
-        if !self.random.random_bool(0.9) {
+        if !self.random.random_bool(0.9) || self.agents[agent].host.paused.contains(&instance) {
             return;
         }
         let guest = self.agents[agent].host.guests.get(&instance);
@@ -389,6 +390,7 @@ impl World {
     }
 
     pub(crate) fn tell_ended(&mut self, agent: usize, ended: GuestEnded) {
+        self.tell_paused(agent);
         self.core(agent, Input::GuestEnded(ended));
     }
 

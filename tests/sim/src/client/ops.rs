@@ -9,6 +9,7 @@ use nube_state::command::{
 };
 use nube_state::instance::HostFailurePolicy;
 use nube_state::instance::resize::ResizeInstance;
+use nube_state::operator::{self, RevokeOperatorCertificates};
 use nube_state::{
     Blob, Command, Datasource, DiskFormat, DiskUse, Firmware, InstanceState, Outcome, Quota, State,
     project,
@@ -74,6 +75,10 @@ pub enum Op {
         instance_type: &'static str,
         grows: bool,
     },
+    /// Revokes all operator certificates, with an access key or a newly renewed certificate.
+    RevokeCertificates {
+        with_certificate: bool,
+    },
     /// Reads all instances of a project.
     List {
         project: ProjectId,
@@ -131,7 +136,7 @@ impl Op {
     #[must_use]
     pub fn project(&self) -> ProjectId {
         match self {
-            Self::CreateProject { .. } => PROJECT,
+            Self::CreateProject { .. } | Self::RevokeCertificates { .. } => PROJECT,
             Self::DeleteProject { project }
             | Self::SetQuota { project, .. }
             | Self::GetQuota { project }
@@ -184,6 +189,11 @@ impl Op {
                 network: NetworkId(random.random()),
                 quota: None,
             }),
+            Self::RevokeCertificates { with_certificate } => {
+                let except =
+                    with_certificate.then(|| operator::next_number(state, random.random()));
+                Command::RevokeOperatorCertificates(RevokeOperatorCertificates { except })
+            }
             Self::DeleteProject { project } => Command::DeleteProject(*project),
             Self::SetQuota { project, instances } => {
                 let quota = Quota {
@@ -231,18 +241,25 @@ impl Op {
                 instance,
                 instance_type,
                 grows,
-            } => {
-                let known = state.instances.get(instance).filter(|_| *grows);
-                Command::ResizeInstance(ResizeInstance {
-                    project: *project,
-                    instance: *instance,
-                    instance_type: Some((*instance_type).to_owned()),
-                    disk: known.map(|known| Mib(known.disk.0 + 256)),
-                })
-            }
+            } => resize(state, (*project, *instance), instance_type, *grows),
         };
         Made::Command(Box::new(command))
     }
+}
+
+fn resize(
+    state: &State,
+    (project, instance): (ProjectId, InstanceId),
+    instance_type: &str,
+    grows: bool,
+) -> Command {
+    let known = state.instances.get(&instance).filter(|_| grows);
+    Command::ResizeInstance(ResizeInstance {
+        project,
+        instance,
+        instance_type: Some(instance_type.to_owned()),
+        disk: known.map(|known| Mib(known.disk.0 + 256)),
+    })
 }
 
 fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
@@ -376,7 +393,10 @@ pub fn draw(random: &mut StdRng, client: &mut Client, judge: &Judge) -> Op {
             instances: random.random_range(1..40),
         },
         10..=17 => Op::GetQuota { project },
-        18..=22 => Op::ImportKey {
+        18..=19 => Op::RevokeCertificates {
+            with_certificate: random.random_bool(0.7),
+        },
+        20..=22 => Op::ImportKey {
             project,
             name: fresh("key", known),
         },

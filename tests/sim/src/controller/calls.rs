@@ -3,7 +3,7 @@
 //! `nube_controller::propose` and the API handlers, but with one step per event.
 
 use nube_consensus::ProposeError;
-use nube_state::{Command, Envelope, Outcome, Refusal, Request, codec, request};
+use nube_state::{Command, Envelope, Outcome, Refusal, Request, codec, request, version};
 use nube_types::TimestampMs;
 
 use super::Waiter;
@@ -145,6 +145,12 @@ impl World {
             .op
             .command(state, &controller.hosts, &mut self.random);
         let command = match made {
+            Made::Command(command) if version::needed(&command) > version::of(state) => {
+                self.judge
+                    .marks
+                    .hit("a call waited for the cluster version");
+                return self.finish(at, id, Answer::Refused);
+            }
             Made::Command(command) => *command,
             Made::Refused(mark) => {
                 self.judge.marks.hit(mark);

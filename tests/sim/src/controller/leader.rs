@@ -10,7 +10,7 @@ use nube_controller::config;
 use nube_controller::reconcile;
 use nube_controller::reconcile::member::{self, Step};
 use nube_state::command::InitCluster;
-use nube_state::{Command, Envelope, codec};
+use nube_state::{Command, Envelope, codec, version};
 use nube_types::limits::{NODE_SEEN_COMMIT_MS, TICK_MS};
 use nube_types::{NetworkId, NodeId, ProjectId, TimestampMs};
 
@@ -134,6 +134,7 @@ impl World {
     /// One round of the leader's loop.
     fn lead(&mut self, at: usize, term: u64, leading_ms: u64) {
         let (now_ms, now) = (self.now_ms, self.stamp(at));
+        let is_upgraded = self.calm || now_ms >= self.scenario.upgraded_at_ms;
         let controller = &mut self.controllers[at];
         let mono_ms = controller.clock.monotonic_ms(now_ms);
         let heard = controller.heard_ms.iter();
@@ -156,7 +157,7 @@ impl World {
             with_seen,
             hosts: &controller.hosts,
             avoid: &|_| Vec::new(),
-            version: nube_state::version::MAX,
+            version: if is_upgraded { version::MAX } else { 0 },
         };
         let leases = &mut controller.leases;
         let mut fence = |node, fence_epoch| leases.begin_fence(node, term, fence_epoch, mono_ms);

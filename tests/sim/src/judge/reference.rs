@@ -9,7 +9,8 @@ use nube_controller::clock::cluster::FRESH_MS;
 use nube_controller::watch::{Shown, show};
 use nube_proto::v1;
 use nube_state::{
-    Change, Command, Outcome, Request, State, codec, invariant, project, request, watched,
+    Change, Command, Outcome, Request, State, codec, invariant, operator, project, request,
+    version, watched,
 };
 use nube_types::{ProjectId, RequestId, TimestampMs};
 use prost::Message;
@@ -79,6 +80,8 @@ pub struct Reference {
     /// By log index: the changes that watchers must receive.
     pub visible: BTreeMap<u64, Vec<Seen>>,
     snapshots: BTreeMap<u64, blake3::Hash>,
+    /// Numbers of operator certificates that must stay invalid.
+    revoked: Vec<u64>,
 }
 
 impl Reference {
@@ -138,7 +141,7 @@ impl Reference {
                 known.outcome
             )
         });
-        hold("A4", known.hash == codec::state_hash(replica), || {
+        hold("A4", known.hash == codec::replica_hash(replica), || {
             format!("member {member} has another state after {index}")
         });
     }
@@ -151,7 +154,14 @@ impl Reference {
             .request
             .and_then(|asked| request::recall(&self.state, &asked));
         let before = self.state.time;
+        let (enabled, issued) = (version::of(&self.state), self.certificates());
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
+        let is_enabled = version::needed(&envelope.command) <= enabled;
+        hold(
+            "A8",
+            is_enabled && version::of(&self.state) >= enabled,
+            || format!("entry {index} needs more than cluster version {enabled}, or lowers it"),
+        );
         self.judge_time(now_ms, before, index);
         if let Some(asked) = envelope.request
             && recalled.is_none()
@@ -169,6 +179,7 @@ impl Reference {
         // lowered since.
         if recalled.is_none() {
             self.judge_quota(index, &envelope.command, &outcome);
+            self.judge_revocation(issued, &envelope.command, &outcome);
         }
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
@@ -176,7 +187,7 @@ impl Reference {
             self.visible.insert(index, seen);
         }
         self.judge_state(index, &envelope.command);
-        let hash = codec::state_hash(&self.state);
+        let hash = codec::replica_hash(&self.state);
         let data = data.to_vec();
         self.log.insert(
             index,
@@ -222,6 +233,37 @@ impl Reference {
                 format!("{used} {resource} of {limit} after a launch at {index}"),
             );
         }
+    }
+
+    /// The newest operator certificate that can have been issued, and the one that was spared.
+    fn certificates(&self) -> [u64; 2] {
+        let spared = self
+            .state
+            .cluster
+            .and_then(|cluster| cluster.revoked_operators?.except);
+        let newest = operator::next_number(&self.state, u32::MAX);
+        [newest, spared.unwrap_or(newest)]
+    }
+
+    /// A revocation covers all earlier certificates but the caller's, and none becomes valid
+    /// again (E1).
+    fn judge_revocation(&mut self, issued: [u64; 2], command: &Command, outcome: &Outcome) {
+        let (Command::RevokeOperatorCertificates(revoke), Outcome::Done) = (command, outcome)
+        else {
+            return;
+        };
+        let others = issued
+            .into_iter()
+            .filter(|number| Some(*number) != revoke.except);
+        self.revoked.extend(others);
+        let is_valid = |number: &u64| operator::is_valid(&self.state, *number);
+        let holds = !self.revoked.iter().any(is_valid) && revoke.except.iter().all(is_valid);
+        hold("E1", holds, || {
+            format!(
+                "the wrong certificates are valid after {}",
+                self.state.index
+            )
+        });
     }
 
     /// Checks the invariants of the newest state.
@@ -278,7 +320,7 @@ impl Reference {
         let Some((at, known)) = self.floor(state.index) else {
             return;
         };
-        hold("A5", codec::state_hash(state) == known.hash, || {
+        hold("A5", codec::replica_hash(state) == known.hash, || {
             format!(
                 "member {member} restored another state for {} than after {at}",
                 state.index
