@@ -251,6 +251,7 @@ fn hint_of_code(code: Code) -> Option<&'static str> {
         Code::NotFound => {
             Some("names and ids: `cloudctl list`, `image list`, `type list`, `ssh-key list`")
         }
+        Code::Unimplemented => Some("a controller runs an older release: see `cloudctl status`"),
         Code::AlreadyExists => Some("choose another name, or delete the old one first"),
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => Some(
             "`cloudctl status` shows the controllers; repeating the command with the same \

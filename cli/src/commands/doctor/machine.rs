@@ -39,13 +39,22 @@ pub fn look(dir: &Path, cell: Option<&Cell>) -> Facts {
         cgroups: cgroups(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()),
         namespaces_max: namespaces_max(),
         modules_missing: modules_missing(),
-        files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile)
-            .current
-            .unwrap_or(u64::MAX),
+        files_max: files_max(),
         memory_free_mib: preflight::memory_free_mib(),
         problems: problems(cell),
         disks: data_dirs(dir, cell).into_iter().map(disk).collect(),
     }
+}
+
+/// `up` passes this shell's limit on; the package's units raise their own.
+fn files_max() -> u64 {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    let services = [system::Service::Agent, system::Service::Controller];
+    match services.into_iter().any(system::Service::is_configured) {
+        true => limit.maximum,
+        false => limit.current,
+    }
+    .unwrap_or(u64::MAX)
 }
 
 fn problems(cell: Option<&Cell>) -> Vec<Problem> {

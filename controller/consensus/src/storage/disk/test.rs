@@ -223,3 +223,37 @@ fn a_received_snapshot_replaces_the_log_for_good() {
     assert_eq!(recovered.snapshot, meta);
     assert!(recovered.entries.is_empty());
 }
+
+#[test]
+fn a_rewritten_member_keeps_its_vote_membership_and_uncommitted_entries() {
+    use crate::entry::MembershipChange::{AddLearner, Promote, Remove};
+    let dir = tempfile::tempdir().expect("dir");
+    let [from, to] = ["from", "to"].map(|name| config(&dir.path().join(name)));
+    let mut log = batch(1, 2, 9);
+    let changes = [AddLearner(4), Promote(4), Remove(2), AddLearner(5)];
+    for (entry, change) in log.entries.iter_mut().zip(changes) {
+        (entry.kind, entry.data) = (EntryKind::Membership, crate::wire::encode_change(change));
+    }
+    // The state machine may have applied more than the log knows to be committed.
+    log.hard_state.as_mut().expect("set").commit = 5;
+    write(&mut open(&from).expect("open").0, &log);
+
+    let later = || [(8, vec![8]), (9, vec![9])].into();
+    let beyond = crate::rewrite(&from.dir, &to, 10, b"state", later());
+    assert!(matches!(beyond, Err(Error::Amnesia { .. })), "{beyond:?}");
+    crate::rewrite(&from.dir, &to, 7, b"state", later()).expect("rewritten");
+
+    let (_, member, snapshots) = open(&to).expect("open");
+    let (snapshot, hard) = (&member.snapshot, member.hard_state);
+    assert_eq!((hard.term, hard.vote, hard.commit), (1, 1, 7));
+    assert_eq!((snapshot.index, member.incarnation), (7, 2));
+    assert_eq!(snapshot.membership.voters, [1, 3, 4]);
+    assert_eq!(snapshot.membership.learners, [5]);
+    let path = snapshots.believed_path(snapshot);
+    assert_eq!(snapshots.load(&path).expect("load").1, b"state");
+    let entries = member.entries.into_iter().map(|e| (e.index, e.data));
+    assert_eq!(
+        entries.collect::<std::collections::BTreeMap<_, _>>(),
+        later()
+    );
+}
