@@ -1,6 +1,6 @@
 //! Runs the steps of one test, prints their times and collects their failures.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
@@ -43,22 +43,32 @@ impl Scenario {
         &mut self,
         name: &str,
         host: &mut Host,
-        step: impl FnOnce(&mut Host) -> Result<T>,
+        mut step: impl FnMut(&mut Host) -> Result<T>,
     ) -> Result<T> {
-        let started = Instant::now();
-        let result = step(host);
-        report(if result.is_ok() { "ok" } else { "FAILED" }, name, started);
-        result.map_err(|error| {
+        loop {
+            let started = Instant::now();
+            let result = step(host);
+            report(if result.is_ok() { "ok" } else { "FAILED" }, name, started);
+            let Err(error) = result else {
+                return result;
+            };
             println!("{error:#}");
             host.print_logs();
-            pause(host);
+            // A step that passes after manual help still fails the test.
             self.failed.push(name.to_owned());
-            error.context(format!("failed: {}", self.failed.join("; ")))
-        })
+            if !pause(host) {
+                return Err(error.context(format!("failed: {}", self.failed.join("; "))));
+            }
+        }
     }
 
     /// Runs a check and continues after a failure, because a new host costs minutes.
-    pub fn check(&mut self, name: &str, host: &mut Host, check: impl FnOnce(&Host) -> Result<()>) {
+    pub fn check(
+        &mut self,
+        name: &str,
+        host: &mut Host,
+        mut check: impl FnMut(&Host) -> Result<()>,
+    ) {
         self.check_boot(name, host, |host| check(host));
     }
 
@@ -67,7 +77,7 @@ impl Scenario {
         &mut self,
         name: &str,
         host: &mut Host,
-        check: impl FnOnce(&mut Host) -> Result<()>,
+        check: impl FnMut(&mut Host) -> Result<()>,
     ) {
         // `finish` reports the failure.
         let _ = self.require(name, host, check);
@@ -85,14 +95,19 @@ fn report(result: &str, name: &str, started: Instant) {
 }
 
 /// With `NUBE_STOCK_PAUSE` set, keeps the host running for inspection after a failure.
-fn pause(host: &Host) {
+/// Returns whether to repeat the step.
+fn pause(host: &Host) -> bool {
     let marker = host.scratch("paused");
     if env::var_os("NUBE_STOCK_PAUSE").is_none() || File::create(&marker).is_err() {
-        return;
+        return false;
     }
     println!("paused; log in with `{}`", host.login_command());
-    println!("remove {} to continue", marker.display());
+    println!(
+        "remove {} to continue, or rename it to `retry`",
+        marker.display()
+    );
     while marker.exists() {
         thread::sleep(Duration::from_secs(1));
     }
+    fs::remove_file(host.scratch("retry")).is_ok()
 }

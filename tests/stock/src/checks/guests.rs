@@ -7,8 +7,10 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::{self, VM};
 use crate::host::Host;
 use crate::outside;
+use crate::process::eventually;
 
 const CLOCK_TOLERANCE_S: i64 = 2;
+const CORRECTION_LIMIT: Duration = Duration::from_secs(150);
 /// mmdebstrap and a full Debian boot, both under emulation.
 const DEBIAN_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -63,12 +65,17 @@ pub fn resumed_vm_has_correct_clock(host: &Host) -> Result<()> {
         "the second VM did not resume from the boot snapshot: {stage}"
     );
     cluster::expect_kvm_guest(host, "resumed")?;
-    clock_is_correct(host, "resumed")?;
-    host.run("cloudctl delete resumed").map(drop)
+    // The agent corrects the clock once the guest agent has started.
+    let corrected = eventually("the clock is corrected", CORRECTION_LIMIT, || {
+        clock_is_correct(host, "resumed")
+    });
+    host.run("cloudctl delete resumed")?;
+    corrected
 }
 
 pub fn doctor_passes(host: &Host) -> Result<()> {
-    host.run("cloudctl doctor").map(drop)
+    // Its 3 s limit for a controller's answer can pass while an emulated host is busy.
+    host.wait_for("cloudctl doctor").map(drop)
 }
 
 pub fn doctor_launches_and_cleans_up(host: &Host) -> Result<()> {
