@@ -82,7 +82,8 @@ pub fn escapes_are_refused(host: &Host) -> Result<()> {
         "chmod +x escape; cloudctl scp escape {CONTAINER}:escape"
     ))?;
     // The arguments are a path that only the host has, and ports that must be closed.
-    let command = format!("./escape /var/lib/nube {ADDRESS}:22 {ADDRESS}:7101 127.0.0.1:7101");
+    let command =
+        format!("./escape /usr/bin/cloud-agent {ADDRESS}:22 {ADDRESS}:7101 127.0.0.1:7101");
     let report = cluster::ssh(host, CONTAINER, &command)?;
     ensure!(report.lines().count() >= ATTEMPTS_MIN, "{report}");
     let allowed = report.lines().filter(|line| !line.starts_with("refused "));
