@@ -251,7 +251,19 @@ fn start_controllers(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Agents and controllers renew their own certificates.
+/// An agent renews an expired certificate only for a limited time. The CA's key is on this
+/// machine, so no node has to join again.
+fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
+    let mut off: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
+    off.retain(|node| !Process::of(&dir.join(node)).is_running());
+    if off.is_empty() {
+        return Ok(());
+    }
+    let mut command = Command::new(binary("cloud-controller")?);
+    command.arg("certify").arg("--dir").arg(dir).args(off);
+    output(&mut command, "checking the nodes' certificates").map(drop)
+}
+
 fn renew_operator(dir: &Path, cell: &Cell) -> Result<()> {
     let Some(controller) = cell.controller_names(dir).into_iter().next() else {
         return Ok(());
@@ -268,6 +280,7 @@ fn renew_operator(dir: &Path, cell: &Cell) -> Result<()> {
 
 fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
     let program = binary("cloud-agent")?;
+    certify(dir, hosts)?;
     for host in hosts {
         let home = dir.join(&host.node);
         if !Process::of(&home).is_running() {

@@ -140,9 +140,6 @@ fn start_with_agent(commit: &str, cluster: &Cluster) -> Result<()> {
     fixture::open(commit, SINGLE, cluster)?;
     let records = guest_records(cluster)?;
     ensure!(records.len() >= 3, "the fixture has too few guests");
-    // An agent renews an expired certificate only for a limited time.
-    let line = "certify --dir cluster node-1";
-    run(&mut cluster.command(&cluster.programs, "cloud-controller", line))?.ok()?;
     cluster.ctl("up")?;
     assert_eq!(cluster.json("--context robot show web")?["name"], "web");
 
