@@ -144,7 +144,8 @@ fn a_flush_opens_nothing(cloud: &Cloud) -> anyhow::Result<()> {
     let agent = cloud.process("node-1")?;
     agent.pause()?;
     let while_stopped = || {
-        let count = format!("add rule inet seen arriving iifname \"nl-*\" tcp dport {PORT} ip daddr");
+        let count =
+            format!("add rule inet seen arriving iifname \"nl-*\" tcp dport {PORT} ip daddr");
         let rules = format!(
             "flush ruleset; add table inet seen
              add counter inet seen open; add counter inet seen closed
