@@ -129,7 +129,7 @@ mod test {
                 with_seen: false,
                 hosts: &Hosts::default(),
                 avoid: &|_| Vec::new(),
-                version: nube_state::version::MAX,
+                version: 0,
             })
         };
         let silent = silent_for(UNREACHABLE, true);
@@ -169,7 +169,7 @@ mod test {
                 with_seen: false,
                 hosts: &Hosts::default(),
                 avoid: &|_| Vec::new(),
-                version: nube_state::version::MAX,
+                version: 0,
             });
             match commands.as_slice() {
                 [Command::SetNodeReachable(change)] if change.reachable => change.last_seen,
@@ -191,7 +191,7 @@ mod test {
                 with_seen: false,
                 hosts: &Hosts::default(),
                 avoid: &|_| Vec::new(),
-                version: nube_state::version::MAX,
+                version: 0,
             };
             let first = InitCluster {
                 cluster_id: [1; 16],
