@@ -153,7 +153,8 @@ pub enum Error {
 impl Config {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let text = fs::read_to_string(path).map_err(|source| Error::Read {
+        let text = fs::read(path).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+        let text = text.map_err(|source| Error::Read {
             path: path.to_owned(),
             source,
         })?;

@@ -26,10 +26,12 @@ pub mod snapshot;
 pub mod ssh;
 pub mod ssh_key;
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, ValueEnum};
+use nube_types::Mib;
 
 use crate::commands::Command;
 use crate::complete;
@@ -148,12 +150,17 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// One `key=value` label; the controllers check both halves.
-pub fn parse_label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("a label has the form KEY=VALUE".to_owned()),
+/// A size in MiB within a range; a bare number counts in `unit`.
+pub fn size(unit: Mib, range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| match Mib::parse(text, unit)? {
+        Mib(mib) if range.contains(&mib) => Ok(mib),
+        _ => Err(format!("{} to {}", Mib(*range.start()), Mib(*range.end()))),
     }
+}
+
+/// A port as the API's fields hold it.
+pub fn parse_port(text: &str) -> Result<u32, String> {
+    nube_types::port::parse(text).map(u32::from)
 }
 
 fn parse_request_id(text: &str) -> Result<String, String> {
@@ -192,14 +199,7 @@ mod test {
         assert!(parse_seconds("0").is_err());
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
-        assert_eq!(parse_label("a=b=c"), Ok(("a".into(), "b=c".into())));
-        assert!(parse_label("=b").is_err());
         assert!(parse_request_id("../x").is_err());
-        assert_eq!(security_group::parse_ports("80"), Ok((80, 80)));
-        assert_eq!(security_group::parse_ports("80-90"), Ok((80, 90)));
-        for bad in ["", "0", "65536", "80-", "-80", "80-90-100", "http", "80 90"] {
-            assert!(security_group::parse_ports(bad).is_err(), "{bad}");
-        }
         let listener = load_balancer::parse_listener("tcp:80:8080");
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [

@@ -282,8 +282,7 @@ fn by_controller(status: &Status) -> bool {
 }
 
 fn targets(profile: &Profile, project: Option<&str>) -> Result<Vec<Target>> {
-    let read =
-        |path: &std::path::Path| std::fs::read(path).context(format!("`{}`", path.display()));
+    let read = crate::files::read_text;
     let tls = ClientTlsConfig::new()
         .domain_name(SERVER_NAME)
         .ca_certificate(Certificate::from_pem(read(&profile.ca)?))

@@ -97,8 +97,8 @@ impl Locations {
 
     fn read_client_file(&self) -> Result<Profile> {
         let what = format!("`{}`", self.config.display());
-        let text = match std::fs::read_to_string(&self.config) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+        let text = match crate::files::read_text_if_there(&self.config)? {
+            None => {
                 return Err(Error::new(
                     Exit::Unavailable,
                     format!("no cloud is known: {what} does not exist"),
@@ -108,7 +108,7 @@ impl Locations {
                      another one, --config and --dir point at its client.toml",
                 ));
             }
-            other => other.context(&what)?,
+            Some(text) => text,
         };
         let profile: Profile = toml::from_str(&text).context(&what)?;
         if profile.token.is_some() {

@@ -183,6 +183,25 @@ impl Error {
     }
 }
 
+impl From<nube_image::Error> for Error {
+    fn from(error: nube_image::Error) -> Self {
+        use nube_image::Kind;
+        let exit = match error.kind {
+            Kind::Failed | Kind::MissingOption => Exit::Failed,
+            Kind::Usage => Exit::Usage,
+            Kind::NotFound => Exit::NotFound,
+            Kind::Unavailable => Exit::Unavailable,
+            Kind::Conflict => Exit::Conflict,
+            Kind::Forbidden => Exit::Forbidden,
+        };
+        Self {
+            details: error.details,
+            hint: error.hint,
+            ..Self::new(exit, error.message)
+        }
+    }
+}
+
 /// `context` turns an I/O error into a sentence that names the thing.
 pub trait Context<T> {
     /// Wraps the error as `<what>: <error>`, exit code 1.

@@ -36,6 +36,27 @@ pub fn read_argument(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Reads a text file that a user wrote, or standard input for `-`, however it was saved.
+pub fn read_text(path: &Path) -> Result<String> {
+    nube_types::text::decode(&read_argument(path)?).context(format!("`{}`", path.display()))
+}
+
+/// `None` if the file does not exist.
+pub fn read_text_if_there(path: &Path) -> Result<Option<String>> {
+    match path.try_exists().context(format!("`{}`", path.display()))? {
+        true => read_text(path).map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Expands `~/` in a path that no shell has seen.
+pub fn expand_home(path: &Path) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => home.join(rest),
+        _ => path.to_owned(),
+    }
+}
+
 /// Makes a directory that only its owner can enter; harmless when it exists.
 pub fn private_dir(path: &Path) -> Result<()> {
     std::fs::DirBuilder::new()

@@ -25,7 +25,7 @@ pub mod probe;
 #[cfg(test)]
 mod golden;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::args::Cli;
 
@@ -33,13 +33,14 @@ use crate::args::Cli;
 #[must_use]
 pub fn run() -> u8 {
     // Before there are threads: it takes rights away from this process.
-    if let Some(code) = commands::image::sandbox::enter() {
+    if let Some(code) = nube_image::sandbox::enter() {
         return code;
     }
     if let Some(code) = complete_line() {
         return code;
     }
-    let cli = Cli::parse();
+    let matches = ignoring_case(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -62,6 +63,15 @@ pub fn run() -> u8 {
     // a finished command alive.
     runtime.shutdown_background();
     code
+}
+
+/// Lets every option with a fixed set of values take them in any case, such as `TCP`.
+fn ignoring_case(command: clap::Command) -> clap::Command {
+    let command = command.mut_args(|arg| {
+        let ignore = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        arg.ignore_case(ignore)
+    });
+    command.mut_subcommands(ignoring_case)
 }
 
 /// Answers a shell that completes a line (COMPLETE is set); `None` otherwise.

@@ -4,6 +4,12 @@ use std::path::Path;
 
 use crate::config::{Contexts, Profile};
 
+/// The keys that `ssh-key import` would send of a file.
+#[must_use]
+pub fn public_keys(file: &[u8]) -> Vec<String> {
+    crate::commands::ssh_key::public::read(file).unwrap_or_default()
+}
+
 /// A `client.toml`, and a file of contexts.
 pub fn client_files(text: &str) {
     if let Ok(profile) = toml::from_str::<Profile>(text)

@@ -243,7 +243,7 @@ fn choose_project<'a>(
 pub fn find_project<'a>(state: &'a State, reference: &str) -> Option<&'a Project> {
     match reference.parse::<ProjectId>() {
         Ok(id) => state.projects.get(&id),
-        Err(_) => Name::new(reference)
+        Err(_) => Name::general(reference)
             .ok()
             .and_then(|name| project::by_name(state, &name)),
     }

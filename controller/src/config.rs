@@ -82,7 +82,7 @@ pub struct Member {
 impl Config {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)?;
+        let text = nube_types::text::decode(&std::fs::read(path)?)?;
         Self::parse(&text, path.parent().unwrap_or(Path::new(".")))
     }
 

@@ -99,6 +99,7 @@ impl Town {
             clones_of: None,
             firmware: Firmware::Bios,
             exposed_ports: Vec::new(),
+            hints: None,
             disk_use: DiskUse::Unknown,
         }));
         town.done(Command::RegisterNode(facts(NodeId(1))));

@@ -8,6 +8,7 @@ pub mod application;
 pub mod backup;
 pub mod files;
 pub mod host;
+pub mod image;
 pub mod machine;
 
 /// The public API.

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::root::{BASE, ROOT};
+use super::spaces::UIDS;
 
 /// No more of a file is read, so that a hostile image cannot fill the memory.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -83,10 +84,10 @@ impl Program {
 
     /// Adds what the application needs to `process` in the runtime's configuration.
     pub fn describe(&self, process: &mut Value) -> io::Result<()> {
-        let (uid, gid) = user(&self.image.user, &|path| read(ROOT, path))?;
+        let (uid, gid, groups) = user(&self.image.user, &|path| read(ROOT, path))?;
         process["args"] = json!(self.arguments());
         process["env"] = json!(self.env(&process["env"]));
-        process["user"] = json!({ "uid": uid, "gid": gid });
+        process["user"] = json!({ "uid": uid, "gid": gid, "additionalGids": groups });
         if !self.image.working_dir.is_empty() {
             process["cwd"] = json!(self.image.working_dir);
         }
@@ -124,12 +125,14 @@ fn read(root: &str, path: &str) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Resolves `USER[:GROUP]`. Names are looked up in the image's `/etc/passwd` and `/etc/group`.
-fn user(text: &str, read: &dyn Fn(&str) -> io::Result<Option<Vec<u8>>>) -> io::Result<(u32, u32)> {
+/// Resolves `USER[:GROUP]` to user, group and supplementary groups. Names are looked up in the
+/// image's `/etc/passwd` and `/etc/group`.
+fn user(
+    text: &str,
+    read: &dyn Fn(&str) -> io::Result<Option<Vec<u8>>>,
+) -> io::Result<(u32, u32, Vec<u32>)> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
-    if user.is_empty() {
-        return Ok((0, 0));
-    }
+    let user = if user.is_empty() { "0" } else { user };
     // The fields of the first line whose field `at` is `word`.
     let find = |list: &str, at: usize, word: &str| -> io::Result<Vec<String>> {
         let text = read(list)?.unwrap_or_default();
@@ -142,23 +145,34 @@ fn user(text: &str, read: &dyn Fn(&str) -> io::Result<Option<Vec<u8>>>) -> io::R
     };
     let number = |fields: &[String], at: usize| fields.get(at)?.parse::<u32>().ok();
     let missing = |what: &str| io::Error::other(format!("the image has no {what} `{text}`"));
-    let (uid, own_group) = match user.parse() {
-        // As in Docker, a number that the image does not list belongs to root's group.
-        Ok(uid) => (uid, number(&find("etc/passwd", 2, user)?, 3).unwrap_or(0)),
+    let (uid, fields) = match user.parse() {
+        Ok(uid) => (uid, find("etc/passwd", 2, user)?),
         Err(_) => {
             let fields = find("etc/passwd", 0, user)?;
-            let uid = number(&fields, 2).ok_or_else(|| missing("user"))?;
-            (uid, number(&fields, 3).unwrap_or(0))
+            (number(&fields, 2).ok_or_else(|| missing("user"))?, fields)
         }
     };
-    let gid = match group {
-        "" => own_group,
-        _ => match group.parse() {
-            Ok(gid) => gid,
-            Err(_) => number(&find("etc/group", 0, group)?, 2).ok_or_else(|| missing("group"))?,
-        },
+    let gid = match (group, group.parse()) {
+        // As in Docker, a number that the image does not list belongs to root's group.
+        ("", _) => number(&fields, 3).unwrap_or(0),
+        (_, Ok(gid)) => gid,
+        _ => number(&find("etc/group", 0, group)?, 2).ok_or_else(|| missing("group"))?,
     };
-    Ok((uid, gid))
+    let mut groups = vec![gid];
+    // An explicit group replaces all of the user's own.
+    if let (Some(name), "") = (fields.first(), group) {
+        let list = read("etc/group")?.unwrap_or_default();
+        for line in String::from_utf8_lossy(&list).lines() {
+            if let [_, _, other, members] = line.split(':').collect::<Vec<_>>()[..]
+                && members.split(',').any(|member| member.trim() == name)
+                && let Ok(other @ ..UIDS) = other.parse()
+                && !groups.contains(&other)
+            {
+                groups.push(other);
+            }
+        }
+    }
+    Ok((uid, gid, groups))
 }
 
 #[cfg(test)]
@@ -194,17 +208,17 @@ mod test {
         let lists = |path: &str| {
             let text = match path {
                 "etc/passwd" => "root:x:0:0::/:/bin/sh\nweb:x:33:34::/:/bin/sh\n",
-                _ => "root:x:0:\nlog:x:7:\n",
+                _ => "root:x:0:\nlog:x:7:\nvideo:x:44:other,web\nunmapped:x:70000:web\n",
             };
             Ok(Some(text.as_bytes().to_vec()))
         };
         for (text, expected) in [
-            ("", (0, 0)),
-            ("web", (33, 34)),
-            ("web:log", (33, 7)),
-            ("33", (33, 34)),
-            ("1000", (1000, 0)),
-            ("1000:1001", (1000, 1001)),
+            ("", (0, 0, vec![0])),
+            ("web", (33, 34, vec![34, 44])),
+            ("web:log", (33, 7, vec![7])),
+            ("33", (33, 34, vec![34, 44])),
+            ("1000", (1000, 0, vec![0])),
+            ("1000:1001", (1000, 1001, vec![1001])),
         ] {
             assert_eq!(user(text, &lists).expect(text), expected);
         }

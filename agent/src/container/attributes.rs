@@ -4,14 +4,14 @@
 //! They are written as `bsdtar` does it, in base64. GNU tar writes the bytes as they are, and
 //! many programs take a line break among them for the end of the record.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use nube_disk::records::Record;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use rustix::fs::{XattrFlags, lgetxattr, llistxattr, llistxattr_query, lsetxattr};
-use tar::Entry;
 
 const KEY: &str = "LIBARCHIVE.xattr.";
 /// What a container may set; nothing else is packed or unpacked. Others are for the host: `trusted.overlay.redirect` would
@@ -42,17 +42,19 @@ pub fn records(path: &Path) -> io::Result<Vec<(String, String)>> {
     names.filter(|name| is_kept(name)).map(record).collect()
 }
 
-/// Names and values that an archive has for a file.
-pub fn of_entry(entry: &mut Entry<'_, impl Read>) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let records = entry.pax_extensions()?.into_iter().flatten();
+/// Names and values in the PAX records of a file, in either form.
+pub fn of_records(records: Vec<Record>) -> Vec<(Vec<u8>, Vec<u8>)> {
     // A record that cannot be read is left out, as one of another kind.
-    let found = records.flatten().filter_map(|record| {
-        let name = record.key().ok()?.strip_prefix(KEY)?;
-        let name: Vec<u8> = percent_decode(name.as_bytes()).collect();
-        let value = BASE64.decode(record.value_bytes()).ok()?;
-        is_kept(&name).then_some((name, value))
+    let found = records.into_iter().filter_map(|(key, value)| {
+        if let Some(name) = key.strip_prefix("SCHILY.xattr.") {
+            return Some((name.into(), value));
+        }
+        let name = percent_decode(key.strip_prefix(KEY)?.as_bytes()).collect();
+        Some((name, BASE64.decode(value).ok()?))
     });
-    Ok(found.collect())
+    found
+        .filter(|(name, _): &(Vec<u8>, _)| is_kept(name))
+        .collect()
 }
 
 /// Gives them to a file.

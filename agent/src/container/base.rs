@@ -208,7 +208,7 @@ pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
         if matches!(kind, EntryType::Block | EntryType::Char) {
             continue;
         }
-        let attributes = attributes::of_entry(&mut entry)?;
+        let attributes = attributes::of_records(records.pax());
         let is_inside = entry.unpack_in(to).map_err(|error| {
             let path = entry.path_bytes();
             let path = String::from_utf8_lossy(&path).into_owned();

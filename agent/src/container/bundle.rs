@@ -98,7 +98,13 @@ pub enum First<'a> {
 pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
     let mut config = system(order);
     match first {
-        First::Program(program) => program.describe(&mut config["process"])?,
+        First::Program(program) => {
+            program.describe(&mut config["process"])?;
+            // As under Docker, `/run` is the image's: databases expect their directory in it.
+            if let Some(mounts) = config["mounts"].as_array_mut() {
+                mounts.retain(|mount| !mount["destination"].as_str().is_some_and(is_below_run));
+            }
+        }
         First::Init => {}
         First::Systemd => {
             let mounts = config["mounts"].as_array_mut();
@@ -106,6 +112,10 @@ pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
         }
     }
     Ok(config)
+}
+
+fn is_below_run(path: &str) -> bool {
+    std::path::Path::new(path).starts_with("/run")
 }
 
 /// What systemd would mount itself, and does not begin without.

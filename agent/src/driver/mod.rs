@@ -155,6 +155,18 @@ pub struct Run {
 }
 
 impl Run {
+    /// How long ago the process started. Only for a run of this boot of the host.
+    #[must_use]
+    pub fn age(&self) -> std::time::Duration {
+        let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        // /proc counts 100 ticks per second.
+        let seconds = uptime
+            .tv_sec
+            .unsigned_abs()
+            .saturating_sub(self.start_ticks / 100);
+        std::time::Duration::from_secs(seconds)
+    }
+
     /// The run as one text, for reports to the controllers.
     #[must_use]
     pub fn id(&self) -> String {

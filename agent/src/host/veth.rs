@@ -126,6 +126,8 @@ async fn settle_in(port: PortSpec) -> io::Result<()> {
     let index = links.require(INTERFACE).await?;
     links.shape(index, port.mac, port.mtu).await?;
     set_sysctl(&format!("ipv6/conf/{INTERFACE}/accept_ra"), "0")?;
+    // As under Docker: images that do not run as root listen on port 80.
+    set_sysctl("ipv4/ip_unprivileged_port_start", "0")?;
     links
         .address(index, port.address, port.prefix_length)
         .await?;

@@ -13,7 +13,7 @@ pub enum Address {
         after_help = "Example: cloudctl address allocate www"
     )]
     Allocate {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter. Default: drawn.
+        /// Up to 63 letters, digits, '.', '_' and '-'. Default: drawn.
         name: Option<String>,
     },
     /// List the project's addresses, what they point at and what they cost.

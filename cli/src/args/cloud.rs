@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use nube_types::Mib;
 
 use super::parse_seconds;
 
@@ -49,13 +50,13 @@ pub struct Sizes {
 
     /// Memory that each node rents out, in MiB, 256 at least. Default: an equal
     /// share of two thirds of what is free.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(256..=16_777_216))]
+    #[arg(long, value_name = "N", value_parser = super::size(Mib(1), 256..=16_777_216))]
     pub memory_mib_per_node: Option<u64>,
 
     /// Disk that each node rents out, in MiB, 1024 at least. Disks take only what is written
     /// to them, so it may be more than there is. Default: an equal share of two thirds of what
     /// is free.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1024..=1_073_741_824))]
+    #[arg(long, value_name = "N", value_parser = super::size(Mib(1), 1024..=1_073_741_824))]
     pub disk_mib_per_node: Option<u64>,
 
     /// Cores that each node offers, before overcommit. Default: all.

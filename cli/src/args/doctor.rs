@@ -35,6 +35,7 @@ fn parse_probe(text: &str) -> Result<(String, u16), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '.' || c == '-';
     let is_host = |host: &str| host.starts_with(char::is_alphanumeric) && host.chars().all(plain);
     let parts = text.rsplit_once(':').filter(|(host, _)| is_host(host));
-    let parsed = parts.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
+    let parsed =
+        parts.and_then(|(host, port)| Some((host.to_owned(), nube_types::port::parse(port).ok()?)));
     parsed.ok_or_else(|| "a host name or IPv4 address and a port, as example.com:80".to_owned())
 }

@@ -9,19 +9,22 @@ use crate::complete;
 /// What instances boot.
 #[derive(Debug, Subcommand)]
 pub enum Image {
-    /// Make an image of a disk from anywhere.
+    /// Import a disk, an exported VM, a root file system or a container image.
     ///
-    /// Takes one file, here or on a web server: qcow2, raw, VMDK, VDI, VHD, VHDX, or
-    /// an OVA as VirtualBox and VMware export it. It is inspected and converted on
-    /// this machine, uploaded and registered. What an image should know and the disk
-    /// does not tell is asked for. A tar archive of a root file system with an init
-    /// goes as it is: what is launched from it is a container. So does a disc that installs
-    /// a system (ISO): a machine begins with it in a drive and with an empty disk, and
-    /// `cloudctl console` is where you answer its questions.
+    /// The source is a file, a folder, an http(s) URL, `-` for standard input, or a registry.
+    /// It is unpacked, verified and converted on this machine, then uploaded and registered.
+    /// gzip, xz, zstd, bzip2, tar and zip are detected by content.
     ///
-    /// Images of applications come from a registry, as docker://nginx:1.27 or
-    /// docker://registry.example:5000/team/web, with the login that `docker login` has
-    /// kept; as `docker save` writes them; or as an OCI layout.
+    /// For VMs: qcow2, raw, VMDK (also split), VDI, VHD, VHDX, OVA, an OVF, VMware or VirtualBox
+    /// folder, a Vagrant box, a Xen XVA, an Incus export. An installer ISO starts with an empty
+    /// disk; answer its questions in `cloudctl console`.
+    ///
+    /// For system containers: a root file system with an init, as tar or squashfs, or an Incus or
+    /// LXC export.
+    ///
+    /// For applications: docker://nginx:1.27 or docker://registry.example:5000/team/web, with the
+    /// login that `docker login` has stored; the output of `docker save`; an OCI layout.
+    /// docker-archive:FILE:TAG and oci:DIR:TAG select one of several images.
     ///
     /// A directory with image.json, as `image build` leaves it in its cache, is checked and
     /// uploaded as it is. Files that the cloud has already are not sent again, and an
@@ -30,8 +33,7 @@ pub enum Image {
     /// Under a name that exists, another --version makes the newest version of that image.
     /// `launch NAME` takes the newest, `launch NAME@VERSION` that one.
     Import {
-        /// A file, its http(s) address, an image of a registry, or a directory with
-        /// image.json or an OCI layout.
+        /// A file, a folder, a URL, an image of a registry, or - for standard input.
         #[arg(value_name = "FILE|URL|DIR")]
         source: String,
         #[command(flatten)]
@@ -163,10 +165,10 @@ pub struct ImportOptions {
     /// How the disk is stored [default: as its header says].
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<DiskFormat>,
-    /// Refuse the file unless it has this digest.
+    /// Refuse the file unless it has this SHA-256 digest as published, before decompression.
     #[arg(long, value_name = "DIGEST")]
     pub sha256: Option<String>,
-    /// Inspect and convert, and say what would be registered; no cloud is needed.
+    /// Convert and show what would be registered. With a cloud, also check name and quota.
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -199,7 +201,7 @@ pub enum Firmware {
 pub enum Datasource {
     /// A volume that cloud-init reads.
     Nocloud,
-    /// EC2's metadata service alone.
+    /// EC2's metadata service alone. cloud-init then makes its own SSH host key.
     Ec2,
     /// NoCloud over HTTP: any program in the guest may read it without a token.
     NocloudNet,

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{parse_label, parse_seconds};
+use nube_types::{Labels, Mib, label};
+
+use super::{parse_seconds, size};
 use crate::complete;
 
 /// Launch instances of an image and wait until SSH answers.
@@ -44,8 +46,8 @@ pub struct Launch {
     #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
     pub ssh_keys: Vec<String>,
 
-    /// Handed to the guest as it is, 16 KiB at most; `-` is standard input. A
-    /// text that starts with `#!` runs once as root.
+    /// A script (`#!`) or cloud-config that runs once as root, 16 KiB at most; `-` is
+    /// standard input. `cloudctl show` reports how it ended.
     #[arg(long, value_name = "FILE")]
     pub user_data: Option<PathBuf>,
 
@@ -63,9 +65,9 @@ pub struct Launch {
     #[arg(long, value_enum, conflicts_with = "user_data")]
     pub restart: Option<Restart>,
 
-    /// Note on the instance, as team=web; repeat for several, 32 at most.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
-    pub labels: Vec<(String, String)>,
+    /// Note on the instance, as team=web or env=prod,team=web; 32 at most. `\,` is a comma.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    pub labels: Vec<Labels>,
 
     /// How many, 1 to 100: all or none.
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -204,8 +206,8 @@ pub struct Resize {
     #[arg(required_unless_present = "disk")]
     pub instance_type: Option<String>,
 
-    /// Size of the disk, at least what it has; 1 to 65536.
-    #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    /// Size of the disk, at least what it has, as 20G or 1.5T; a bare number is GiB.
+    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
     pub disk: Option<u64>,
 }
 
@@ -299,8 +301,8 @@ pub enum Wait {
 #[derive(Debug, Args)]
 pub struct List {
     /// Only instances that carry this label; repeat for several.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
-    pub labels: Vec<(String, String)>,
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    pub labels: Vec<Labels>,
 
     /// Also those deleted within the last hour.
     #[arg(short, long)]

@@ -2,7 +2,9 @@
 
 use clap::{Args, Subcommand};
 
-use super::parse_label;
+use nube_types::{Labels, label};
+
+use super::parse_port;
 use crate::complete;
 
 /// Connections spread over instances, layer 4.
@@ -51,9 +53,9 @@ pub struct Create {
     pub listeners: Vec<(String, u32, u32)>,
 
     /// Label of the targets, as app=web; repeat for several: all must be there.
-    #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = label::parse)]
     #[arg(required = true)]
-    pub target_labels: Vec<(String, String)>,
+    pub target_labels: Vec<Labels>,
 
     /// Name or id. Default: the network `default`.
     #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
@@ -66,7 +68,7 @@ pub struct Create {
 
     /// TCP port that targets must accept connections on. Default: the first
     /// listener's target port.
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u32).range(1..=65535))]
+    #[arg(long, value_name = "PORT", value_parser = parse_port)]
     pub health_port: Option<u32>,
 
     /// Between two checks, 1 to 300. [default: 1]
@@ -93,10 +95,8 @@ pub struct Target {
 /// `tcp:80` or `tcp:80:8080`.
 pub fn parse_listener(text: &str) -> Result<(String, u32, u32), String> {
     let refuse = || "PROTOCOL:PORT[:TARGET-PORT], as tcp:80:8080; tcp or udp".to_owned();
-    let port = |text: &str| match text.parse::<u32>() {
-        Ok(port @ 1..=65_535) => Ok(port),
-        _ => Err(refuse()),
-    };
+    let port = |text: &str| parse_port(text).map_err(|_| refuse());
+    let text = text.to_ascii_lowercase();
     let parts: Vec<&str> = text.split(':').collect();
     match parts.as_slice() {
         [protocol @ ("tcp" | "udp"), own] => Ok(((*protocol).to_owned(), port(own)?, 0)),

@@ -77,7 +77,7 @@ pub enum Subnet {
     /// Add a range to a network.
     #[command(after_help = "Example: cloudctl subnet create back 10.1.1.0/24 --network lab")]
     Create {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
         /// /16 to /28, private, overlapping no subnet of the network.
         #[arg(value_name = "RANGE")]
@@ -139,7 +139,7 @@ pub struct ExplainPath {
     pub to: String,
 
     /// Of the receiver, 1 to 65535. Needed with tcp and udp.
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u32).range(1..=65535))]
+    #[arg(long, value_name = "PORT", value_parser = super::parse_port)]
     pub port: Option<u32>,
 
     /// Default: tcp with a port, else icmp.

@@ -1,6 +1,7 @@
 //! Arguments of `node`.
 
 use clap::{Args, Subcommand};
+use nube_types::{Labels, Mib, label};
 
 use crate::complete;
 
@@ -81,10 +82,10 @@ pub struct Ceiling {
     #[arg(long, value_name = "N")]
     pub vcpus: Option<u32>,
     /// Memory for guests.
-    #[arg(long, value_name = "MIB")]
+    #[arg(long, value_name = "MIB", value_parser = super::size(Mib(1), 0..=u64::MAX))]
     pub memory_mib: Option<u64>,
     /// Disk for guests.
-    #[arg(long, value_name = "MIB")]
+    #[arg(long, value_name = "MIB", value_parser = super::size(Mib(1), 0..=u64::MAX))]
     pub disk_mib: Option<u64>,
     /// How guests run there.
     #[arg(long, value_parser = ["kvm", "tcg"])]
@@ -97,13 +98,13 @@ pub struct Ceiling {
 /// One change of a label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LabelEdit {
-    Set(String, String),
+    Set(Labels),
     Remove(String),
 }
 
 fn parse_label_edit(text: &str) -> Result<LabelEdit, String> {
-    if let Ok((key, value)) = super::parse_label(text) {
-        return Ok(LabelEdit::Set(key, value));
+    if let Ok(labels) = label::parse(text) {
+        return Ok(LabelEdit::Set(labels));
     }
     match text.strip_suffix('-') {
         Some(key) if !key.is_empty() && !key.contains('=') => Ok(LabelEdit::Remove(key.to_owned())),
@@ -117,7 +118,7 @@ mod test {
 
     #[test]
     fn labels_are_set_and_removed() {
-        let set = |key: &str, value: &str| Ok(LabelEdit::Set(key.into(), value.into()));
+        let set = |key: &str, value: &str| Ok(LabelEdit::Set([(key.into(), value.into())].into()));
         assert_eq!(parse_label_edit("disk=ssd"), set("disk", "ssd"));
         assert_eq!(parse_label_edit("a=b-"), set("a", "b-"));
         assert_eq!(

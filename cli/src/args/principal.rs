@@ -13,7 +13,7 @@ pub enum Principal {
     /// Make a principal without any role. Needs admin of the cell.
     #[command(after_help = "Then: cloudctl principal role NAME member --project PROJECT")]
     Create {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
         /// A program, not a person.
         #[arg(long)]

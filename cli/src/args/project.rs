@@ -1,6 +1,7 @@
 //! Arguments of `project`.
 
 use clap::{Args, Subcommand, ValueEnum};
+use nube_types::Mib;
 
 use crate::complete;
 
@@ -13,7 +14,7 @@ pub enum Project {
     /// the cell.
     #[command(after_help = "Example: cloudctl project create web --instances 10 --vcpus 20")]
     Create {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
         #[command(flatten)]
         quota: Quota,
@@ -93,11 +94,11 @@ pub struct Quota {
     pub vcpus: Option<u64>,
 
     /// Their memory together.
-    #[arg(long, value_name = "MIB", value_parser = parse_amount)]
+    #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub memory_mib: Option<u64>,
 
     /// Their disks together.
-    #[arg(long, value_name = "MIB", value_parser = parse_amount)]
+    #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub disk_mib: Option<u64>,
 
     /// Registered SSH keys.
@@ -109,12 +110,19 @@ pub struct Quota {
     pub images: Option<u64>,
 
     /// Their files together, with those on their way.
-    #[arg(long, value_name = "MIB", value_parser = parse_amount)]
+    #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub image_mib: Option<u64>,
 }
 
 /// In the contract the largest number stands for no limit.
 pub const UNLIMITED: u64 = u64::MAX;
+
+fn parse_size(text: &str) -> Result<u64, String> {
+    match text {
+        "unlimited" => Ok(UNLIMITED),
+        _ => Mib::parse(text, Mib(1)).map(|size| size.0),
+    }
+}
 
 fn parse_amount(text: &str) -> Result<u64, String> {
     match text {

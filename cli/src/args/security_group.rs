@@ -10,7 +10,7 @@ pub enum SecurityGroup {
     /// Make a group that lets everything out and nothing in.
     #[command(after_help = "Then: cloudctl security-group add-rule NAME --ingress …")]
     Create {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
     },
     /// List the project's groups.
@@ -72,9 +72,10 @@ pub struct AddRule {
     #[arg(long, value_enum)]
     pub protocol: RuleProtocol,
 
-    /// Of the receiver, as 80 or 8000-8100. Default: all.
-    #[arg(long, value_name = "PORTS", value_parser = parse_ports)]
-    pub port: Option<(u32, u32)>,
+    /// Of the receiver, as 80, 8000-8100 or 80,443, with a rule for each. Default: all.
+    #[arg(long, value_name = "PORTS")]
+    #[arg(value_parser = |text: &str| nube_types::port::parse_ranges(text).map(Ports))]
+    pub port: Option<Ports>,
 
     /// Who may send: a range, as 10.0.0.0/8, 192.0.2.7 or ::/0, or a group.
     #[arg(long, value_name = "RANGE|GROUP", add = complete::names("security_group"))]
@@ -140,14 +141,6 @@ impl Protocol {
     }
 }
 
-/// `80` or `8000-8100`; the controllers check the order.
-pub fn parse_ports(text: &str) -> Result<(u32, u32), String> {
-    let port = |text: &str| match text.parse::<u32>() {
-        Ok(port @ 1..=65_535) => Ok(port),
-        _ => Err("a port, 1 to 65535, or a range as 8000-8100".to_owned()),
-    };
-    match text.split_once('-') {
-        None => port(text).map(|port| (port, port)),
-        Some((first, last)) => Ok((port(first)?, port(last)?)),
-    }
-}
+/// A type of its own: clap would take a `Vec` for a repeated option.
+#[derive(Debug, Clone)]
+pub struct Ports(pub Vec<std::ops::RangeInclusive<u16>>);

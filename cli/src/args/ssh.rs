@@ -94,7 +94,7 @@ pub struct Tunnel {
 
     /// TCP port in the guest.
     #[arg(long, default_value_t = 22)]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(value_parser = nube_types::port::parse)]
     pub port: u16,
 
     /// Keep trying to connect for this long.

@@ -11,11 +11,12 @@ use crate::complete;
 pub enum SshKey {
     /// Register a public key: ed25519, ecdsa, rsa of 2048 bits or more, or sk-.
     ///
-    /// One line in OpenSSH form, without options. Private keys are refused
-    /// before anything is sent.
+    /// In OpenSSH, RFC 4716 (PuTTY) or PEM form, without options. Further keys in the file
+    /// are registered as NAME-2, NAME-3 and so on. Private keys are refused before anything
+    /// is sent.
     #[command(after_help = "Example: cloudctl ssh-key import me ~/.ssh/id_ed25519.pub")]
     Import {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
         /// Public key file; `-` is standard input.
         file: PathBuf,
@@ -25,7 +26,7 @@ pub enum SshKey {
     /// The private half is saved as keys/KEY-ID beside client.toml, readable by
     /// you alone, and `cloudctl ssh` finds it there.
     Generate {
-        /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+        /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
         /// Save the private half in this new file instead; `-` prints it.
         #[arg(long, value_name = "FILE")]

@@ -64,6 +64,7 @@ impl<'a> Watch<'a> {
         }
         self.opened_before = true;
         let request = GetInstanceRequest {
+            with_user_data_state: false,
             instance: self.instance.clone(),
         };
         let open = |channel| {

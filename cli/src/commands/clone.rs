@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{CloneInstanceRequest, DiskUse, Instance, InstanceKind};
+use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 
 use super::{App, identity, image, launch};
 use crate::args::instance::{Clone, Wait};
@@ -42,12 +42,8 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
     // It belongs to the clones, and may have gone with them by now.
     if let Some(clone) = clones.first()
         && let Ok(image) = image::get(&client, clone.image_id.clone()).await
-        && image.disk_use() == DiskUse::WrittenTo
     {
-        eprintln!(
-            "the source has no guest agent that answers: its disk was copied as a power cut would \
-             leave it"
-        );
+        super::snapshot::warn_if_crash_consistent(image.disk_use());
     }
     Ok(())
 }

@@ -224,7 +224,8 @@ fn add(mut contexts: Contexts, args: Add, global: &Global) -> Result<Contexts> {
     }
     // What cannot be read now would fail later, with less to say about it.
     let found = |path: PathBuf| {
-        let path = std::path::absolute(&path).context(format!("`{}`", path.display()))?;
+        let path = std::path::absolute(crate::files::expand_home(&path))
+            .context(format!("`{}`", path.display()))?;
         let opened = std::fs::File::open(&path);
         opened.map(drop).context(format!("`{}`", path.display()))?;
         Ok::<_, Error>(path)

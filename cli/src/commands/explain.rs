@@ -21,7 +21,10 @@ pub async fn run(app: &App, args: Explain) -> Result<()> {
 
 /// The answer kept from the launch.
 pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanation> {
-    let request = GetInstanceRequest { instance };
+    let request = GetInstanceRequest {
+        instance,
+        with_user_data_state: false,
+    };
     call!(
         client,
         "explain",

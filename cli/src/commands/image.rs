@@ -1,27 +1,17 @@
 //! `image build`, `import`, `create`, `export`, `list`, `show`, `publish`, `share`, `delete`.
 
 mod build;
-mod convert;
-mod disk;
-mod download;
 mod export;
 mod import;
-mod installer;
-mod layers;
-mod look;
 mod manifest;
 mod offer;
-mod ova;
-mod registry;
-mod rootfs;
-pub(crate) mod sandbox;
 
 use std::time::Duration;
 
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, Firmware, GetImageRequest,
-    Image, ListImagesRequest, ListImagesResponse,
+    Image, ListImagesRequest, ListImagesResponse, UserDataSupport,
 };
 
 use super::{App, snapshot};
@@ -46,6 +36,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             version,
         } => {
             let image = create(&client, name, from, version).await?;
+            snapshot::warn_if_crash_consistent(image.disk_use());
             app.output.message(&image, |_| details(&image))
         }
         Verb::Import { .. } => Ok(()),
@@ -258,6 +249,18 @@ fn details(i: &Image) -> String {
         mib(i.disk_mib_min)
     );
     fields.add("at least", least);
+    let memory =
+        (i.default_memory_mib > 0).then(|| format!("{} memory", mib(i.default_memory_mib)));
+    let vcpus = (i.default_vcpus > 0).then(|| format!("{} vCPU", i.default_vcpus));
+    let defaults: Vec<String> = memory.into_iter().chain(vcpus).collect();
+    fields.add("by default", defaults.join(", "));
+    let user_data = match i.user_data_support() {
+        UserDataSupport::Unspecified => "",
+        UserDataSupport::None => "no cloud-init found",
+        UserDataSupport::Scripts => "scripts",
+        UserDataSupport::CloudInit => "cloud-init",
+    };
+    fields.add("user-data", user_data);
     fields.add("copy", snapshot::explained(i.disk_use()));
     let mut stored = amount_mib(i.stored_mib);
     if i.offered_by.is_empty() {

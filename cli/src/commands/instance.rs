@@ -47,7 +47,12 @@ impl Wish {
 /// `list`.
 pub async fn list(app: &App, args: List) -> Result<()> {
     let client = app.client()?;
-    let mut all = list_all(&client, args.labels.into_iter().collect(), args.all).await?;
+    let mut all = list_all(
+        &client,
+        args.labels.into_iter().flatten().collect(),
+        args.all,
+    )
+    .await?;
     sort(&mut all.instances, args.sort);
     let table = |look| list_table(look, &all.instances, now_ms());
     app.output.message(&all, table)
@@ -99,7 +104,12 @@ pub async fn list_all(
 
 /// `show`.
 pub async fn show(app: &App, args: Show) -> Result<()> {
-    let instance = get(&app.client()?, &args.instance).await?;
+    let request = GetInstanceRequest {
+        instance: args.instance,
+        with_user_data_state: true,
+    };
+    let client = app.client()?;
+    let instance = call!(client, "show", InstanceServiceClient.get_instance(request))?;
     app.output.message(&instance, |_| details(&instance))
 }
 
@@ -107,6 +117,7 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
 pub async fn get(client: &Client, name: &str) -> Result<Instance> {
     let request = GetInstanceRequest {
         instance: name.to_owned(),
+        with_user_data_state: false,
     };
     let get = |channel| {
         let request = request.clone();
@@ -242,6 +253,17 @@ fn labels(instance: &Instance) -> String {
 }
 
 /// All fields for people.
+fn user_data_line(i: &Instance) -> String {
+    use nube_proto::v1::UserDataState::{Failed, Unspecified};
+    let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
+    match (i.user_data_state(), i.user_data_detail.as_str()) {
+        (Unspecified, _) => String::new(),
+        (Failed, detail) => format!("{word}: {detail}; see `cloudctl logs {}`", i.name),
+        (_, "") => word,
+        (_, detail) => format!("{word}: {detail}"),
+    }
+}
+
 fn details(i: &Instance) -> String {
     let mut fields = Fields::default();
     fields.add("name", &i.name);
@@ -283,6 +305,7 @@ fn details(i: &Instance) -> String {
     fields.add("login user", &i.user);
     fields.add("ssh keys", i.ssh_key_ids.join(", "));
     fields.add("host key", &i.ssh_host_key_fingerprint);
+    fields.add("user-data", user_data_line(i));
     fields.add("labels", labels(i));
     fields.add("created", time(i.created_at_ms));
     fields.add("changed", time(i.state_changed_at_ms));

@@ -5,6 +5,8 @@
 //! placed on NODE ─► image ─► prepare ─► boot ─► running ─► ssh answers
 //! ```
 
+mod user_data;
+
 use std::time::Duration;
 
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
@@ -21,8 +23,7 @@ use crate::args::instance::{
 };
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::files;
-use crate::output::progress::{Progress, Track};
+use crate::output::progress::{Progress, Track, warn};
 use crate::output::text::{money, now_ms, plural};
 
 /// Placing a hundred instances takes one log entry, but a new leader may have
@@ -34,16 +35,7 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let (goal, timeout) = (args.wait, args.wait_timeout);
-    let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
-    if has_settings {
-        let image = image::get(&client, args.image.clone()).await?;
-        if image.disk_format() != DiskFormat::Application {
-            let text = format!("`{}` is a whole system, not an application", image.name);
-            return Err(Error::usage(text)
-                .hint("--env, --command and --restart are for applications; see --user-data"));
-        }
-    }
-    let request = request(&client, args)?;
+    let request = checked_request(&client, args).await?;
     let launch = |channel| {
         let request = request.clone();
         async move {
@@ -102,10 +94,28 @@ async fn exposed_ports(client: &Client, answer: &LaunchInstancesResponse) -> Vec
     }
 }
 
-/// The request that the flags mean.
-pub fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
+/// The request that the flags mean, after what only the client can check or warn of.
+pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
+    let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
+    let request = request(client, args)?;
+    if request.user_data.is_empty() {
+        return Ok(request);
+    }
+    let image = image::get(client, request.image.clone()).await?;
+    if has_settings && image.disk_format() != DiskFormat::Application {
+        let text = format!("`{}` is a whole system, not an application", image.name);
+        return Err(Error::usage(text)
+            .hint("--env, --command and --restart are for applications; see --user-data"));
+    }
+    if let Some(warning) = user_data::warning(&request.user_data, &image) {
+        warn(&warning);
+    }
+    Ok(request)
+}
+
+fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
     let user_data = match &args.user_data {
-        Some(file) => files::read_argument(file)?,
+        Some(file) => user_data::read(file)?,
         None => settings(&args),
     };
     let strategy = match args.strategy {
@@ -139,7 +149,7 @@ pub fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> 
         instance_type: args.instance_type.unwrap_or_default(),
         ssh_keys: args.ssh_keys,
         user_data: user_data.into(),
-        labels: args.labels.into_iter().collect(),
+        labels: args.labels.into_iter().flatten().collect(),
         count: args.count,
         zone: args.zone.unwrap_or_default(),
         node: args.node.unwrap_or_default(),

@@ -72,7 +72,7 @@ fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
         name: args.name,
         network: args.network.unwrap_or_default(),
         listeners: listeners.collect(),
-        target_labels: args.target_labels.into_iter().collect(),
+        target_labels: args.target_labels.into_iter().flatten().collect(),
         health_check: Some(HealthCheck {
             port: args.health_port.unwrap_or_default(),
             interval_seconds: args.health_interval.unwrap_or_default(),

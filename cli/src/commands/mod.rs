@@ -63,7 +63,7 @@ mod security_group;
 mod shell;
 mod snapshot;
 mod ssh;
-mod ssh_key;
+pub mod ssh_key;
 mod status;
 mod subnet;
 mod system;

@@ -131,9 +131,7 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
     };
     for edit in edits {
         match edit {
-            LabelEdit::Set(key, value) => {
-                request.labels.insert(key, value);
-            }
+            LabelEdit::Set(labels) => request.labels.extend(labels),
             LabelEdit::Remove(key) => request.remove.push(key),
         }
     }

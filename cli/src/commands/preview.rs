@@ -18,7 +18,7 @@ const PLACEMENTS_SHOWN_MAX: usize = 3;
 pub async fn run(app: &App, args: Launch) -> Result<u8> {
     app.output.refuse_csv()?;
     let client = app.client()?;
-    let request = launch::request(&client, args)?;
+    let request = launch::checked_request(&client, args).await?;
     let policy = request.on_host_failure();
     let preview = call!(
         client,

@@ -16,7 +16,7 @@ pub async fn run(app: &App, args: Resize) -> Result<()> {
         request_id: client.request_id(),
         instance: args.instance,
         instance_type: args.instance_type.unwrap_or_default(),
-        disk_mib: args.disk.unwrap_or_default() * 1024,
+        disk_mib: args.disk.unwrap_or_default(),
     };
     let asked = request.disk_mib > 0;
     let done = call!(

@@ -1,6 +1,8 @@
 //! `security-group create`, `list`, `show`, `add-rule`, `remove-rule`, `attach`,
 //! `detach`, `delete`.
 
+use std::ops::RangeInclusive;
+
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     AddSecurityRuleRequest, CreateSecurityGroupRequest, DeleteSecurityGroupRequest,
@@ -39,18 +41,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Show { group } => get(&client, group).await?,
         Verb::AddRule(args) => add(&client, args).await?,
-        Verb::RemoveRule { group, rule } => {
-            let request = RemoveSecurityRuleRequest {
-                request_id: client.request_id(),
-                security_group: group,
-                rule_id: rule,
-            };
-            call!(
-                client,
-                "remove rule",
-                SecurityGroupServiceClient.remove_security_rule(request)
-            )?
-        }
+        Verb::RemoveRule { group, rule } => remove(&client, group, rule).await?,
         Verb::Attach(members) => return change(app, &client, members, true).await,
         Verb::Detach(members) => return change(app, &client, members, false).await,
         Verb::Delete { group } => {
@@ -79,13 +70,14 @@ async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
     )
 }
 
-/// What begins like an address is one, so that a typing error is told as such:
-/// names of groups begin with a letter and have no dots, colons or slashes.
+/// What looks like an address is one, so that a typing error is reported as such. A group
+/// with such a name is given by its id.
 fn is_range(peer: &str) -> bool {
-    peer.starts_with(|c: char| c.is_ascii_digit()) || peer.contains(['/', ':', '.'])
+    let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
+    peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-fn rule(args: &AddRule) -> SecurityRule {
+fn rule(args: &AddRule, ports: &RangeInclusive<u16>) -> SecurityRule {
     let (direction, peer) = match (&args.from, &args.to) {
         (Some(from), _) => (TrafficDirection::Ingress, from.clone()),
         (None, to) => (TrafficDirection::Egress, to.clone().unwrap_or_default()),
@@ -94,28 +86,70 @@ fn rule(args: &AddRule) -> SecurityRule {
         true => (peer, String::new()),
         false => (String::new(), peer),
     };
-    let (port_min, port_max) = args.port.unwrap_or_default();
     SecurityRule {
         direction: direction.into(),
         protocol: args.protocol.word().to_owned(),
-        port_min,
-        port_max,
+        port_min: (*ports.start()).into(),
+        port_max: (*ports.end()).into(),
         cidr,
         group,
         ..SecurityRule::default()
     }
 }
 
+/// Adds a rule for each port range, all or none.
 async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
-    let request = AddSecurityRuleRequest {
+    let ranges = args.port.clone().map_or(vec![0..=0], |ports| ports.0);
+    client.allow_mutations(ranges.len())?;
+    let add_one = async |ports| {
+        let request = AddSecurityRuleRequest {
+            request_id: client.request_id(),
+            rule: Some(rule(&args, ports)),
+            security_group: args.group.clone(),
+        };
+        call!(
+            client,
+            "add rule",
+            SecurityGroupServiceClient.add_security_rule(request)
+        )
+    };
+    if let [ports] = &ranges[..] {
+        return add_one(ports).await;
+    }
+    let before = get(client, args.group.clone()).await?;
+    let mut now = before.clone();
+    for ports in &ranges {
+        let error = match add_one(ports).await {
+            Ok(group) => {
+                now = group;
+                continue;
+            }
+            Err(error) => error,
+        };
+        let is_ours = |it: &&SecurityRule| {
+            let mut ranges = ranges.iter().map(|ports| rule(&args, ports));
+            let has_ports =
+                ranges.any(|ours| (ours.port_min, ours.port_max) == (it.port_min, it.port_max));
+            has_ports && !before.rules.contains(it)
+        };
+        for added in now.rules.iter().filter(is_ours) {
+            remove(client, now.id.clone(), added.id.clone()).await?;
+        }
+        return Err(error);
+    }
+    Ok(now)
+}
+
+async fn remove(client: &Client, security_group: String, rule_id: String) -> Result<SecurityGroup> {
+    let request = RemoveSecurityRuleRequest {
         request_id: client.request_id(),
-        rule: Some(rule(&args)),
-        security_group: args.group,
+        security_group,
+        rule_id,
     };
     call!(
         client,
-        "add rule",
-        SecurityGroupServiceClient.add_security_rule(request)
+        "remove rule",
+        SecurityGroupServiceClient.remove_security_rule(request)
     )
 }
 

@@ -24,7 +24,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let snapshot = match verb {
-        Verb::Create { name, from } => create(&client, name, from).await?,
+        Verb::Create { name, from } => {
+            let snapshot = create(&client, name, from).await?;
+            warn_if_crash_consistent(snapshot.disk_use());
+            snapshot
+        }
         Verb::Restore {
             snapshot,
             wait,
@@ -153,6 +157,15 @@ fn disk_use(of: DiskUse) -> &'static str {
         DiskUse::AtRest => "rest",
         DiskUse::WrittenTo => "cut",
         DiskUse::Off => "off",
+    }
+}
+
+pub fn warn_if_crash_consistent(of: DiskUse) {
+    if of == DiskUse::WrittenTo {
+        crate::output::progress::warn(
+            "the copy is only crash-consistent, as a power cut would leave the disk: no guest \
+             agent answered. Install qemu-guest-agent in the guest, or stop it first",
+        );
     }
 }
 

@@ -23,7 +23,7 @@ use super::{App, instance};
 use crate::args::ssh::{Login, Ssh};
 use crate::error::{Context, Error, Result};
 use crate::files;
-use crate::output::text::enum_word;
+use crate::output::text::{enum_word, escape};
 
 /// What OpenSSH says when it failed itself.
 const SSH_FAILED: u8 = 255;
@@ -42,7 +42,15 @@ pub async fn run(app: &App, args: Ssh) -> Result<u8> {
         // of ssh's options.
         command.arg("--").args(&args.command);
     }
-    session.run(command, "ssh").await
+    let code = session.run(command, "ssh").await?;
+    if code == SSH_FAILED && args.login.user.is_none() && instance.has_user_data {
+        let (user, name) = (escape(&instance.user), escape(&instance.name));
+        eprintln!(
+            "hint: if permission was denied: user-data with `users` but without `default` removes \
+             the default user `{user}`; try `cloudctl ssh -l USER {name}`"
+        );
+    }
+    Ok(code)
 }
 
 /// What one connection to one guest needs, and a file that goes away with it.
@@ -172,11 +180,7 @@ fn known_hosts_line(id: InstanceId, instance: &Instance) -> Result<String> {
 
 fn login_user(instance: &Instance) -> Result<&str> {
     let user = instance.user.as_str();
-    let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_-".contains(&b);
-    let valid = (1..=32).contains(&user.len())
-        && user.bytes().all(allowed)
-        && !user.starts_with(['-', '0', '1', '2', '3', '4', '5', '6', '7', '8', '9']);
-    if valid {
+    if nube_proto::image::check_user(user).is_ok() {
         return Ok(user);
     }
     Err(Error::failed(format!(

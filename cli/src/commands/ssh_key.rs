@@ -1,11 +1,13 @@
 //! `ssh-key import`, `generate`, `list`, `show`, `delete`.
 
+pub mod public;
+
 use std::path::{Path, PathBuf};
 
 use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{
-    DeleteSshKeyRequest, GenerateSshKeyRequest, GenerateSshKeyResponse, GetSshKeyRequest,
-    ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
+    DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
+    GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
 };
 use nube_types::SshKeyId;
 
@@ -22,11 +24,7 @@ use crate::output::text::{escape, time};
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     match verb {
-        Verb::Import { name, file } => {
-            let public_key = public_key(&file)?;
-            let key = import(&app.client()?, name, public_key).await?;
-            app.output.message(&key, |_| details(&key))
-        }
+        Verb::Import { name, file } => import_file(app, &name, &file).await,
         Verb::Generate { name, out } => generate(app, name, out).await,
         Verb::List => {
             let all = list_all(&app.client()?).await?;
@@ -40,18 +38,34 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     }
 }
 
-/// Reads a public key. What looks like a private one never leaves the machine.
-fn public_key(file: &Path) -> Result<String> {
-    let bytes = files::read_argument(file)?;
-    let text = String::from_utf8_lossy(&bytes).into_owned();
-    if text.contains("PRIVATE KEY") {
-        let name = file.display();
-        return Err(
-            Error::failed(format!("`{name}` is a private key; nothing was sent"))
-                .hint(format!("its public half usually is `{name}.pub`")),
-        );
+/// Registers all keys of a file, as NAME, NAME-2 and so on, or none of them.
+async fn import_file(app: &App, name: &str, file: &Path) -> Result<()> {
+    let keys = public::read(&files::read_argument(file)?);
+    let keys = keys.map_err(|refused| refused.in_file(file))?;
+    let client = app.client()?;
+    client.allow_mutations(keys.len())?;
+    let mut all = ListSshKeysResponse::default();
+    for (number, key) in (1..).zip(keys) {
+        let name = match number {
+            1 => name.to_owned(),
+            _ => format!("{name}-{number}"),
+        };
+        match import(&client, name, key).await {
+            Ok(key) => all.ssh_keys.push(key),
+            Err(error) => {
+                for key in all.ssh_keys {
+                    remove(&client, key.id).await?;
+                }
+                return Err(error);
+            }
+        }
     }
-    Ok(text)
+    if let [key] = &all.ssh_keys[..] {
+        return app.output.message(key, |_| details(key));
+    }
+    let next = "with several keys, `launch` needs --ssh-key for each that may log in\n";
+    app.output
+        .message(&all, |look| table(look, &all.ssh_keys) + next)
 }
 
 async fn import(client: &Client, name: String, public_key: String) -> Result<SshKey> {
@@ -177,21 +191,20 @@ async fn get(client: &Client, ssh_key: String) -> Result<SshKey> {
     client.call("show ssh key", get).await
 }
 
-async fn delete(app: &App, ssh_key: String) -> Result<()> {
-    let client = app.client()?;
+async fn remove(client: &Client, ssh_key: String) -> Result<DeleteSshKeyResponse> {
     let request = DeleteSshKeyRequest {
         request_id: client.request_id(),
-        ssh_key: ssh_key.clone(),
+        ssh_key,
     };
-    let delete = |channel| {
-        let request = request.clone();
-        async move {
-            SshKeyServiceClient::new(channel)
-                .delete_ssh_key(request)
-                .await
-        }
-    };
-    let done = client.call("delete ssh key", delete).await?;
+    call!(
+        client,
+        "delete ssh key",
+        SshKeyServiceClient.delete_ssh_key(request)
+    )
+}
+
+async fn delete(app: &App, ssh_key: String) -> Result<()> {
+    let done = remove(&app.client()?, ssh_key.clone()).await?;
     let say = |_| {
         format!(
             "deleted {}; guests that have it keep it\n",
@@ -248,17 +261,5 @@ mod test {
             "{text}"
         );
         crate::golden::check("ssh_key", &text);
-    }
-
-    #[test]
-    fn a_private_key_never_leaves_the_machine() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join("id");
-        std::fs::write(&file, "-----BEGIN OPENSSH PRIVATE KEY-----\n").expect("written");
-        let error = public_key(&file).expect_err("refused").render();
-        assert!(
-            error.contains("nothing was sent") && error.contains("id.pub"),
-            "{error}"
-        );
     }
 }

@@ -50,11 +50,8 @@ impl Contexts {
     /// Reads the file; no file is a file without contexts.
     pub fn read(path: &Path) -> Result<Self> {
         let name = format!("`{}`", path.display());
-        let text = match std::fs::read_to_string(path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Ok(Self::default());
-            }
-            other => other.context(&name)?,
+        let Some(text) = crate::files::read_text_if_there(path)? else {
+            return Ok(Self::default());
         };
         let read: Self = toml::from_str(&text).context(&name)?;
         if read.contexts.len() > CONTEXTS_MAX {

@@ -92,7 +92,7 @@ impl Profile {
         }
         let paths = [&mut self.cert, &mut self.key, &mut self.token_file];
         for path in paths.into_iter().flatten().chain([&mut self.ca]) {
-            *path = dir.join(&*path);
+            *path = dir.join(crate::files::expand_home(path));
         }
         Ok(self)
     }
@@ -126,7 +126,7 @@ pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
     let rule = "an endpoint has the form HOST:PORT";
     let (host, port) = endpoint.rsplit_once(':').ok_or(rule)?;
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
-    let port = port.parse::<u16>().is_ok_and(|port| port > 0);
+    let port = nube_types::port::parse(port).is_ok();
     match port && !host.is_empty() && host.len() <= 253 && host.chars().all(plain) {
         true => Ok(()),
         false => Err(rule),
@@ -136,14 +136,13 @@ pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
 /// Reads an access key from a file that nobody else may read.
 pub fn read_token(file: &Path) -> Result<Secret> {
     refuse_readable_by_others(file)?;
-    let bytes = crate::files::read_argument(file)?;
-    check_token(&String::from_utf8_lossy(&bytes))
+    check_token(&crate::files::read_text(file)?)
         .map_err(|rule| Error::failed(format!("`{}`: {rule}", file.display())))
 }
 
 /// An access key as `access-key create` shows it.
 pub fn check_token(text: &str) -> Result<Secret, &'static str> {
-    let token = text.trim();
+    let token = nube_types::text::only_line(text).unwrap_or_default();
     let plain = |c: char| c.is_ascii_alphanumeric() || "-._~+/=".contains(c);
     match !token.is_empty() && token.len() <= TOKEN_BYTES_MAX && token.chars().all(plain) {
         true => Ok(Secret(token.to_owned())),

@@ -2,14 +2,18 @@
 //! finished stage. Each line starts with the seconds since the start.
 
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
-use super::text::escape;
+use super::text::{amount_mib, escape};
+
+/// Without a terminal, a long step prints a line this often.
+const LINE_SECONDS: u64 = 10;
 
 /// The progress of one or several things that happen at the same time.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Progress {
     screen: Option<MultiProgress>,
     started: Instant,
@@ -43,17 +47,27 @@ impl Progress {
         }
     }
 
-    /// A progress bar for a transfer of `total` bytes; `None` without a terminal.
+    /// Shows a step over `total` bytes (0 if unknown) until the meter is dropped.
     #[must_use]
-    pub fn bytes(&self, what: &str, total: u64) -> Option<ProgressBar> {
-        let screen = self.screen.as_ref()?;
-        let bar = screen.add(ProgressBar::new(total));
-        let template = "{msg:24} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec}";
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.set_style(style);
+    pub fn bytes(&self, what: &str, total: u64) -> Meter {
+        let bar = self.screen.as_ref().map(|screen| {
+            let bar = screen.add(ProgressBar::new(total));
+            let template = match total {
+                0 => "{msg:24} {spinner} {bytes} {bytes_per_sec}",
+                _ => "{msg:24} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec}",
+            };
+            if let Ok(style) = ProgressStyle::with_template(template) {
+                bar.set_style(style);
+            }
+            bar.with_message(escape(what))
+        });
+        Meter {
+            progress: self.clone(),
+            bar,
+            what: what.to_owned(),
+            total,
+            line_at_s: AtomicU64::new(self.started.elapsed().as_secs() + LINE_SECONDS),
         }
-        bar.set_message(escape(what));
-        Some(bar)
     }
 
     /// Prints a line above all spinners.
@@ -64,6 +78,52 @@ impl Progress {
             // A failing terminal is no reason to let a launch fail.
             Some(screen) => drop(screen.println(line)),
             None => eprintln!("{line}"),
+        }
+    }
+}
+
+impl nube_image::Progress for Progress {
+    fn say(&self, text: &str) {
+        self.say(text);
+    }
+
+    fn meter(&self, what: &str, total: u64) -> Box<dyn nube_image::Meter + '_> {
+        Box::new(self.bytes(what, total))
+    }
+}
+
+#[derive(Debug)]
+pub struct Meter {
+    progress: Progress,
+    bar: Option<ProgressBar>,
+    what: String,
+    total: u64,
+    /// When the next line is due, in seconds since the start.
+    line_at_s: AtomicU64,
+}
+
+impl nube_image::Meter for Meter {
+    fn set(&self, bytes: u64) {
+        if let Some(bar) = &self.bar {
+            return bar.set_position(bytes);
+        }
+        let now_s = self.progress.started.elapsed().as_secs();
+        if now_s >= self.line_at_s.load(Ordering::Relaxed) {
+            self.line_at_s
+                .store(now_s + LINE_SECONDS, Ordering::Relaxed);
+            let mut line = format!("{}: {}", self.what, amount_mib(bytes >> 20));
+            if self.total > 0 {
+                line = format!("{line} of {}", amount_mib(self.total >> 20));
+            }
+            self.progress.say(&line);
+        }
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
         }
     }
 }

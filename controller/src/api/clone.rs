@@ -41,7 +41,7 @@ pub async fn clone(
     }
     let name = format!("clone-{:016x}", rand::random::<u64>());
     let image = RegisterImage {
-        name: field::name("name", &name)?,
+        name: field::host_name("name", &name)?,
         version: format!("of {}", source.name),
         clones_of: Some(source.id),
         ..create::of_disk(cell, &state, permit.caller(), source).await?

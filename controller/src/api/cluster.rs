@@ -153,7 +153,7 @@ impl ClusterService for Service {
                 return Err(status::invalid("role", "agent or controller"));
             }
         };
-        let name = field::name("name", &change.name)?;
+        let name = field::host_name("name", &change.name)?;
         let ceiling = ceiling(change.ceiling.as_ref())?;
         let secret = self.0.secret.join_token(&permit, change.id());
         let create = |_: &State| {

@@ -87,6 +87,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         on_host_failure: host_failure(instance.on_host_failure).into(),
         machine_uuid: machine::uuid(&instance.id.to_string(), metadata_only),
         kind: kind(state, instance).into(),
+        has_user_data: !instance.user_data_sealed.is_empty()
+            && image.is_none_or(|image| image.spec.disk_format != state::DiskFormat::Application),
         next_instance_type: instance
             .next_type
             .as_ref()

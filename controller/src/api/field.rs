@@ -11,8 +11,12 @@ use tonic::Status;
 
 use super::status::invalid;
 
-/// A name that is required.
+/// The name of something that appears neither in DNS nor in a certificate.
 pub fn name(field: &str, text: &str) -> Result<Name, Status> {
+    Name::general(text).map_err(|error| invalid(field, error.to_string()))
+}
+
+pub fn host_name(field: &str, text: &str) -> Result<Name, Status> {
     Name::new(text).map_err(|error| invalid(field, error.to_string()))
 }
 
@@ -32,14 +36,16 @@ pub fn labels(field: &str, labels: &BTreeMap<String, String>) -> Result<Labels, 
     Ok(labels.clone())
 }
 
-/// 64 lower-case hexadecimal digits.
 pub fn sha256(field: &str, text: &str) -> Result<[u8; 32], Status> {
+    let digits = nube_types::digest::parse(text).map_err(|rule| invalid(field, rule))?;
     let mut bytes = [0; 32];
-    let lower = !text.bytes().any(|b| b.is_ascii_uppercase());
-    if !lower || hex::decode_to_slice(text, &mut bytes).is_err() {
-        return Err(invalid(field, "64 lower-case hexadecimal digits"));
-    }
+    hex::decode_to_slice(digits, &mut bytes).expect("64 hexadecimal digits");
     Ok(bytes)
+}
+
+/// The names of instance types are in lower case.
+pub fn instance_type(text: &str) -> String {
+    text.to_ascii_lowercase()
 }
 
 /// A page size, with its default.

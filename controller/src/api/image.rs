@@ -7,13 +7,14 @@ use futures::StreamExt;
 use nube_proto::v1;
 use nube_proto::v1::image_service_server::ImageService;
 use nube_state::command::RegisterImage;
-use nube_state::image::{DeleteImageVersions, ExposedPort};
+use nube_state::image::{DeleteImageVersions, ExposedPort, Hints, UserDataSupport};
 use nube_state::security_group::Protocol;
 use nube_state::{
     Blob, Command, Datasource, DiskFormat, DiskUse, Firmware, Image, Kind, Outcome, State, image,
+    version,
 };
-use nube_types::limits::{CMDLINE_BYTES_MAX, IMAGE_FILE_BYTES_MAX, IMAGE_PORTS_MAX};
-use nube_types::{ImageId, Mib, Name, ProjectId};
+use nube_types::limits::{IMAGE_FILE_BYTES_MAX, IMAGE_PORTS_MAX};
+use nube_types::{ImageId, Mib, ProjectId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::mutate::{self, Done, mutate};
@@ -25,9 +26,6 @@ use crate::copies;
 
 /// Handlers.
 pub struct Service(pub SharedCell);
-
-const USER_BYTES_MAX: usize = 32;
-const VERSION_BYTES_MAX: usize = 63;
 
 pub(crate) fn blob_status(field: &str, error: &BlobError) -> Status {
     match error {
@@ -87,51 +85,57 @@ fn disk_format(image: &v1::Image) -> Result<DiskFormat, Status> {
     }
 }
 
+/// A file that is yet to be uploaded.
+fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
+    if !(1..=IMAGE_FILE_BYTES_MAX).contains(&blob.size_bytes) {
+        let rule = format!("1 to {IMAGE_FILE_BYTES_MAX}");
+        return Err(status::invalid(&format!("{field}.size_bytes"), rule));
+    }
+    Ok(Blob {
+        sha256: field::sha256(&format!("{field}.sha256"), &blob.sha256)?,
+        size_bytes: blob.size_bytes,
+    })
+}
+
+/// They only improve defaults, so a cluster that cannot store them yet goes without.
+fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
+    let hints = Hints {
+        memory: Mib(image.default_memory_mib),
+        vcpus: image.default_vcpus,
+        user_data: match image.user_data_support() {
+            v1::UserDataSupport::Unspecified => None,
+            v1::UserDataSupport::None => Some(UserDataSupport::None),
+            v1::UserDataSupport::Scripts => Some(UserDataSupport::Scripts),
+            v1::UserDataSupport::CloudInit => Some(UserDataSupport::CloudInit),
+        },
+    };
+    (hints != Hints::default() && version::of(state) >= version::IMAGE_HINTS).then_some(hints)
+}
+
 /// What a registration means on a state.
 fn meaning(
     state: &State,
     project: ProjectId,
-    name: Name,
-    image: &v1::Image,
+    image: Option<&v1::Image>,
+    file: impl Fn(&str, &v1::Blob) -> Result<Blob, Status>,
 ) -> Result<RegisterImage, Status> {
-    let disk = image
-        .disk
-        .as_ref()
-        .ok_or_else(|| status::invalid("image.disk", "required"))?;
-    if image.architecture != "x86_64" {
-        return Err(status::invalid("image.architecture", "x86_64"));
-    }
-    if image.virtual_size_bytes == 0 || image.virtual_size_bytes > IMAGE_FILE_BYTES_MAX {
-        let rule = format!("1 to {IMAGE_FILE_BYTES_MAX}");
-        return Err(status::invalid("image.virtual_size_bytes", rule));
-    }
-    if image.kernel.is_some() != image.initrd.is_some() {
-        return Err(status::invalid(
-            "image.initrd",
-            "kernel and initrd go together",
-        ));
-    }
-    let user = Name::new(&image.user)
-        .ok()
-        .filter(|user| user.as_str().len() <= USER_BYTES_MAX)
-        .ok_or_else(|| status::invalid("image.user", "a login name: a-z, 0-9, '-'"))?;
-    let optional = |field: &str, blob: Option<&v1::Blob>| {
-        blob.map(|blob| stored(state, project, field, blob))
-            .transpose()
-    };
+    let image = image.ok_or_else(|| status::invalid("image", "required"))?;
+    let invalid = |(field, rule)| status::invalid(&format!("image.{field}"), rule);
+    nube_proto::image::check(image).map_err(invalid)?;
+    let optional = |field, blob: &Option<v1::Blob>| blob.as_ref().map(|it| file(field, it));
     Ok(RegisterImage {
         project,
         id: ImageId(rand::random()),
-        name,
-        version: field::printable("image.version", &image.version, VERSION_BYTES_MAX)?,
+        name: field::name("image.name", &image.name)?,
+        version: image.version.clone(),
         architecture: image.architecture.clone(),
-        user: user.to_string(),
-        disk: stored(state, project, "image.disk", disk)?,
+        user: image.user.clone(),
+        disk: file("image.disk", &image.disk.clone().unwrap_or_default())?,
         disk_format: disk_format(image)?,
         virtual_size_bytes: image.virtual_size_bytes,
-        kernel: optional("image.kernel", image.kernel.as_ref())?,
-        initrd: optional("image.initrd", image.initrd.as_ref())?,
-        cmdline: field::printable("image.cmdline", &image.cmdline, CMDLINE_BYTES_MAX)?,
+        kernel: optional("image.kernel", &image.kernel).transpose()?,
+        initrd: optional("image.initrd", &image.initrd).transpose()?,
+        cmdline: image.cmdline.clone(),
         memory_min: Mib(image.memory_mib_min.min(1 << 30)),
         disk_min: Mib(image.disk_mib_min.min(1 << 30)),
         datasource: match image.datasource() {
@@ -147,6 +151,7 @@ fn meaning(
         clones_of: None,
         exposed_ports: exposed_ports(&image.exposed_ports)?,
         disk_use: DiskUse::Unknown,
+        hints: hints(state, image),
     })
 }
 
@@ -162,7 +167,7 @@ fn exposed_ports(texts: &[String]) -> Result<Vec<ExposedPort>, Status> {
             "udp" => Protocol::Udp,
             _ => return None,
         };
-        let port = port.parse().ok().filter(|port| *port > 0)?;
+        let port = nube_types::port::parse(port).ok()?;
         Some(ExposedPort { protocol, port })
     };
     let ports = texts.iter().map(parse).collect::<Option<_>>();
@@ -209,14 +214,22 @@ impl ImageService for Service {
         request: Request<v1::RegisterImageRequest>,
     ) -> Result<Response<v1::Image>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let image = change.image.as_ref();
-        let image = image.ok_or_else(|| status::invalid("image", "required"))?;
-        let name = field::name("image.name", &image.name)?;
         let register = |state: &State| {
-            let command = meaning(state, permit.project, name.clone(), image)?;
-            Ok(Command::RegisterImage(command))
+            let file = |field: &str, blob: &v1::Blob| stored(state, permit.project, field, blob);
+            meaning(state, permit.project, change.image.as_ref(), file).map(Command::RegisterImage)
         };
         registered(&mutate(&self.0, &change, &permit, register).await?)
+    }
+
+    async fn preview_image(
+        &self,
+        request: Request<v1::PreviewImageRequest>,
+    ) -> Result<Response<v1::PreviewImageResponse>, Status> {
+        let (caller, message) = authorise::take(request)?;
+        let state = self.0.read().await?;
+        let command = meaning(&state, caller.project, message.image.as_ref(), announced)?;
+        image::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
+        Ok(Response::new(v1::PreviewImageResponse {}))
     }
 
     async fn create_image(

@@ -172,11 +172,13 @@ impl InstanceService for Service {
         let state = self.0.read().await?;
         let project = caller.project;
         let instance = resolve::instance(&state, project, &request.get_ref().instance)?;
-        Ok(Response::new(convert::instance(
-            &state,
-            instance,
-            caller.sees_hosts(),
-        )))
+        let mut found = convert::instance(&state, instance, caller.sees_hosts());
+        if request.get_ref().with_user_data_state && found.has_user_data {
+            let (state, detail) = super::user_data::state(&self.0, project, &found.id).await;
+            found.set_user_data_state(state);
+            found.user_data_detail = detail;
+        }
+        Ok(Response::new(found))
     }
 
     async fn list_instances(

@@ -185,19 +185,22 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
 }
 
 /// The type of that name, with the disk that the image needs; without a name the smallest
-/// of its kind that the image fits, if need be with a larger disk.
+/// of its kind that the image fits and prefers, if need be with a larger disk.
 fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
     let size = match named {
         "" => {
+            let hints = image.spec.hints.unwrap_or_default();
             let order = |size: &&InstanceType| {
+                let memory_short = hints.memory.0.saturating_sub(size.memory.0);
+                let short = (memory_short, hints.vcpus.saturating_sub(size.vcpus));
                 let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
                 let grows = size.disk < image.disk_min();
                 // When none fits, the largest one is refused with its numbers.
-                (lacks, grows, size.memory, size.disk, size.vcpus)
+                (lacks, short, grows, size.memory, size.disk, size.vcpus)
             };
             instance_type::for_image(state, image).min_by_key(order)
         }
-        named => state.instance_types.get(&named.to_owned()),
+        named => state.instance_types.get(&field::instance_type(named)),
     };
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, named))?;
     Ok(InstanceType {
@@ -246,13 +249,13 @@ fn names(request: &v1::LaunchInstancesRequest) -> Result<Vec<Name>, Status> {
     let base = if request.name.is_empty() {
         format!("vm-{:08x}", rand::random::<u32>())
     } else {
-        field::name("name", &request.name)?.to_string()
+        field::host_name("name", &request.name)?.to_string()
     };
     if count == 1 {
-        return Ok(vec![field::name("name", &base)?]);
+        return Ok(vec![field::host_name("name", &base)?]);
     }
     (1..=count)
-        .map(|n| field::name("name", &format!("{base}-{n}")))
+        .map(|n| field::host_name("name", &format!("{base}-{n}")))
         .collect()
 }
 
@@ -283,7 +286,7 @@ fn wanted_placement(
     };
     let zone = match request.zone.as_str() {
         "" => None,
-        zone => Some(field::name("zone", zone)?.to_string()),
+        zone => Some(field::host_name("zone", zone)?.to_string()),
     };
     Ok(nube_scheduler::Request {
         vcpus: size.vcpus,

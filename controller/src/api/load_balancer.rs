@@ -116,7 +116,7 @@ impl LoadBalancerService for Service {
         request: Request<v1::CreateLoadBalancerRequest>,
     ) -> Result<Response<v1::LoadBalancer>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let name = field::name("name", &change.name)?;
+        let name = field::host_name("name", &change.name)?;
         let listeners = listeners(&change.listeners)?;
         let health_check = health_check(change.health_check.as_ref(), &listeners)?;
         let target_labels = field::labels("target_labels", &change.target_labels)?;

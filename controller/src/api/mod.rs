@@ -39,6 +39,7 @@ pub mod status;
 pub mod stream;
 pub mod subnet;
 mod upload;
+mod user_data;
 pub mod watch;
 
 use std::sync::Arc;

@@ -42,7 +42,7 @@ impl NetworkService for Service {
         request: Request<v1::CreateNetworkRequest>,
     ) -> Result<Response<v1::Network>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let name = field::name("name", &change.name)?;
+        let name = field::host_name("name", &change.name)?;
         let cidr = match change.cidr.as_str() {
             "" => CIDR,
             cidr => cidr,

@@ -40,7 +40,7 @@ pub async fn resize(
         Ok(Command::ResizeInstance(ResizeInstance {
             project: permit.project,
             instance: resolve::instance(state, permit.project, &change.instance)?.id,
-            instance_type: named.then(|| change.instance_type.clone()),
+            instance_type: named.then(|| super::field::instance_type(&change.instance_type)),
             disk: (change.disk_mib > 0).then_some(Mib(change.disk_mib)),
         }))
     };

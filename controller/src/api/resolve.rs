@@ -67,8 +67,20 @@ pub fn image<'a>(
     reference: &str,
 ) -> Result<&'a Image, Status> {
     required("image", reference)?;
-    let found = image::find(state, project, reference);
+    let found = image::find(state, project, &image_reference(reference));
     found.ok_or_else(|| not_found(Kind::Image, reference))
+}
+
+/// Docker's `NAME:TAG` means `NAME@TAG`, and `NAME:latest` the newest version.
+pub fn image_reference(reference: &str) -> String {
+    match reference
+        .split_once(':')
+        .filter(|(name, _)| !name.contains('@'))
+    {
+        Some((name, "latest")) => name.to_owned(),
+        Some((name, tag)) => format!("{name}@{tag}"),
+        None => reference.to_owned(),
+    }
 }
 
 /// The project's own image. Others' are there to be launched, and for nothing else.

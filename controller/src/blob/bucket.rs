@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A service that sends nothing for so long is asked again.
 const SILENCE: Duration = Duration::from_secs(30);
+/// reqwest's read timeout includes sending the request. Two parts of 5 MiB share the link, so
+/// this allows 140 kbit/s. TCP's own timeouts notice a service that is gone.
+const PART_MAX: Duration = Duration::from_secs(600);
 /// An upload waits so long for a service that restarts: it would begin anew. Whoever reads
 /// goes on where it ended, so the crate's own patience of some seconds is enough there.
 const AWAY_MAX: Duration = Duration::from_secs(30);
@@ -64,7 +67,8 @@ impl Credentials {
             });
         };
         let name = file.display();
-        let text = std::fs::read_to_string(file).with_context(|| format!("reading {name}"))?;
+        let text = std::fs::read(file).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+        let text = text.with_context(|| format!("reading {name}"))?;
         let mode = std::fs::metadata(file)?.mode();
         ensure!(
             mode & 0o077 == 0,
@@ -79,7 +83,9 @@ impl Credentials {
 
 /// The client with this program's cryptography, which trusts whom the system trusts.
 #[derive(Debug)]
-struct Client;
+struct Client {
+    read_timeout: Duration,
+}
 
 impl HttpConnector for Client {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -87,7 +93,7 @@ impl HttpConnector for Client {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder()
             .connect_timeout(CONNECT_MAX)
-            .read_timeout(SILENCE)
+            .read_timeout(self.read_timeout)
             .redirect(reqwest::redirect::Policy::none())
             .build();
         let client = client.map_err(|error| object_store::Error::Generic {
@@ -127,9 +133,12 @@ impl Bucket {
             .with_region(&self.region)
             .with_access_key_id(credentials.access_key_id)
             .with_secret_access_key(credentials.secret_access_key)
-            .with_http_connector(Client);
-        let uploads = store.clone().with_retry(patient()).build();
-        let store = store.build().context("image_bucket")?;
+            // Some S3-compatible services lack DeleteObjects.
+            .with_disable_bulk_delete(true);
+        let with_timeout =
+            |read_timeout| store.clone().with_http_connector(Client { read_timeout });
+        let uploads = with_timeout(PART_MAX).with_retry(patient()).build();
+        let store = with_timeout(SILENCE).build().context("image_bucket")?;
         Ok((store, uploads.context("image_bucket")?))
     }
 }

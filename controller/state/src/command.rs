@@ -438,6 +438,9 @@ pub struct RegisterImage {
     /// What the instance did whose disk was copied for this image.
     #[cbor(n(18), skip_if = "DiskUse::is_unknown")]
     pub disk_use: DiskUse,
+    /// Needs cluster version [`crate::version::IMAGE_HINTS`].
+    #[n(19)]
+    pub hints: Option<crate::image::Hints>,
 }
 
 /// See [`Command::SetNodeReachable`].

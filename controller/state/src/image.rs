@@ -225,6 +225,29 @@ impl Image {
     }
 }
 
+/// What an image's source says about its guests. Nothing is refused because of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Hints {
+    /// For a launch without a type; 0 if unknown.
+    #[n(0)]
+    pub memory: Mib,
+    #[n(1)]
+    pub vcpus: u32,
+    #[n(2)]
+    pub user_data: Option<UserDataSupport>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum UserDataSupport {
+    #[n(0)]
+    None,
+    #[n(1)]
+    Scripts,
+    #[n(2)]
+    CloudInit,
+}
+
 /// A project's images in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Image> {
     state
@@ -293,6 +316,21 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
             .retain(|upload| !files.contains(&upload.file));
     });
     Ok(Outcome::Image(command.id))
+}
+
+/// Refuses what uploading an image's files and registering it would refuse.
+pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
+    let mut state = state.clone();
+    let files = command.kernel.iter().chain(&command.initrd);
+    for file in files.chain([&command.disk]) {
+        let upload = crate::upload::NoteUpload {
+            project: command.project,
+            file: file.clone(),
+            stored: false,
+        };
+        upload.apply(&mut state)?;
+    }
+    register(&mut state, command).map(drop)
 }
 
 /// What was made for clones or a snapshot goes with the last of them.

@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; metering of storage migrated from format 1 |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1 |
 
 use minicbor::{Decode, Encode};
 
@@ -18,6 +18,8 @@ use crate::state::State;
 pub const MAX: u32 = 1;
 /// The version that enables [`InstanceStage::Paused`].
 pub const PAUSED: u32 = 1;
+/// The version that enables [`crate::image::Hints`].
+pub const IMAGE_HINTS: u32 = 1;
 
 /// See [`Command::RaiseClusterVersion`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -39,6 +41,7 @@ pub fn of(state: &State) -> u32 {
 pub fn needed(command: &Command) -> u32 {
     match command {
         Command::RevokeOperatorCertificates(_) => 1,
+        Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);
             if stages.any(|stage| stage == InstanceStage::Paused) {

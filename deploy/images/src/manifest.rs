@@ -18,6 +18,7 @@ struct Manifest<'a> {
     architecture: &'a str,
     user: &'a str,
     datasource: &'a str,
+    user_data: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     kernel: Option<Part<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,6 +66,7 @@ pub fn write<P: Serialize>(
         architecture: ARCHITECTURE,
         user: recipe.user,
         datasource: recipe.datasource,
+        user_data: recipe.user_data,
         kernel: boot(KERNEL_FILE)?,
         initrd: boot(INITRD_FILE)?,
         disk: Disk {

@@ -10,6 +10,8 @@ pub struct Recipe {
     pub sources: &'static [&'static str],
     /// Where its guests look for their name and keys, in `image.json`'s word.
     pub datasource: &'static str,
+    /// What runs user-data, in `image.json`'s word.
+    pub user_data: &'static str,
     /// Who gets the SSH keys.
     pub user: &'static str,
     pub memory_mib_min: u64,
@@ -37,6 +39,7 @@ pub const MICRO: Recipe = Recipe {
     name: "micro",
     sources: &["micro"],
     datasource: "seed",
+    user_data: "scripts",
     user: "root",
     memory_mib_min: 96,
     disk_mib: DISK_MIB,
@@ -67,6 +70,7 @@ pub const DEBIAN_12: Recipe = Recipe {
     name: "debian-12",
     sources: &["debian-12"],
     datasource: "nocloud",
+    user_data: "cloud-init",
     user: "debian",
     memory_mib_min: 256,
     disk_mib: 2048,

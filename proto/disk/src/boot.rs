@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::Refused;
 use crate::bytes::{slice, u32_le, u64_le};
 
 /// How many bytes of the disk are needed: the boot sector, the header of a GPT, and its
@@ -15,6 +16,8 @@ const ESP: &[u8] = b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc
 /// Type of the partition that holds GRUB when a BIOS boots from a GPT disk.
 const BIOS_BOOT: &[u8] = b"Hah!IdontNeedEFI";
 const MBR_ESP: u8 = 0xef;
+/// Covers a GPT disk, often with the largest possible length.
+const MBR_PROTECTIVE: u8 = 0xee;
 const PARTITIONS_MAX: u64 = 128;
 
 /// The firmware that starts a disk.
@@ -26,47 +29,64 @@ pub enum Firmware {
     Uefi,
 }
 
-struct Partition {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Partition {
     kind: Kind,
-    bytes: Range<u64>,
+    /// The GPT type; zeros in an MBR.
+    pub guid: [u8; 16],
+    pub bytes: Range<u64>,
 }
 
-#[derive(PartialEq, Eq)]
+impl Partition {
+    #[must_use]
+    pub fn is_esp(&self) -> bool {
+        self.kind == Kind::Esp
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Esp,
     BiosBoot,
     Other,
 }
 
-/// Which firmware can start a disk with these first [`BYTES`]; `None` if neither can. A
-/// disk that suits both gets a BIOS, because it boots faster.
+/// The firmwares that can start a disk with these first [`BYTES`], the preferred one first. A
+/// BIOS boots faster, but beside an EFI partition only a BIOS boot partition proves that its
+/// boot code works.
 #[must_use]
-pub fn firmware(start: &[u8]) -> Option<Firmware> {
-    let partitions = table(start);
+pub fn firmwares(start: &[u8]) -> Vec<Firmware> {
+    let partitions = partitions(start);
     let has = |kind| partitions.iter().any(|partition| partition.kind == kind);
-    let code = slice(start, 0, 440)?.iter().any(|byte| *byte != 0);
-    let signed = slice(start, 510, 2)? == [0x55, 0xaa];
-    match (has(Kind::Esp), signed && code) {
-        (false, true) => Some(Firmware::Bios),
-        (true, true) if has(Kind::BiosBoot) => Some(Firmware::Bios),
-        (true, _) => Some(Firmware::Uefi),
-        (false, false) => None,
+    let has_code = slice(start, 0, 440).is_some_and(|code| code.iter().any(|byte| *byte != 0));
+    let is_signed = slice(start, 510, 2) == Some(&[0x55, 0xaa]);
+    match (has(Kind::Esp), is_signed && has_code) {
+        (false, true) => vec![Firmware::Bios],
+        (true, true) if has(Kind::BiosBoot) => vec![Firmware::Bios, Firmware::Uefi],
+        (true, true) => vec![Firmware::Uefi, Firmware::Bios],
+        (true, false) => vec![Firmware::Uefi],
+        (false, false) => Vec::new(),
     }
 }
 
-/// The ranges of the disk's partitions, in bytes.
 #[must_use]
-pub fn partitions(start: &[u8]) -> Vec<Range<u64>> {
-    table(start)
-        .into_iter()
-        .map(|partition| partition.bytes)
-        .collect()
-}
-
-fn table(start: &[u8]) -> Vec<Partition> {
+pub fn partitions(start: &[u8]) -> Vec<Partition> {
     match slice(start, SECTOR, 8) == Some(b"EFI PART") {
         true => gpt(start),
         false => mbr(start),
+    }
+}
+
+/// Refuses a disk without partitions that is shorter than the ext4 file system on it.
+pub fn check_ext4_size(start: &[u8], len: u64) -> Result<(), Refused> {
+    let size = || {
+        let superblock = slice(start, 1024, 1024).filter(|it| it[56..58] == [0x53, 0xef])?;
+        let block = 1024_u64.checked_shl(u32_le(superblock, 24)?)?;
+        block.checked_mul(u32_le(superblock, 4)?.into())
+    };
+    match size() {
+        Some(size) if size > len => Err(Refused::Cut("the end of its file system")),
+        _ => Ok(()),
     }
 }
 
@@ -81,25 +101,32 @@ fn gpt(start: &[u8]) -> Vec<Partition> {
             _ => Kind::Other,
         };
         let bytes = first.checked_mul(SECTOR)?..last.checked_add(1)?.checked_mul(SECTOR)?;
-        Some(Partition { kind, bytes })
+        let guid = *entry.first_chunk()?;
+        Some(Partition { kind, guid, bytes })
     };
     (0..PARTITIONS_MAX).filter_map(entry).collect()
 }
 
 fn mbr(start: &[u8]) -> Vec<Partition> {
-    if slice(start, 510, 2) != Some(&[0x55, 0xaa]) {
+    // The boot sector of a file system has code or text where the table would be.
+    let is_entry = |number: usize| matches!(start[446 + 16 * number], 0 | 0x80);
+    if slice(start, 510, 2) != Some(&[0x55, 0xaa]) || !(0..4).all(is_entry) {
         return Vec::new();
     }
     let entry = |number| {
         let entry = slice(start, 446 + 16 * number, 16)?;
         let (first, sectors) = (u64::from(u32_le(entry, 8)?), u64::from(u32_le(entry, 12)?));
         let kind = match entry[4] {
-            0 => return None,
+            0 | MBR_PROTECTIVE => return None,
             MBR_ESP => Kind::Esp,
             _ => Kind::Other,
         };
         let bytes = first * SECTOR..(first + sectors) * SECTOR;
-        (sectors > 0).then_some(Partition { kind, bytes })
+        (sectors > 0).then_some(Partition {
+            kind,
+            guid: [0; 16],
+            bytes,
+        })
     };
     (0..4_u64).filter_map(entry).collect()
 }
@@ -137,21 +164,18 @@ mod test {
             (vec![0; BYTES], None),
             (vec![], None),
         ] {
-            assert_eq!(super::firmware(&disk), firmware);
+            assert_eq!(firmwares(&disk).first().copied(), firmware);
         }
     }
 
     #[test]
     fn partitions_are_found() {
-        assert_eq!(
-            partitions(&disk(false, &[ESP])).first(),
-            Some(&(4096..5120))
-        );
+        assert_eq!(partitions(&disk(false, &[ESP]))[0].bytes, 4096..5120);
         let mut start = disk(true, &[]);
         start[446 + 4] = 0x83;
         start[446 + 9] = 8;
         start[446 + 12] = 2;
         let only = 2048 * 512..2050 * 512;
-        assert_eq!(partitions(&start).first(), Some(&only));
+        assert_eq!(partitions(&start)[0].bytes, only);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::bytes::{contains, slice};
+use crate::bytes::{contains, slice, u16_le, u32_le, u64_le};
 use crate::{Pieces, Refused};
 
 /// The disk formats that can be imported.
@@ -50,24 +50,79 @@ impl Format {
     }
 }
 
-/// What a file is: a disk, or an archive with one in it.
+/// How much of a file [`wrapper`] and [`is_cd`] need.
+pub const DETECT_BYTES: usize = 64 << 10;
+
+/// A file that holds or names other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Disk(Format),
-    /// A tar archive, which is how VirtualBox and VMware export an OVA.
-    Archive,
+pub enum Wrapper {
+    Tar,
+    /// Xen's export, a tar archive that starts with `ova.xml`.
+    Xva,
+    Zip,
+    Squashfs,
+    Descriptor(Descriptor),
 }
 
-const DECOMPRESS: &str = "decompress it first";
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Descriptor {
+    Ovf,
+    Vbox,
+    Vmdk,
+    Vmx,
+}
+
+#[must_use]
+pub fn wrapper(head: &[u8]) -> Option<Wrapper> {
+    // Xen writes tar headers without the `ustar` mark.
+    if head.starts_with(b"ova.xml\0") {
+        return Some(Wrapper::Xva);
+    }
+    if is_archive(head) {
+        return Some(Wrapper::Tar);
+    }
+    match head.first_chunk()? {
+        b"PK\x03\x04" => return Some(Wrapper::Zip),
+        b"hsqs" => return Some(Wrapper::Squashfs),
+        _ => {}
+    }
+    // VMware pads descriptors with zeros. Disks have zeros much earlier than any mark.
+    let text = head.split(|byte| *byte == 0).next()?;
+    let marks: [(&[u8], Descriptor); 6] = [
+        (b"# Disk DescriptorFile", Descriptor::Vmdk),
+        (b"<Envelope", Descriptor::Ovf),
+        (b":Envelope", Descriptor::Ovf),
+        (b"<VirtualBox ", Descriptor::Vbox),
+        (b"config.version", Descriptor::Vmx),
+        (b"virtualHW.version", Descriptor::Vmx),
+    ];
+    let (_, kind) = marks.iter().find(|(mark, _)| contains(text, mark))?;
+    Some(Wrapper::Descriptor(*kind))
+}
 
 /// Files that people try to import although they are no disks: an offset, the bytes
 /// that are found there, what kind of file it is, and what to do instead.
 const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
-    (0, b"\x1f\x8b", "a gzip archive", DECOMPRESS),
-    (0, b"\xfd7zXZ\0", "an xz archive", DECOMPRESS),
-    (0, b"BZh", "a bzip2 archive", DECOMPRESS),
-    (0, b"\x28\xb5\x2f\xfd", "a zstd archive", DECOMPRESS),
-    (0, b"PK\x03\x04", "a zip archive", "unpack it first"),
+    (
+        0,
+        b"\x04\x22\x4d\x18",
+        "an LZ4 file",
+        "decompress it with `lz4 -d`",
+    ),
+    (0, b"\x89LZO", "an LZO file", "decompress it with `lzop -d`"),
+    (0, b"Rar!\x1a\x07", "a RAR archive", "unpack it first"),
+    (
+        0,
+        b"VMA\0",
+        "a Proxmox backup (VMA)",
+        "`vma extract FILE DIR` writes its disks",
+    ),
+    (
+        0,
+        b"version https://git-lfs",
+        "a Git LFS pointer",
+        "fetch the file with `git lfs pull`",
+    ),
     (
         0,
         b"7z\xbc\xaf\x27\x1c",
@@ -96,7 +151,7 @@ const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
         0,
         b"<?xml",
         "an XML text",
-        "an OVF description alone has no disk; export an OVA",
+        "import the disk file that it names",
     ),
     (
         0,
@@ -128,12 +183,17 @@ const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
         "a Parallels disk",
         "convert it with `qemu-img convert -f parallels -O qcow2`",
     ),
-    (0, b"XVA\0", "a Xen archive", "export the disk as VHD"),
     (
-        CD_AT,
-        CD,
-        "an installer disc (ISO)",
-        "import the disc itself, not an archive with it",
+        0,
+        b"<domain",
+        "a libvirt domain",
+        "import the disk file that it names",
+    ),
+    (
+        0,
+        b"<!doctype",
+        "a web page",
+        "look at the address: the server sent a page, not the file",
     ),
 ];
 
@@ -147,6 +207,25 @@ pub fn is_cd(head: &[u8]) -> bool {
     slice(head, CD_AT, CD.len() as u64) == Some(CD)
 }
 
+/// The volume label of a disc that is as long as it says.
+pub fn cd_label(pieces: Pieces<'_>) -> Result<String, Refused> {
+    let volume = slice(pieces.head, CD_AT - 1, 2048).ok_or(Refused::Cut("the ISO's header"))?;
+    let blocks = u64::from(u32_le(volume, 80).unwrap_or(0));
+    // Type 1 is the primary volume descriptor.
+    if volume[0] == 1 && blocks * u64::from(u16_le(volume, 128).unwrap_or(0)) > pieces.len {
+        return Err(Refused::Cut("some of the ISO's data"));
+    }
+    Ok(String::from_utf8_lossy(&volume[40..72]).into_owned())
+}
+
+/// Refuses a squashfs that is shorter than its superblock says.
+pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
+    match u64_le(pieces.head, 40) {
+        Some(used) if used <= pieces.len => Ok(()),
+        _ => Err(Refused::Cut("some of the squashfs's data")),
+    }
+}
+
 /// Whether a file that begins so is a tar archive.
 #[must_use]
 pub fn is_archive(head: &[u8]) -> bool {
@@ -155,24 +234,18 @@ pub fn is_archive(head: &[u8]) -> bool {
 
 /// Finds out what a file is. A file without a known header counts as raw only if it can
 /// boot. Otherwise every text file would be a disk.
-pub fn detect(pieces: Pieces<'_>) -> Result<Kind, Refused> {
+pub fn detect(pieces: Pieces<'_>) -> Result<Format, Refused> {
     let head = pieces.head;
     for (at, magic, what, next) in FOREIGN {
         if slice(head, *at, magic.len() as u64) == Some(magic) {
             return Err(Refused::Foreign { what, next });
         }
     }
-    if is_archive(head) {
-        return Ok(Kind::Archive);
-    }
-    if head.starts_with(b"# Disk DescriptorFile") {
-        return Err(Refused::DataElsewhere("a VMDK description alone"));
-    }
     if let Some(format) = claimed(pieces) {
-        return Ok(Kind::Disk(format));
+        return Ok(format);
     }
     match slice(head, 510, 2) == Some(&[0x55, 0xaa]) {
-        true => Ok(Kind::Disk(Format::Raw)),
+        true => Ok(Format::Raw),
         false => Err(Refused::Unknown),
     }
 }

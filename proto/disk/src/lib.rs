@@ -7,26 +7,34 @@
 //!
 //! ```text
 //! head, tail, length ─► format::detect ─► inspect ─► size of the disk, or Refused
-//! tar headers ─► ova::Walk ─► ovf::read ─► which member is the disk
-//! first sectors of the disk itself ─► boot::firmware
+//! allocation tables ─► tables::check ─► truncation
+//! ovf, vmx, vbox, xva ─► which file is the boot disk, and the VM's hardware
+//! first sectors of the disk itself ─► boot::firmwares, architecture
 //! ```
 //!
 //! All functions take bytes and return a verdict. They open nothing, and the size of
 //! their input bounds their time and memory. [`records`] does that for a library that
 //! reads archives.
 
+pub mod architecture;
 pub mod boot;
 mod bytes;
+pub mod checksums;
 pub mod format;
-pub mod ova;
+pub mod machine;
 pub mod ovf;
 pub mod qcow2;
 pub mod records;
 mod refused;
+pub mod sparse;
+pub mod tables;
+pub mod vbox;
 mod vdi;
 mod vhd;
 mod vhdx;
-mod vmdk;
+pub mod vmdk;
+pub mod vmx;
+pub mod xva;
 
 pub use format::Format;
 pub use refused::Refused;

@@ -1,113 +1,109 @@
-//! Reads the description of an appliance (OVF) to find out which file is the disk that
-//! it boots from.
+//! OVF descriptors (DMTF DSP0243), with the extensions of VMware and VirtualBox.
 
-use roxmltree::{Document, Node, ParsingOptions};
+use roxmltree::Node;
 
-use crate::Refused;
-use crate::boot::Firmware;
+use crate::machine::{self, Machine, all, attribute, child};
+use crate::{Refused, architecture};
 
-/// Real descriptions have some hundred nodes.
-const NODES_MAX: u32 = 50_000;
-/// The number for a disk drive in the OVF standard.
+/// Resource types of CIM.
+const PROCESSOR: &str = "3";
+const MEMORY: &str = "4";
 const DISK_DRIVE: &str = "17";
 
-/// The parts of a description that matter for an import.
+/// The file of the boot disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Description {
-    /// Name of the disk's file.
-    pub file: String,
-    /// The firmware that starts the machine, if the description says so.
-    pub firmware: Option<Firmware>,
-    /// Number of further disks.
-    pub more_disks: usize,
+pub struct File {
+    pub href: String,
+    /// As stored, so with its compression.
+    pub size: Option<u64>,
+    /// Stored as `HREF.000000000` and following.
+    pub is_chunked: bool,
 }
 
-/// Reads a description. It refuses XML entities and document types, which could make a
-/// small file expand without end.
-pub fn read(text: &[u8]) -> Result<Description, Refused> {
-    let wrong = |text: String| Refused::Description(text);
-    let text = std::str::from_utf8(text).map_err(|_| wrong("is not UTF-8".to_owned()))?;
-    let options = ParsingOptions {
-        allow_dtd: false,
-        nodes_limit: NODES_MAX,
-        ..ParsingOptions::default()
-    };
-    let document = Document::parse_with_options(text.trim_start_matches('\u{feff}'), options);
-    let document = document.map_err(|error| wrong(format!("is no XML that is read: {error}")))?;
-    let all = |name: &'static str| {
-        let named = move |node: &Node<'_, '_>| node.tag_name().name() == name;
-        document.descendants().filter(named)
-    };
-    let disks: Vec<_> = all("Disk")
-        .filter(|disk| of(*disk, "fileRef").is_some())
-        .collect();
-    let first = first_drive(&document);
-    let named = disks.iter().find(|disk| of(**disk, "diskId") == first);
+pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
+    let wrong = |text: &str| Refused::Description("OVF", text.to_owned());
+    let document = machine::xml("OVF", text)?;
+    let root = document.root();
+    if all(root, "VirtualSystem").nth(1).is_some() {
+        return Err(wrong("has several VMs; export one at a time"));
+    }
+    let disks = all(root, "Disk").filter(|disk| attribute(*disk, "fileRef").is_some());
+    let disks: Vec<_> = disks.collect();
+    // As `ovf:/disk/vmdisk1`.
+    let drive = item(root, DISK_DRIVE).and_then(|drive| field(drive, "HostResource"));
+    let first = drive.and_then(|text| text.rsplit('/').next());
+    let named = disks.iter().find(|it| attribute(**it, "diskId") == first);
     let disk = named.or(disks.first());
-    let disk = disk.ok_or_else(|| wrong("names no disk with a file".to_owned()))?;
-    let reference = of(*disk, "fileRef");
-    let file = all("File").find(|file| of(*file, "id") == reference);
-    let file = file.ok_or_else(|| wrong("names a file that it does not list".to_owned()))?;
-    if of(file, "compression").is_some_and(|kind| kind != "identity") {
-        return Err(wrong(
-            "says that its disk is compressed once more".to_owned(),
-        ));
-    }
-    if of(file, "chunkSize").is_some() {
-        return Err(wrong(
-            "says that its disk is cut into several files".to_owned(),
-        ));
-    }
-    let name = of(file, "href").ok_or_else(|| wrong("gives its disk no name".to_owned()))?;
-    Ok(Description {
-        file: name.to_owned(),
-        firmware: firmware(&document),
+    let disk = *disk.ok_or_else(|| wrong("names no disk with a file"))?;
+    let reference = attribute(disk, "fileRef");
+    let file = all(root, "File").find(|file| attribute(*file, "id") == reference);
+    let file = file.ok_or_else(|| wrong("names a file that it does not list"))?;
+    let href = attribute(file, "href").ok_or_else(|| wrong("gives its disk no name"))?;
+    let file = File {
+        href: href.to_owned(),
+        size: attribute(file, "size").and_then(|size| size.parse().ok()),
+        is_chunked: attribute(file, "chunkSize").is_some(),
+    };
+    let capacity = |amount| bytes(amount, attribute(disk, "capacityAllocationUnits"), 1);
+    let memory = |item| {
+        let amount = field(item, "VirtualQuantity")?;
+        bytes(amount, field(item, "AllocationUnits"), 1 << 20)
+    };
+    let vcpus = |item| field(item, "VirtualQuantity")?.parse().ok();
+    let machine = Machine {
+        firmware: root.descendants().find_map(firmware),
+        memory_bytes: item(root, MEMORY).and_then(memory),
+        vcpus: item(root, PROCESSOR).and_then(vcpus),
+        disk_bytes: attribute(disk, "capacity").and_then(capacity),
+        architecture: root.descendants().find_map(os_architecture).map(Into::into),
+        user: None,
         more_disks: disks.len() - 1,
-    })
+    };
+    Ok((file, machine))
 }
 
-/// The value of an attribute, whatever its namespace.
-fn of<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
-    let mut attributes = node.attributes();
-    attributes
-        .find(|found| found.name() == name)
-        .map(|found| found.value())
+/// The first hardware item of a resource type.
+fn item<'a, 'b>(root: Node<'a, 'b>, kind: &str) -> Option<Node<'a, 'b>> {
+    let mut nodes = root.descendants();
+    nodes.find(|node| field(*node, "ResourceType") == Some(kind))
 }
 
-/// The disk of the machine's first drive, from a text such as `ovf:/disk/vmdisk1`.
-fn first_drive<'a>(document: &'a Document<'_>) -> Option<&'a str> {
-    let item = |node: Node<'a, '_>| {
-        let child = |name| {
-            let mut children = node.children();
-            children
-                .find(|child| child.tag_name().name() == name)?
-                .text()
-        };
-        match child("ResourceType")?.trim() == DISK_DRIVE {
-            true => child("HostResource")?
-                .trim()
-                .rsplit_once("/disk/")
-                .map(|(_, id)| id),
-            false => None,
+fn field<'a>(item: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    Some(child(item, name)?.text()?.trim())
+}
+
+/// The standard writes units as `byte * 2^20`; VirtualBox writes `MegaBytes`.
+fn bytes(amount: &str, unit: Option<&str>, default: u64) -> Option<u64> {
+    let unit = unit.map(|unit| unit.replace(' ', "").to_ascii_lowercase());
+    let factor = match unit.as_deref() {
+        None => default,
+        Some("byte" | "bytes") => 1,
+        Some("kilobytes" | "kb") => 1 << 10,
+        Some("megabytes" | "mb") => 1 << 20,
+        Some("gigabytes" | "gb") => 1 << 30,
+        Some(unit) => {
+            let (base, exponent) = unit.strip_prefix("byte*")?.split_once('^')?;
+            let base: u64 = base.parse().ok()?;
+            base.checked_pow(exponent.parse().ok()?)?
         }
     };
-    document.descendants().find_map(item)
+    amount.trim().parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// The firmware. VMware writes `key="firmware" value="efi"`, VirtualBox `<Firmware
-/// type="EFI"/>`.
-fn firmware(document: &Document<'_>) -> Option<Firmware> {
-    let said = |node: Node<'_, '_>| {
-        let word = match node.tag_name().name() {
-            "Config" if of(node, "key") == Some("firmware") => of(node, "value"),
-            "Firmware" => of(node, "type"),
-            _ => None,
-        }?;
-        match word.to_ascii_lowercase() {
-            word if word.starts_with("efi") => Some(Firmware::Uefi),
-            word if word == "bios" => Some(Firmware::Bios),
-            _ => None,
-        }
-    };
-    document.descendants().find_map(said)
+/// VMware writes `key="firmware" value="efi"`, VirtualBox `<Firmware type="EFI"/>`.
+fn firmware(node: Node<'_, '_>) -> Option<crate::boot::Firmware> {
+    machine::firmware(match node.tag_name().name() {
+        "Config" if attribute(node, "key") == Some("firmware") => attribute(node, "value"),
+        "Firmware" => attribute(node, "type"),
+        _ => None,
+    }?)
+}
+
+/// VMware writes `osType="arm-ubuntu-64"`, VirtualBox `<OSType>Ubuntu_arm64</OSType>`.
+fn os_architecture(node: Node<'_, '_>) -> Option<&'static str> {
+    architecture::in_text(match node.tag_name().name() {
+        "OperatingSystemSection" => attribute(node, "osType"),
+        "OSType" => node.text(),
+        _ => None,
+    }?)
 }

@@ -34,6 +34,20 @@ fn damaged(what: &'static str) -> Refused {
 /// Checks the header and its extensions, which are in the first cluster (usually 64
 /// KiB), and returns the size of the disk.
 pub fn inspect(head: &[u8]) -> Result<u64, Refused> {
+    let size = header(head)?;
+    match has_snapshots(head) {
+        true => Err(Refused::Snapshots),
+        false => Ok(size),
+    }
+}
+
+/// An import takes the current state of such a file; a host does not take the file.
+#[must_use]
+pub fn has_snapshots(head: &[u8]) -> bool {
+    u32_be(head, 60).is_some_and(|count| count > 0)
+}
+
+fn header(head: &[u8]) -> Result<u64, Refused> {
     if !is_qcow2(head) {
         return Err(Refused::Other(Format::Qcow2));
     }
@@ -48,9 +62,6 @@ pub fn inspect(head: &[u8]) -> Result<u64, Refused> {
     }
     if word(32)? != 0 {
         return Err(Refused::Encrypted("qcow2"));
-    }
-    if word(60)? != 0 {
-        return Err(Refused::Snapshots);
     }
     let (header_bytes, header_bytes_min) = match version {
         2 => (72, 72),
@@ -98,7 +109,7 @@ fn extensions(head: &[u8], mut at: u64) -> Result<(), Refused> {
 /// Checks the header, and that its tables are inside the file and cover the whole disk.
 pub(crate) fn inspect_file(pieces: Pieces<'_>) -> Result<u64, Refused> {
     let head = &pieces.head[..pieces.head.len().min(2 << 20)];
-    let size = inspect(head)?;
+    let size = header(head)?;
     let word = |at| {
         u32_be(head, at)
             .map(u64::from)

@@ -12,7 +12,7 @@
 //! Between two entries the library passes over the rest of a file by seeking, and all
 //! that it reads there are records. Nothing has to be parsed a second time.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
@@ -21,18 +21,31 @@ use std::rc::Rc;
 /// block is missing.
 pub const RECORDS_BYTES_MAX: u64 = 32 << 20;
 
+/// A file has a few, and one for each extended attribute.
+const PAX_RECORDS_MAX: usize = 4096;
+
 /// An archive as the library reads it.
 #[derive(Debug)]
 pub struct Stream<R> {
     inner: R,
     pass_over: fn(&mut R, u64) -> io::Result<()>,
-    at: u64,
-    left: Rc<Cell<u64>>,
+    shared: Rc<RefCell<Shared>>,
 }
 
 /// The other end of a [`Stream`], which knows when records are read.
 #[derive(Debug)]
-pub struct Records(Rc<Cell<u64>>);
+pub struct Records(Rc<RefCell<Shared>>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    at: u64,
+    is_between_entries: bool,
+    /// The headers and records of the current entry, without padding.
+    records: Vec<u8>,
+}
+
+/// The key and value of a PAX record.
+pub type Record = (String, Vec<u8>);
 
 impl<R: Read> Stream<R> {
     /// An archive that can only be read from its beginning to its end.
@@ -47,13 +60,12 @@ impl<R: Read> Stream<R> {
     }
 
     fn with(inner: R, pass_over: fn(&mut R, u64) -> io::Result<()>) -> (Self, Records) {
-        let left = Rc::new(Cell::new(u64::MAX));
-        let records = Records(Rc::clone(&left));
+        let shared = Rc::default();
+        let records = Records(Rc::clone(&shared));
         let stream = Self {
             inner,
             pass_over,
-            at: 0,
-            left,
+            shared,
         };
         (stream, records)
     }
@@ -71,18 +83,22 @@ impl<R: Read + Seek> Stream<R> {
 
 impl<R: Read> Read for Stream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.left.get();
+        let mut shared = self.shared.borrow_mut();
+        let left = match shared.is_between_entries {
+            true => RECORDS_BYTES_MAX as usize - shared.records.len(),
+            false => usize::MAX,
+        };
         if left == 0 {
             let most = RECORDS_BYTES_MAX >> 20;
             let text = format!("the name or the attributes of a file take more than {most} MiB");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
-        let most = buffer
-            .len()
-            .min(usize::try_from(left).unwrap_or(usize::MAX));
+        let most = buffer.len().min(left);
         let count = self.inner.read(&mut buffer[..most])?;
-        self.at += count as u64;
-        self.left.set(left - count as u64);
+        shared.at += count as u64;
+        if shared.is_between_entries {
+            shared.records.extend_from_slice(&buffer[..count]);
+        }
         Ok(count)
     }
 }
@@ -94,22 +110,66 @@ impl<R: Read> Seek for Stream<R> {
             return Err(io::ErrorKind::Unsupported.into());
         };
         (self.pass_over)(&mut self.inner, bytes.unsigned_abs())?;
-        self.at = self.at.saturating_add(bytes.unsigned_abs());
-        Ok(self.at)
+        let mut shared = self.shared.borrow_mut();
+        shared.at = shared.at.saturating_add(bytes.unsigned_abs());
+        Ok(shared.at)
     }
 }
 
 impl Records {
     /// The entries of the stream's archive. What is read to find the next one is bounded;
     /// the content of an entry is not.
-    pub fn bound<I: Iterator>(self, mut entries: I) -> impl Iterator<Item = I::Item> {
+    pub fn bound<I: Iterator>(&self, mut entries: I) -> impl Iterator<Item = I::Item> {
         std::iter::from_fn(move || {
-            self.0.set(RECORDS_BYTES_MAX);
+            self.0.borrow_mut().records.clear();
+            self.0.borrow_mut().is_between_entries = true;
             let next = entries.next();
-            self.0.set(u64::MAX);
+            self.0.borrow_mut().is_between_entries = false;
             next
         })
     }
+
+    /// How far the archive has been read.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.0.borrow().at
+    }
+
+    /// The PAX records of the current entry. The library splits them at line breaks, which
+    /// loses binary values such as some file capabilities.
+    #[must_use]
+    pub fn pax(&self) -> Vec<Record> {
+        pax(&self.0.borrow().records)
+    }
+}
+
+/// Up to the first malformed record.
+fn pax(mut headers: &[u8]) -> Vec<Record> {
+    let number = |digits: &[u8], radix| {
+        let digits = std::str::from_utf8(digits).ok()?;
+        usize::from_str_radix(digits.trim_matches(['\0', ' ']), radix).ok()
+    };
+    let mut body = loop {
+        let Some((header, rest)) = headers.split_at_checked(512) else {
+            return Vec::new();
+        };
+        let split = number(&header[124..136], 8).and_then(|len| rest.split_at_checked(len));
+        match (header[156], split) {
+            (b'x', Some((body, _))) => break body,
+            (b'L' | b'K', Some((_, rest))) => headers = rest,
+            _ => return Vec::new(),
+        }
+    };
+    // `LENGTH KEY=VALUE\n`, where the length counts all of it.
+    let next = || {
+        let space = body.iter().position(|byte| *byte == b' ')?;
+        let (record, rest) = body.split_at_checked(number(&body[..space], 10)?)?;
+        body = rest;
+        let record = record.get(space + 1..)?.strip_suffix(b"\n")?;
+        let (key, value) = record.split_at(record.iter().position(|byte| *byte == b'=')?);
+        Some((String::from_utf8_lossy(key).into(), value[1..].to_vec()))
+    };
+    std::iter::from_fn(next).take(PAX_RECORDS_MAX).collect()
 }
 
 #[cfg(test)]

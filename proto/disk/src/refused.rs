@@ -8,7 +8,7 @@ pub enum Refused {
     /// The file is something else that people often have, and not a disk.
     #[error("this is {what}, not a disk")]
     Foreign {
-        /// The kind of file with its article, such as `a gzip archive`.
+        /// The kind of file with its article, such as `a web page`.
         what: &'static str,
         /// What to do instead.
         next: &'static str,
@@ -61,15 +61,21 @@ pub enum Refused {
         bytes: u64,
         bytes_max: u64,
     },
-    /// The archive is not an OVA.
-    #[error("the archive is no OVA: {0}")]
+    #[error("the archive is refused: {0}")]
     Archive(&'static str),
     /// The name of an archive member would lead out of the folder where it is unpacked.
     #[error("the archive holds `{0}`, which is no plain file name")]
     MemberName(String),
-    /// The description of an appliance does not say which disk it boots from.
-    #[error("the OVF description {0}")]
-    Description(String),
+    /// The kind of descriptor, and what is wrong with it.
+    #[error("the {0} descriptor {1}")]
+    Description(&'static str, String),
+    /// A descriptor refers to a file that is missing, or that it may not refer to.
+    #[error("it names `{0}`, which is not a regular file beside it")]
+    NotBeside(String),
+    #[error("line {0} of the manifest is not `SHA256(FILE)= DIGEST`, or SHA1 or SHA512")]
+    Manifest(usize),
+    #[error("{0}")]
+    Unreadable(String),
 }
 
 impl Refused {
@@ -88,6 +94,9 @@ impl Refused {
             Self::Encrypted(_) => Some("decrypt it where the key is, then import the result"),
             Self::Cut(_) => Some("copy or download the file again"),
             Self::Other(_) => Some("leave --format out: it is found out"),
+            Self::NotBeside(_) => Some("put all files of the export into one folder"),
+            Self::Manifest(_) => Some("fix or remove the manifest"),
+            Self::TooLarge { .. } => Some("shrink the partitions and the disk first"),
             _ => None,
         }
     }

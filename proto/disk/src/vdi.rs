@@ -44,7 +44,7 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
     if map_end > pieces.len || data > pieces.len {
         return Err(Refused::Cut("the VDI's table of blocks"));
     }
-    if data + allocated * block > pieces.len.next_multiple_of(block) + block {
+    if data + allocated * block > pieces.len {
         return Err(Refused::Cut("the VDI's data"));
     }
     Ok(size)

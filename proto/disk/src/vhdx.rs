@@ -7,6 +7,7 @@ use crate::{Format, Pieces, Refused};
 const HEADERS_AT: [u64; 2] = [64 << 10, 128 << 10];
 const REGIONS_AT: u64 = 192 << 10;
 const METADATA_REGION: Id = id(0x8b7c_a206, 0x4790, 0x4b9a, 0xb8fe_575f_050f_886e);
+pub(crate) const BLOCK_TABLE: Id = id(0x2dc2_7766, 0xf623, 0x4200, 0x9d64_115e_9bfd_4a08);
 const FILE_PARAMETERS: Id = id(0xcaa1_6737, 0xfa36, 0x4d43, 0xb3b6_33f0_aa44_e76b);
 const DISK_SIZE: Id = id(0x2fa5_4224, 0xcd1b, 0x4876, 0xb211_5dbe_d83b_f4b8);
 const PARENT: Id = id(0xa8d3_5f2d, 0xb30b, 0x454d, 0xabf7_d3d8_4834_ab0c);
@@ -43,11 +44,16 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
         return Err(Refused::Other(Format::Vhdx));
     }
     clean_log(head)?;
+    sizes(head).map(|(disk, _)| disk)
+}
+
+/// The sizes of the disk and of a block.
+pub(crate) fn sizes(head: &[u8]) -> Result<(u64, u64), Refused> {
     let metadata = metadata(head)?;
     let entries = u16_le(metadata, 10).map(u64::from);
     let entries = entries.filter(|entries| *entries <= ENTRIES_MAX);
     let entries = entries.ok_or(damaged("its metadata has more than 2047 entries"))?;
-    let mut size = None;
+    let (mut size, mut block) = (None, 0);
     for number in 0..entries {
         let entry =
             slice(metadata, 32 + 32 * number, 32).ok_or(damaged("its metadata ends early"))?;
@@ -57,6 +63,7 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
             Some(id) if id == PARENT => return Err(Refused::Parent("VHDX parent")),
             Some(id) if id == FILE_PARAMETERS => {
                 let flags = u32_le(metadata, at + 4).ok_or(outside)?;
+                block = u32_le(metadata, at).unwrap_or(0).into();
                 if flags & 0b10 != 0 {
                     return Err(Refused::Parent("VHDX difference"));
                 }
@@ -65,7 +72,7 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
             _ => {}
         }
     }
-    size.ok_or(damaged("its metadata names no size"))
+    Ok((size.ok_or(damaged("its metadata names no size"))?, block))
 }
 
 /// Refuses a disk whose log was not written back, because its machine is still running
@@ -85,27 +92,25 @@ fn clean_log(head: &[u8]) -> Result<(), Refused> {
 
 /// The region with the metadata, which describes the disk.
 fn metadata(head: &[u8]) -> Result<&[u8], Refused> {
-    let none = || damaged("it has no metadata");
-    let regions = slice(head, REGIONS_AT, 64 << 10).ok_or_else(none)?;
-    let entries = u64::from(u32_le(regions, 8).ok_or_else(none)?);
+    let (at, len) = region(head, &METADATA_REGION)?.ok_or(damaged("it has no metadata"))?;
+    let rest = (head.len() as u64).saturating_sub(at);
+    let region = slice(head, at, len.min(rest)).ok_or(damaged("its metadata lies elsewhere"))?;
+    match region.starts_with(b"metadata") {
+        true => Ok(region),
+        false => Err(damaged("its metadata is not there")),
+    }
+}
+
+/// The offset and length of a region.
+pub(crate) fn region(head: &[u8], id: &Id) -> Result<Option<(u64, u64)>, Refused> {
+    let Some(regions) = slice(head, REGIONS_AT, 64 << 10) else {
+        return Ok(None);
+    };
+    let entries = u64::from(u32_le(regions, 8).unwrap_or(0));
     if !regions.starts_with(b"regi") || entries > ENTRIES_MAX {
         return Err(damaged("its table of regions is not one"));
     }
-    for number in 0..entries {
-        let Some(entry) = slice(regions, 16 + 32 * number, 32) else {
-            break;
-        };
-        if entry.starts_with(&METADATA_REGION) {
-            let at = u64_le(entry, 16).ok_or_else(none)?;
-            let len = u64::from(u32_le(entry, 24).ok_or_else(none)?);
-            let rest = (head.len() as u64).saturating_sub(at);
-            let region =
-                slice(head, at, len.min(rest)).ok_or(damaged("its metadata lies elsewhere"))?;
-            return match region.starts_with(b"metadata") {
-                true => Ok(region),
-                false => Err(damaged("its metadata is not there")),
-            };
-        }
-    }
-    Err(none())
+    let mut entries = (0..entries).map_while(|number| slice(regions, 16 + 32 * number, 32));
+    let entry = entries.find(|entry| entry.starts_with(id));
+    Ok(entry.and_then(|entry| Some((u64_le(entry, 16)?, u32_le(entry, 24)?.into()))))
 }

@@ -1,8 +1,7 @@
-//! Inspects VMDK, VMware's format, as a single file. It can be sparse, or compressed as
-//! in an OVA.
+//! VMDK, VMware's format: one sparse or compressed file, or a descriptor with extents.
 //!
-//! The file contains a description as text. It can name a parent disk and, if the
-//! header gives no size, data in other files. QEMU opens both by their paths.
+//! A single file contains a descriptor too. It can name a parent disk and, if the header
+//! gives no size, data in other files. QEMU opens both by their paths.
 
 use crate::bytes::{contains, slice, u16_le, u32_le, u64_le};
 use crate::{Format, Pieces, Refused};
@@ -13,7 +12,7 @@ const DESCRIPTION_AT: u64 = SECTOR;
 const DESCRIPTION_BYTES_MAX: u64 = 20 * SECTOR;
 /// This value says that a second header at the end of the file has the position of the
 /// table.
-const AT_END: u64 = u64::MAX;
+pub(crate) const AT_END: u64 = u64::MAX;
 /// Distance of that header from the end of the file: a marker, the header, and the end
 /// marker.
 const FOOTER_BYTES: usize = 3 * SECTOR as usize;
@@ -46,7 +45,7 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
 }
 
 /// Checks one header and returns the disk's size in sectors.
-fn header(bytes: &[u8]) -> Result<u64, Refused> {
+pub(crate) fn header(bytes: &[u8]) -> Result<u64, Refused> {
     if !bytes.starts_with(b"KDMV") {
         return Err(Refused::Other(Format::Vmdk));
     }
@@ -92,15 +91,80 @@ fn description(head: &[u8]) -> Result<(), Refused> {
             line_of_description(line.trim())?;
         }
     }
-    Ok(())
+    match named {
+        0 => Err(Refused::Foreign {
+            what: "one extent of a split VMDK",
+            next: "import the small .vmdk file that lists the extents, or their folder",
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Where a descriptor keeps a range of the disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Extent {
+    Flat { file: String, at: u64 },
+    Sparse { file: String },
+    Zero,
+}
+
+/// The extents of a separate descriptor, with their lengths in bytes. The names are untrusted.
+pub fn extents(text: &[u8]) -> Result<Vec<(u64, Extent)>, Refused> {
+    let text = String::from_utf8_lossy(text);
+    let mut extents = Vec::new();
+    for line in text.lines().map(str::trim) {
+        no_parent(line)?;
+        if let Some(("RW" | "RDONLY" | "NOACCESS", rest)) = line.split_once([' ', '\t']) {
+            extents.push(extent(rest)?);
+        }
+    }
+    match extents.is_empty() {
+        true => Err(damaged("its descriptor lists no extent")),
+        false => Ok(extents),
+    }
+}
+
+/// `SECTORS KIND "FILE" OFFSET`.
+fn extent(line: &str) -> Result<(u64, Extent), Refused> {
+    let bytes = |sectors: &str| {
+        let bytes = sectors
+            .parse::<u64>()
+            .ok()
+            .and_then(|it| it.checked_mul(SECTOR));
+        bytes.ok_or(damaged("an extent has no valid size or offset"))
+    };
+    let mut parts = line.split('"');
+    let mut words = parts.next().unwrap_or_default().split_whitespace();
+    let len = bytes(words.next().unwrap_or_default())?;
+    let file = parts.next().unwrap_or_default().to_owned();
+    let extent = match words.next() {
+        Some("FLAT" | "VMFS") => {
+            let offset = parts.next().and_then(|rest| rest.split_whitespace().next());
+            let at = offset.map_or(Ok(0), bytes)?;
+            Extent::Flat { file, at }
+        }
+        Some("SPARSE") => Extent::Sparse { file },
+        Some("ZERO") => Extent::Zero,
+        _ => return Err(Refused::Feature("VMDK extent type")),
+    };
+    Ok((len, extent))
+}
+
+fn no_parent(line: &str) -> Result<(), Refused> {
+    match line
+        .split_once('=')
+        .map(|(key, value)| (key.trim(), value.trim()))
+    {
+        Some(("parentFileNameHint", _)) => Err(Refused::Parent("VMDK parent")),
+        Some(("parentCID", parent)) if !parent.eq_ignore_ascii_case("ffffffff") => {
+            Err(Refused::Parent("VMDK parent number"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn line_of_description(line: &str) -> Result<(), Refused> {
-    if let Some(parent) = line.strip_prefix("parentCID=")
-        && !parent.trim().eq_ignore_ascii_case("ffffffff")
-    {
-        return Err(Refused::Parent("VMDK parent number"));
-    }
+    no_parent(line)?;
     if let Some(kind) = line.strip_prefix("createType=") {
         let kind = kind.trim().trim_matches('"');
         if !matches!(kind, "monolithicSparse" | "streamOptimized") {

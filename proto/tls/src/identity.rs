@@ -165,7 +165,9 @@ fn fault(what: &'static str, path: &Path, source: std::io::Error) -> Error {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|source| fault("read", path, source))
+    let text = std::fs::read(path).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+    text.map(String::into_bytes)
+        .map_err(|source| fault("read", path, source))
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {

@@ -11,6 +11,43 @@ use minicbor::{Decode, Encode};
 #[cbor(transparent)]
 pub struct Mib(#[n(0)] pub u64);
 
+impl Mib {
+    pub const GIB: Self = Self(1024);
+
+    /// Reads `2G`, `2 GB`, `1.5GiB` or `2048m`. As in QEMU and Docker, all units are binary. A
+    /// bare number counts in `unit`. The error is the rule.
+    pub fn parse(text: &str, unit: Self) -> Result<Self, String> {
+        let text = text.trim().to_ascii_lowercase();
+        if text.starts_with(['+', '-']) {
+            return Err("give the whole new size, not a difference".to_owned());
+        }
+        let split = text.find(|letter: char| letter.is_alphabetic());
+        let (number, suffix) = text.split_at(split.unwrap_or(text.len()));
+        let rule = || format!("a size such as 512M, 2G or 1.5T; a bare number counts in {unit}");
+        let kib: u128 = match suffix {
+            "" => u128::from(unit.0) << 10,
+            "k" | "kb" | "ki" | "kib" => 1,
+            "m" | "mb" | "mi" | "mib" => 1 << 10,
+            "g" | "gb" | "gi" | "gib" => 1 << 20,
+            "t" | "tb" | "ti" | "tib" => 1 << 30,
+            _ => return Err(rule()),
+        };
+        let number = number.trim_end();
+        let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
+        let digits = format!("{whole}{decimals}")
+            .parse::<u64>()
+            .map_err(|_| rule())?;
+        let scale = u32::try_from(decimals.len()).ok().filter(|len| *len <= 9);
+        let scale = 10_u128.pow(scale.ok_or_else(rule)?) << 10;
+        let mib = u128::from(digits)
+            .checked_mul(kib)
+            .map(|kib| kib.div_ceil(scale));
+        mib.and_then(|mib| mib.try_into().ok())
+            .map(Self)
+            .ok_or_else(rule)
+    }
+}
+
 impl fmt::Display for Mib {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 >= 1024 && self.0.is_multiple_of(1024) {
@@ -64,6 +101,30 @@ mod test {
         assert_eq!(Nanos(2_000_000).to_string(), "0.002000000");
         assert_eq!(Nanos(-1_500_000_000).to_string(), "-1.500000000");
         assert_eq!(Nanos(i64::MIN).to_string(), "-9223372036.854775808");
+    }
+
+    #[test]
+    fn sizes_are_read_with_any_unit() {
+        for text in [
+            "2", "2G", "2 GB", "2gib", "2Gi", "2048M", "2.0G", "2097152k",
+        ] {
+            assert_eq!(Mib::parse(text, Mib::GIB), Ok(Mib(2048)), "{text}");
+        }
+        assert_eq!(Mib::parse("1.5T", Mib(1)), Ok(Mib(3 << 19)));
+        assert_eq!(Mib::parse("512", Mib(1)), Ok(Mib(512)));
+        for bad in [
+            "",
+            "G",
+            "+3",
+            "-1",
+            "2X",
+            "1,5G",
+            "1.2.3",
+            "1e9",
+            "99999999999999999T",
+        ] {
+            assert!(Mib::parse(bad, Mib::GIB).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -6,13 +6,16 @@
 #![forbid(unsafe_code)]
 
 pub mod amount;
+pub mod digest;
 pub mod id;
 pub mod key;
 pub mod label;
 pub mod limits;
 pub mod name;
 pub mod net;
+pub mod port;
 pub mod shares;
+pub mod text;
 pub mod time;
 
 pub use amount::{Mib, Nanos};

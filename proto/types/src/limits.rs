@@ -62,6 +62,8 @@ pub const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const CHUNK_BYTES: usize = 256 * 1024;
 /// Size of one image file.
 pub const IMAGE_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
+/// Size of an image's disk as the guest sees it.
+pub const IMAGE_DISK_BYTES_MAX: u64 = 2 << 40;
 /// Disk space that uploads of images leave free. Smaller: on a small machine they take
 /// the space of the log, and the whole cell stops.
 pub const IMAGE_VOLUME_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;

@@ -1,5 +1,5 @@
-//! Names that people give to objects. They are RFC 1123 labels, so that the name of an
-//! instance can be its host name. Programs use ids: a name never becomes part of a
+//! Names that people give to objects. Those that appear in DNS or in certificates are host
+//! names; all others are general names. Programs use ids: a name never becomes part of a
 //! shell command, an argument, a path or a packet rule.
 
 use std::fmt;
@@ -9,34 +9,44 @@ use minicbor::{Decode, Encode};
 use crate::limits::NAME_BYTES_MAX;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{value}` is not a name: 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', starting with a letter, \
-     not ending with '-'"
-)]
+#[error("`{value}` is not a name: 1 to {NAME_BYTES_MAX} of {rule}")]
 pub struct InvalidName {
     /// The refused text, escaped and cut to a printable length.
     pub value: String,
+    rule: &'static str,
 }
 
-/// A checked name (RFC 1123 label that starts with a letter).
+/// A checked name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Name(#[n(0)] String);
 
 impl Name {
+    /// A host name: an RFC 1123 label that starts with a letter.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        let valid = (1..=NAME_BYTES_MAX).contains(&text.len())
-            && text.bytes().all(allowed)
-            && text.as_bytes()[0].is_ascii_lowercase()
+        let valid = text.bytes().all(allowed)
+            && text.starts_with(|first: char| first.is_ascii_lowercase())
             && !text.ends_with('-');
-        if valid {
+        let rule = "a-z, 0-9 and '-', starting with a letter, not ending with '-'";
+        Self::checked(text, valid, rule)
+    }
+
+    pub fn general(text: &str) -> Result<Self, InvalidName> {
+        let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+        let valid = text.bytes().all(allowed)
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric());
+        let rule = "A-Z, a-z, 0-9, '.', '_' and '-', starting with a letter or digit";
+        Self::checked(text, valid, rule)
+    }
+
+    fn checked(text: &str, valid: bool, rule: &'static str) -> Result<Self, InvalidName> {
+        if valid && text.len() <= NAME_BYTES_MAX {
             return Ok(Self(text.to_owned()));
         }
         let shown: String = text.chars().take(40).collect();
-        Err(InvalidName {
-            value: shown.escape_debug().to_string(),
-        })
+        let value = shown.escape_debug().to_string();
+        Err(InvalidName { value, rule })
     }
 
     #[must_use]
@@ -65,6 +75,27 @@ mod test {
     fn host_names_are_names() {
         for good in ["a", "web-1", "n1", &"a".repeat(63)] {
             assert_eq!(Name::new(good).map(|n| n.to_string()), Ok(good.to_owned()));
+        }
+    }
+
+    #[test]
+    fn general_names_need_not_be_host_names() {
+        for good in ["ubuntu-24.04", "before_upgrade", "2026-12-25", "Web"] {
+            assert!(Name::general(good).is_ok() && Name::new(good).is_err());
+        }
+        for bad in [
+            "",
+            "..",
+            ".a",
+            "-a",
+            "a/b",
+            "a@1",
+            "a:1",
+            "a b",
+            "é",
+            &"a".repeat(64),
+        ] {
+            assert!(Name::general(bad).is_err(), "{bad}");
         }
     }
 

@@ -28,6 +28,9 @@ pub enum InvalidPrefix {
     /// The text does not have the form `address/length`.
     #[error("`{0}` is not a range of the form 10.0.0.0/24")]
     Form(String),
+    /// `0.0.0.0` or `::`, which as one address matches no packet.
+    #[error("`{0}` alone matches nobody; for every address write `{0}/0`")]
+    Unspecified(IpAddr),
     /// The address is not the first one of the range.
     #[error("`{given}` has host bits set; the range is `{meant}`")]
     HostBits {
@@ -199,7 +202,10 @@ impl FromStr for IpPrefix {
 
     fn from_str(text: &str) -> Result<Self, InvalidPrefix> {
         if let Ok(address) = text.parse::<IpAddr>() {
-            return Ok(Self(address.into()));
+            return match address.is_unspecified() {
+                true => Err(InvalidPrefix::Unspecified(address)),
+                false => Ok(Self(address.into())),
+            };
         }
         let net: IpNet = text.parse().map_err(|_| InvalidPrefix::Form(shown(text)))?;
         if net != net.trunc() {

@@ -237,6 +237,7 @@ fn image() -> anyhow::Result<Command> {
         clones_of: None,
         firmware: nube_state::Firmware::Bios,
         exposed_ports: Vec::new(),
+        hints: None,
         disk_use: nube_state::DiskUse::Unknown,
     }))
 }

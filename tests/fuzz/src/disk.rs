@@ -1,6 +1,8 @@
 //! Disk files and archives from strangers.
 
-use nube_disk::{Format, Pieces, TAIL_BYTES_MAX, boot, format, inspect, ova, ovf};
+use nube_disk::records::Stream;
+use nube_disk::{Format, Pieces, TAIL_BYTES_MAX, architecture, boot, checksums, format, inspect};
+use nube_disk::{ovf, sparse, tables, vbox, vmdk, vmx, xva};
 
 const FORMATS: [Format; 6] = [
     Format::Raw,
@@ -23,17 +25,36 @@ pub fn disk(bytes: &[u8]) {
     vhdx[192 << 10..][..regions.len()].copy_from_slice(regions);
     vhdx[256 << 10..][..metadata.len()].copy_from_slice(metadata);
     let _ = inspect(Format::Vhdx, pieces(&vhdx), BYTES_MAX);
-    let _ = ovf::read(bytes);
-    let _ = boot::firmware(bytes);
-    let _ = boot::partitions(bytes);
-    let read = |at: u64, len: usize| {
-        assert!(len <= 1 << 20, "{len} bytes at once");
-        let at = usize::try_from(at).ok()?;
-        bytes.get(at..at.checked_add(len)?).map(<[u8]>::to_vec)
-    };
-    if let Ok(found) = ova::look(bytes.len() as u64, read) {
-        let end = found.at.checked_add(found.len);
-        assert!(end.is_some_and(|end| end <= bytes.len() as u64));
+    let _ = tables::check(Format::Vhdx, &&vhdx[..]);
+    descriptors(bytes);
+    let _ = (boot::firmwares(bytes), boot::check_ext4_size(bytes, 0));
+    let _ = (architecture::of_elf(bytes), architecture::of_esp(bytes));
+    let _ = (
+        format::wrapper(bytes),
+        format::check_squashfs(pieces(bytes)),
+    );
+    let _ = format::cd_label(pieces(&[&[0; 32_768], bytes].concat()));
+    let grains = tables::vmdk_grains(&bytes).into_iter().flatten().flatten();
+    for grain in grains.filter(|grain| !grain.is_compressed) {
+        assert!(grain.at + grain.len <= bytes.len() as u64);
+    }
+    let (mut stream, records) = Stream::new(bytes);
+    let read_all = std::iter::once_with(|| std::io::copy(&mut stream, &mut std::io::sink()));
+    records.bound(read_all).take(1).for_each(drop);
+    let pax_bytes = records.pax().into_iter().map(|(_, value)| value.len());
+    assert!(pax_bytes.sum::<usize>() <= bytes.len());
+}
+
+fn descriptors(bytes: &[u8]) {
+    let _ = (ovf::read(bytes), vbox::read(bytes), xva::read(bytes));
+    let _ = (
+        vmx::read(bytes),
+        vmdk::extents(bytes),
+        checksums::read(bytes),
+    );
+    if let Ok(map) = sparse::Map::parse(bytes, BYTES_MAX) {
+        assert!(map.ranges.is_sorted_by(|a, b| a.end <= b.start));
+        assert!(map.ranges.iter().all(|range| range.end <= BYTES_MAX));
     }
 }
 
@@ -48,6 +69,7 @@ fn pieces(bytes: &[u8]) -> Pieces<'_> {
 fn judge(bytes: &[u8]) {
     let _ = format::detect(pieces(bytes));
     for format in FORMATS {
+        let _ = tables::check(format, &bytes);
         if let Ok(size) = inspect(format, pieces(bytes), BYTES_MAX) {
             assert!((1..=BYTES_MAX).contains(&size));
         }
@@ -121,7 +143,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
         file(256, &vhdx),
         file(2048, &gpt),
         description.to_vec(),
-        archive(&[("a.ovf", description), ("d", b"disk")]),
+        b"memsize = \"64\"\nscsi0:0.fileName = \"a.vmdk\"\nguestOS = \"arm-debian\"\n".to_vec(),
+        b"RW 8 FLAT \"a\" 1\nRW 8 SPARSE \"b\"\nRW 8 ZERO\n".to_vec(),
+        b"SHA1 (a.ovf) = 00\r\nSHA256(d)= ff\n".to_vec(),
+        b"2\n0\n512\n4096\n512\n".to_vec(),
+        b"<VirtualBox><HardDisk uuid=\"1\" location=\"a\"/><Memory RAMSize=\"64\"/>\
+          <AttachedDevice type=\"HardDisk\"><Image uuid=\"1\"/></AttachedDevice></VirtualBox>"
+            .to_vec(),
+        xen_metadata(),
+        file(
+            532,
+            &[(124, b"24"), (156, b"x"), (512, b"20 SCHILY.xattr.a=\n\n")],
+        ),
     ]
 }
 
@@ -133,24 +166,29 @@ fn file(len: usize, parts: &[(usize, &[u8])]) -> Vec<u8> {
     bytes
 }
 
-fn archive(members: &[(&str, &[u8])]) -> Vec<u8> {
-    let mut all = Vec::new();
-    for (name, content) in members {
-        let size = format!("{:011o}", content.len());
-        let parts: [(usize, &[u8]); 5] = [
-            (0, name.as_bytes()),
-            (124, size.as_bytes()),
-            (148, b"        "),
-            (156, b"0"),
-            (257, b"ustar\x0000"),
+fn xen_metadata() -> Vec<u8> {
+    let record = |members: &[(&str, &str)]| {
+        let member = |(name, value): &(&str, &str)| {
+            format!("<member><name>{name}</name><value>{value}</value></member>")
+        };
+        format!(
+            "<struct>{}</struct>",
+            members.iter().map(member).collect::<String>()
+        )
+    };
+    let object = |class: &str, members: &[(&str, &str)]| {
+        let all = [
+            ("class", class),
+            ("id", class),
+            ("snapshot", &record(members)),
         ];
-        let mut header = file(512, &parts);
-        let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        all.extend(header);
-        all.extend_from_slice(content);
-        all.resize(all.len().next_multiple_of(512), 0);
-    }
-    all.resize(all.len() + 1024, 0);
-    all
+        format!("<value>{}</value>", record(&all))
+    };
+    let objects = [
+        object("VM", &[("memory_static_max", "1024")]),
+        object("VBD", &[("VM", "VM"), ("VDI", "VDI"), ("type", "Disk")]),
+        object("VDI", &[("virtual_size", "512")]),
+    ];
+    let list = format!("<array><data>{}</data></array>", objects.concat());
+    format!("<value>{}</value>", record(&[("objects", &list)])).into_bytes()
 }

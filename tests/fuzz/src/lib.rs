@@ -37,6 +37,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("config", text::config),
     ("join_token", text::join_token),
     ("ssh_key", text::ssh_key),
+    ("option", text::option),
     ("seed", guest::seed),
     ("qmp", guest::qmp),
     ("metadata", service::metadata),

@@ -274,8 +274,17 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
             let text = nube_controller::api::join::token::text(DIGEST, &[7; 32]);
             texts(&[&text, &text[..60]])
         }
+        "option" => texts(&["1.5 GiB", "80,8000:8100", "a=b,c=d\\,e", "sha256:00"]),
         "ssh_key" => texts(&[
             ED25519,
+            &format!(
+                "---- BEGIN SSH2 PUBLIC KEY ----\r\nComment: \"a\\\r\nb\"\r\n{}\r\n---- END ----\r\n",
+                ED25519.split(' ').nth(1).unwrap_or_default()
+            ),
+            &format!(
+                "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA{}=\n-----END",
+                "A".repeat(43)
+            ),
             &format!("command=\"/bin/true\",no-pty {ED25519}"),
             &format!("{ED25519}\n{ED25519}\n"),
             "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAyNTYAAABBBHwf2HMM5TRXvo2SQJjsNkiDD5KqiiNjrGVv3UUh+mMT5RHxiRtOnlqvjhQtBq0VpmpCV/PwUdhOig4vkbqAcEc= x",

@@ -6,6 +6,7 @@ use nube_agent::config as agent;
 use nube_controller::api::join::token;
 use nube_controller::api::ssh_key as keys;
 use nube_controller::config as controller;
+use nube_types::{Mib, digest, label, port, text};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -42,8 +43,24 @@ pub fn join_token(bytes: &[u8]) {
     let _ = token::hash_of(&text, "");
 }
 
-/// An OpenSSH public key as a user imports it.
+/// The values of options.
+pub fn option(bytes: &[u8]) {
+    let text = text::decode(bytes).unwrap_or_default();
+    let _ = (
+        digest::parse(&text),
+        label::parse(&text),
+        port::parse_ranges(&text),
+    );
+    if let Ok(size) = Mib::parse(&text, Mib::GIB) {
+        assert_eq!(Mib::parse(&size.to_string(), Mib(1)), Ok(size));
+    }
+}
+
+/// A file of public keys as a user imports it, and a key as the controller takes it.
 pub fn ssh_key(bytes: &[u8]) {
+    for sent in nube_cli::probe::public_keys(bytes) {
+        assert!(!sent.chars().any(char::is_control), "{sent:?}");
+    }
     let Ok(key) = keys::parse(&text(bytes)) else {
         return;
     };

@@ -99,6 +99,11 @@ pub const ROOMS: &[Room] = &[
         must_not_reach: IMPURE,
     },
     Room {
+        package: "nube-image",
+        may_know: &["nube-types", "nube-proto", "nube-os", "nube-disk"],
+        must_not_reach: NO_REPLICA,
+    },
+    Room {
         // Asks the machine, and knows nothing of clouds.
         package: "nube-os",
         may_know: &[],
@@ -106,7 +111,7 @@ pub const ROOMS: &[Room] = &[
     },
     Room {
         package: "nube-tls",
-        may_know: &[],
+        may_know: &["nube-types"],
         must_not_reach: NO_REPLICA,
     },
     Room {
@@ -145,6 +150,7 @@ pub const ROOMS: &[Room] = &[
             "nube-proto",
             "nube-tls",
             "nube-os",
+            "nube-image",
             "nube-images",
             "nube-disk",
         ],

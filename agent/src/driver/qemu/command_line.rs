@@ -154,7 +154,8 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator) {
     // if the number equals the UUID, for EC2's metadata service.
     let serial = match (spec.metadata_only, spec.without_token) {
         (true, _) => uuid.clone(),
-        (_, true) => format!("ds=nocloud-net;s=http://{METADATA}/nocloud/"),
+        // Before 23.3, cloud-init derives the mode from the name instead of the URL.
+        (_, true) => format!("ds=nocloud;s=http://{METADATA}/nocloud/;dsmode=net"),
         _ => "ds=nocloud".to_owned(),
     };
     line.pair(

@@ -50,6 +50,10 @@ const CLEAR_LOOKS_MAX: u32 = 200;
 const COMPRESSION: u64 = 4;
 /// Longest wait for a QEMU without a processor to answer. It usually takes 70 ms.
 const GREETING_DEADLINE: Duration = Duration::from_secs(20);
+/// A guest agent starts some time after SSH. In a VM younger than this it may still come, and a
+/// copy waits for it: without it, freshly written files are missing.
+const AGENT_START_MAX: Duration = Duration::from_secs(180);
+const AGENT_WAIT_MAX: Duration = Duration::from_secs(20);
 
 pub(super) fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("copy disk", error)
@@ -84,9 +88,12 @@ impl QemuDriver {
             Some(live) if live.is_running() => {
                 let control = live.control().await.map_err(fault)?;
                 let agent = live.guest_agent();
+                let wait = AGENT_START_MAX
+                    .saturating_sub(live.run.age())
+                    .min(AGENT_WAIT_MAX);
                 // The guest may be stopped or removed meanwhile: that ends the job.
                 drop(slot);
-                let is_there = guest_agent::is_there(&control, Duration::ZERO).await;
+                let is_there = guest_agent::is_there(&control, wait).await;
                 let agent = is_there.is_ok().then_some(agent);
                 let guest = agent.map(|agent| (agent, rest::mark_of(directory.path())));
                 copy(&control, &file, guest).await?

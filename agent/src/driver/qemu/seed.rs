@@ -152,6 +152,8 @@ pub(crate) fn cloud_meta_data(spec: &GuestSpec) -> String {
     text
 }
 
+/// `gateway4` and `gateway6` are deprecated, but `routes` does not work in cloud-init 22.4: it
+/// turns `::/0` into `::/64`, and with ifupdown it sets no route unless net-tools is installed.
 pub(crate) fn cloud_network(port: &PortSpec) -> String {
     let mut addresses = format!("\"{}/{}\"", port.address, port.prefix_length);
     let mut gateways = format!("    gateway4: \"{}\"\n", port.gateway);

@@ -40,8 +40,9 @@ fn certificate(name: &str, path: &Path, now: i64) -> Check {
         let todo = format!("put the cluster's PEM file at `{shown}`");
         Check::fail(AREA, name, why, todo)
     };
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
+    let text = std::fs::read(path).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+    let bytes = match text {
+        Ok(text) => text.into_bytes(),
         Err(error) => return unreadable(format!("`{shown}`: {error}")),
     };
     match validity(&bytes) {

@@ -5,13 +5,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nube_image::export::{self, Target};
+use nube_image::{Format, Meter, Scratch};
 use nube_proto::v1::image_service_client::ImageServiceClient;
-use nube_proto::v1::{DiskFormat, DownloadImageRequest, Firmware, Image};
-use sha2::{Digest, Sha256};
+use nube_proto::v1::{DiskFormat, DownloadImageRequest, Image};
 
-use super::convert::Job;
-use super::disk::Scratch;
-use super::ova;
 use crate::args::image::ExportFormat;
 use crate::client::Client;
 use crate::error::{Context, Error, Exit, Result};
@@ -51,24 +49,17 @@ pub async fn run(
     if image.kernel.is_some() {
         progress.say("its kernel is kept beside the disk: elsewhere the disk must start by itself");
     }
-    let shown = file.clone();
-    let work = move || {
-        // Beside its place, so that it gets its name in one step.
-        let place = std::path::absolute(&file).context("the file's place")?;
-        let place = place.parent().unwrap_or(&place);
-        let made = tempfile::Builder::new()
-            .prefix(".export-")
-            .tempdir_in(place);
-        let made = made.context(format!("`{}`", place.display()))?;
-        let whole = made.path().join("disk");
-        convert(&image, &stored, format, &whole, &progress)?;
-        std::fs::rename(&whole, &file).context(format!("`{}`", file.display()))?;
-        progress.say(&format!("{}: written", file.display()));
-        drop(scratch);
-        Ok::<_, Error>(())
+    let target = match format {
+        ExportFormat::Qcow2 => Target::Disk(Format::Qcow2),
+        ExportFormat::Raw => Target::Disk(Format::Raw),
+        ExportFormat::Vmdk => Target::Disk(Format::Vmdk),
+        ExportFormat::Vdi => Target::Disk(Format::Vdi),
+        ExportFormat::Vhd => Target::Disk(Format::Vhd),
+        ExportFormat::Ova => Target::Ova,
     };
-    let done = tokio::task::spawn_blocking(work).await;
-    done.context(format!("`{}`", shown.display()))?
+    tokio::task::block_in_place(|| export::write(&image, &stored, target, &file, &progress))?;
+    progress.say(&format!("{}: written", file.display()));
+    Ok(())
 }
 
 fn of_name(file: &Path) -> Option<ExportFormat> {
@@ -86,11 +77,11 @@ fn of_name(file: &Path) -> Option<ExportFormat> {
 /// Fetches the stored file; another controller goes on where one fell silent.
 async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress) -> Result<()> {
     let blob = image.disk.clone().unwrap_or_default();
-    let bar = progress.bytes("download", blob.size_bytes);
+    let meter = &progress.bytes("download", blob.size_bytes);
     let file = std::sync::Mutex::new((File::create(to).context("create a file")?, 0_u64));
     let file = std::sync::Arc::new(file);
     let fetch = |channel| {
-        let (file, bar, id) = (file.clone(), bar.clone(), image.id.clone());
+        let (file, id) = (file.clone(), image.id.clone());
         async move {
             let here = || {
                 file.lock()
@@ -108,74 +99,15 @@ async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress
                 let written = here.0.write_all(&chunk.data);
                 written.map_err(|error| tonic::Status::aborted(error.to_string()))?;
                 here.1 += chunk.data.len() as u64;
-                if let Some(bar) = &bar {
-                    bar.set_position(here.1);
-                }
+                meter.set(here.1);
             }
             Ok(tonic::Response::new(()))
         }
     };
-    let done = client.call_slow("download", DOWNLOAD_MAX, fetch).await;
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
-    done?;
-    let to = to.to_owned();
-    let check = tokio::task::spawn_blocking(move || super::manifest::digest(&to));
-    let (sha256, size) = check.await.context("check")??;
+    client.call_slow("download", DOWNLOAD_MAX, fetch).await?;
+    let (sha256, size) = tokio::task::block_in_place(|| nube_image::digest(to))?;
     match (sha256, size) == (blob.sha256, blob.size_bytes) {
         true => Ok(()),
         false => Err(Error::failed("what came is not what was registered").hint("try again")),
     }
-}
-
-fn convert(
-    image: &Image,
-    stored: &Path,
-    format: ExportFormat,
-    to: &Path,
-    progress: &Progress,
-) -> Result<()> {
-    let driver = match image.disk_format() {
-        DiskFormat::Raw => "raw",
-        _ => "qcow2",
-    };
-    let (output, options): (&str, &[&str]) = match format {
-        ExportFormat::Qcow2 => ("qcow2", &["-c", "-o", "compression_type=zlib"]),
-        ExportFormat::Raw => ("raw", &[]),
-        ExportFormat::Vmdk => ("vmdk", &[]),
-        ExportFormat::Vdi => ("vdi", &[]),
-        // Without it the disk is cut into whole cylinders, and grows.
-        ExportFormat::Vhd => ("vpc", &["-o", "force_size=on"]),
-        ExportFormat::Ova => ("vmdk", &["-o", "subformat=streamOptimized"]),
-    };
-    let from = format!(
-        r#"json:{{"driver":"{driver}","file":{{"driver":"file","filename":"/proc/self/fd/0"}}}}"#
-    );
-    let mut arguments = vec!["convert", "-p", "-O", output];
-    arguments.extend(options);
-    arguments.push(&from);
-    let source = File::open(stored).context("open the disk")?;
-    let bytes = image.virtual_size_bytes;
-    let job = Job {
-        what: "writing",
-        arguments: &arguments,
-        input: Some(&source),
-        file_bytes: bytes + bytes / 8 + (64 << 20),
-        disk_bytes: bytes,
-        space_bytes: u64::MAX,
-    };
-    if format != ExportFormat::Ova {
-        return job.run(to, progress);
-    }
-    let disk = to.with_extension("vmdk");
-    job.run(&disk, progress)?;
-    let uefi = image.firmware() == Firmware::Uefi;
-    ova::write(&image.name, uefi, bytes, image.memory_mib_min, &disk, to)
-}
-
-/// The digest of bytes in memory, as manifests write it.
-pub(super) fn hex_digest(bytes: &[u8]) -> String {
-    let digest = Sha256::digest(bytes);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,73 +1,119 @@
 //! `image import`: check here, send what is missing, register.
 
-use std::path::{Path, PathBuf};
+mod options;
+
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nube_image::Meter as _;
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
-    Datasource, Firmware, Image, RegisterImageRequest, UploadBlobRequest, UploadBlobResponse,
-    upload_blob_request,
+    Datasource, Firmware, Image, PreviewImageRequest, RegisterImageRequest, UploadBlobRequest,
+    UploadBlobResponse, UserDataSupport, upload_blob_request,
 };
 use nube_types::limits::CHUNK_BYTES;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
+use tokio::task::block_in_place;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::manifest::{Checked, MANIFEST, Manifest};
-use super::{disk, layers};
 use crate::args::image::ImportOptions;
 use crate::client::Client;
 use crate::commands::App;
-use crate::error::{Context, Error, Exit, Result};
-use crate::output::progress::Progress;
+use crate::error::{Error, Exit, Result};
+use crate::output::progress::{Meter, Progress, warn};
 
+/// A dry run needs no cloud, and does not wait long for one.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(5);
 /// Chunks read ahead of the network.
 const QUEUE: usize = 4;
 /// A slow link may take this long for one file; dead ones are noticed by pings.
 const UPLOAD_MAX: Duration = Duration::from_secs(6 * 3600);
 
-/// Imports a directory as it is, and makes an image of everything else. Returns what
-/// is registered, also when it was there already.
-pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Result<Image> {
-    let version = options.version.take();
-    let progress = Arc::new(Progress::new());
-    let dir = PathBuf::from(&source);
-    if dir.is_dir() && !layers::is_layout(&dir) {
-        options.refuse_for_directories()?;
-        let manifest = Manifest::read(&dir)?;
-        let mut wanted = manifest.image(options.name)?;
-        wanted.version = version.unwrap_or(wanted.version);
-        // Hashing a large disk takes seconds: not on a thread that must answer.
-        let files = blocking(move || manifest.check_files(&dir)).await?;
-        if options.dry_run {
-            return Ok(wanted);
-        }
-        return send(&app.client()?, wanted, &files, &progress).await;
-    }
+/// Imports a directory with `image.json` as it is, and makes an image of everything else.
+/// Returns what is registered, also when it was there already.
+pub async fn run(app: &App, source: String, options: ImportOptions) -> Result<Image> {
+    options.check()?;
     // Before minutes of work: is there a cloud to send the result to?
-    let client = match options.dry_run {
-        true => None,
-        false => Some(app.client()?),
+    let client = match app.client() {
+        Err(error) if !options.dry_run => return Err(error),
+        client => client.ok(),
     };
-    let shared = Arc::clone(&progress);
-    let mut prepared = blocking(move || disk::prepare(&source, &options, &shared)).await?;
-    if let Some(version) = version {
-        prepared.image.version = version;
-    }
-    let Some(client) = client else {
-        return Ok(prepared.image);
+    let progress = Progress::new();
+    let dir = Path::new(&source);
+    let (mut image, files, prepared) = if dir.join(MANIFEST).is_file() {
+        options.refuse_for_manifests()?;
+        let manifest = Manifest::read(dir)?;
+        let image = manifest.image(options.name.clone())?;
+        (image, block_in_place(|| manifest.check_files(dir))?, None)
+    } else {
+        let pipeline = options.for_pipeline(&source)?;
+        let prepared = block_in_place(|| nube_image::prepare(&source, &pipeline, &progress))?;
+        let file = Checked {
+            what: "disk",
+            path: prepared.path.clone(),
+            blob: prepared.image.disk.clone().unwrap_or_default(),
+        };
+        (prepared.image.clone(), vec![file], Some(prepared))
     };
-    let files = std::slice::from_ref(&prepared.file);
-    let sent = send(&client, prepared.image, files, &progress).await;
-    match (&sent, prepared.download) {
-        (Err(_), Some(download)) => download.keep(),
-        (Ok(_), Some(download)) => download.forget(),
-        (_, None) => {}
+    image.version = options.version.unwrap_or(image.version);
+    let done = match (nube_proto::image::check(&image), client, options.dry_run) {
+        (Err((field, rule)), ..) => Err(Error::failed(format!("the image's {field}: {rule}"))),
+        (Ok(()), Some(client), false) => send(&client, image, &files, &progress).await,
+        (Ok(()), Some(client), true) => rehearse(&client, image).await,
+        (Ok(()), None, _) => Ok(image),
+    };
+    // After a dry run or a failure, the layers of a registry's image stay for the real import.
+    if let Some(prepared) = prepared.filter(|_| !options.dry_run) {
+        prepared.finish(done.is_ok());
     }
-    sent
+    done.inspect(warn_of_host_key)
+}
+
+/// cloud-init's EC2 datasource reads no vendor data, which is how the host key is delivered.
+fn warn_of_host_key(image: &Image) {
+    let is_ours = image.user_data_support() == UserDataSupport::Scripts;
+    if image.datasource() == Datasource::Ec2 && !is_ours {
+        warn(
+            "with --datasource ec2 cloud-init makes its own SSH host key, which `cloudctl ssh` \
+             refuses; leave the option out unless the image cannot read NoCloud",
+        );
+    }
+}
+
+async fn rehearse(client: &Client, image: Image) -> Result<Image> {
+    let checked = tokio::time::timeout(DRY_RUN_WAIT, preview(client, &image)).await;
+    match checked {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) if error.exit() != Exit::Unavailable => return Err(error),
+        _ => warn("the cloud does not answer: name and quota were not checked"),
+    }
+    Ok(image)
+}
+
+/// Refuses what the cloud would refuse after the upload. Returns the image if it is there.
+async fn preview(client: &Client, wanted: &Image) -> Result<Option<Image>> {
+    if let Some(there) = existing(client, wanted).await? {
+        return Ok(Some(there));
+    }
+    let preview = |channel| {
+        let image = Some(wanted.clone());
+        async move {
+            let mut service = ImageServiceClient::new(channel);
+            match service.preview_image(PreviewImageRequest { image }).await {
+                // An older controller checks only when it registers.
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Ok(tonic::Response::new(Default::default()))
+                }
+                answer => answer,
+            }
+        }
+    };
+    client.call("import image", preview).await.map(|_| None)
 }
 
 /// An image of the same system for containers, which a directory may have below it. It gets a
@@ -82,12 +128,6 @@ pub fn for_containers(source: &str, options: &ImportOptions) -> Option<(String, 
     Some((inside.to_str()?.to_owned(), options))
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.context("check")?
-}
-
 /// Sends what the cloud lacks, and registers.
 async fn send(
     client: &Client,
@@ -95,7 +135,7 @@ async fn send(
     files: &[Checked],
     progress: &Progress,
 ) -> Result<Image> {
-    let there = existing(client, &wanted).await?;
+    let there = preview(client, &wanted).await?;
     // Also for an image that is there: after a restore its files may not be.
     for file in files {
         let answer = upload(client, file, progress).await?;
@@ -163,6 +203,11 @@ fn same_content(there: &Image, wanted: &Image) -> bool {
     there.stored_mib = wanted.stored_mib;
     there.price_nanos_per_month = wanted.price_nanos_per_month;
     there.public = wanted.public;
+    // An earlier release stored no hints, and the minimum includes the disk's own size.
+    there.default_memory_mib = wanted.default_memory_mib;
+    there.default_vcpus = wanted.default_vcpus;
+    there.user_data_support = wanted.user_data_support;
+    there.disk_mib_min = wanted.disk_mib_min;
     there.shared_with.clone_from(&wanted.shared_with);
     // A controller from before firmware says none, and means the BIOS.
     if there.firmware() == Firmware::Unspecified {
@@ -180,25 +225,21 @@ async fn upload(
     file: &Checked,
     progress: &Progress,
 ) -> Result<UploadBlobResponse> {
-    let bar = progress.bytes(file.what, file.blob.size_bytes);
+    let meter = Arc::new(progress.bytes(file.what, file.blob.size_bytes));
     let send = |channel| {
         // A fresh stream for each attempt: it always begins at the first byte.
-        let stream = chunks(file.clone(), bar.clone());
+        let stream = chunks(file.clone(), Arc::clone(&meter));
         async move { ImageServiceClient::new(channel).upload_blob(stream).await }
     };
-    let answer = client.call_slow("upload", UPLOAD_MAX, send).await;
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
-    answer
+    client.call_slow("upload", UPLOAD_MAX, send).await
 }
 
-fn chunks(file: Checked, bar: Option<indicatif::ProgressBar>) -> ReceiverStream<UploadBlobRequest> {
+fn chunks(file: Checked, meter: Arc<Meter>) -> ReceiverStream<UploadBlobRequest> {
     let (sender, queue) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         // The receiver's end means that the server wants no more; a read error
         // ends the stream early, and the server misses bytes and says so.
-        if let Err(error) = feed(&file, &sender, bar).await {
+        if let Err(error) = feed(&file, &sender, &meter).await {
             eprintln!("{}: {}", file.what, error.message());
         }
     });
@@ -208,7 +249,7 @@ fn chunks(file: Checked, bar: Option<indicatif::ProgressBar>) -> ReceiverStream<
 async fn feed(
     file: &Checked,
     sender: &mpsc::Sender<UploadBlobRequest>,
-    bar: Option<indicatif::ProgressBar>,
+    meter: &Meter,
 ) -> std::result::Result<(), Status> {
     let message = |message| UploadBlobRequest {
         message: Some(message),
@@ -219,10 +260,7 @@ async fn feed(
     }
     let broken = |error: std::io::Error| Status::data_loss(error.to_string());
     let mut source = tokio::fs::File::open(&file.path).await.map_err(broken)?;
-    if let Some(bar) = &bar {
-        bar.set_position(0);
-    }
-    let mut buffer = vec![0; CHUNK_BYTES];
+    let (mut buffer, mut sent) = (vec![0; CHUNK_BYTES], 0);
     loop {
         let len = source.read(&mut buffer).await.map_err(broken)?;
         if len == 0 {
@@ -233,9 +271,8 @@ async fn feed(
         if sender.send(data).await.is_err() {
             return Ok(());
         }
-        if let Some(bar) = &bar {
-            bar.inc(len as u64);
-        }
+        sent += len as u64;
+        meter.set(sent);
     }
 }
 
@@ -284,7 +321,9 @@ mod test {
             path,
             blob: Default::default(),
         };
-        let messages: Vec<_> = chunks(file, None).collect().await;
+        let messages: Vec<_> = chunks(file, Arc::new(Progress::new().bytes("disk", 0)))
+            .collect()
+            .await;
         let sizes = messages.iter().map(|m| match &m.message {
             Some(upload_blob_request::Message::Data(data)) => data.len(),
             _ => 0,

@@ -1,17 +1,12 @@
 //! `image.json`: what a directory says of its image, and whether that is true.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use nube_proto::v1::{Blob, Datasource, DiskFormat, Firmware, Image};
+use nube_proto::v1::{Blob, Datasource, DiskFormat, Firmware, Image, UserDataSupport};
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
 use crate::error::{Context, Error, Result};
 
-/// A manifest is a page of text.
-const MANIFEST_BYTES_MAX: u64 = 256 * 1024;
 /// Its name in the directory.
 pub const MANIFEST: &str = "image.json";
 
@@ -29,6 +24,7 @@ pub struct Manifest {
     /// What starts the disk when no kernel is beside it.
     #[serde(default)]
     firmware: Start,
+    user_data: Option<UserData>,
     kernel: Option<Entry>,
     initrd: Option<Entry>,
     disk: Disk,
@@ -60,6 +56,14 @@ enum Start {
     Uefi,
 }
 
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum UserData {
+    None,
+    Scripts,
+    CloudInit,
+}
+
 #[derive(Debug, Deserialize)]
 struct Entry {
     file: String,
@@ -89,15 +93,7 @@ impl Manifest {
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(MANIFEST);
         let name = format!("`{}`", path.display());
-        let mut text = String::new();
-        File::open(&path)
-            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text))
-            .map_err(|error| {
-                Error::failed(format!("{name}: {error}")).hint(
-                    "an image is a directory; `cloudctl image build micro` builds and imports one",
-                )
-            })?;
-        serde_json::from_str(&text).context(name)
+        serde_json::from_str(&crate::files::read_text(&path)?).context(name)
     }
 
     /// The image to register, without what the cloud decides.
@@ -134,6 +130,13 @@ impl Manifest {
             firmware: match self.firmware {
                 Start::Bios => Firmware::Bios,
                 Start::Uefi => Firmware::Uefi,
+            }
+            .into(),
+            user_data_support: match self.user_data {
+                None => UserDataSupport::Unspecified,
+                Some(UserData::None) => UserDataSupport::None,
+                Some(UserData::Scripts) => UserDataSupport::Scripts,
+                Some(UserData::CloudInit) => UserDataSupport::CloudInit,
             }
             .into(),
             ..Image::default()
@@ -175,7 +178,7 @@ impl Entry {
         if !kind.is_file() {
             return Err(Error::failed(format!("{name} is not a regular file")));
         }
-        let (sha256, size_bytes) = digest(&path)?;
+        let (sha256, size_bytes) = nube_image::digest(&path)?;
         if size_bytes != self.size_bytes || sha256 != self.sha256 {
             return Err(Error::failed(format!("{name} is not what image.json says"))
                 .detail(format!(
@@ -193,19 +196,6 @@ impl Entry {
     }
 }
 
-pub(super) fn digest(path: &Path) -> Result<(String, u64)> {
-    let name = format!("`{}`", path.display());
-    let mut file = File::open(path).context(&name)?;
-    let mut hasher = Sha256::new();
-    let size = std::io::copy(&mut file, &mut hasher).context(&name)?;
-    let hex = hasher
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    Ok((hex, size))
-}
-
 #[cfg(test)]
 pub mod test {
     use super::*;
@@ -217,7 +207,7 @@ pub mod test {
             std::fs::write(dir.path().join(file), file).expect("written");
         }
         let entry = |file: &str| {
-            let (sha256, size) = digest(&dir.path().join(file)).expect("hashed");
+            let (sha256, size) = nube_image::digest(&dir.path().join(file)).expect("hashed");
             format!("\"file\":\"{file}\",\"sha256\":\"{sha256}\",\"size_bytes\":{size}")
         };
         let text = format!(

@@ -18,15 +18,14 @@ impl Token {
     /// From the argument, or from standard input for `-`.
     pub fn read(argument: &str) -> Result<Self> {
         let text = match argument {
-            "-" => {
-                let bytes = files::read_argument(std::path::Path::new("-"))?;
-                String::from_utf8_lossy(&bytes).into_owned()
-            }
+            "-" => files::read_text(std::path::Path::new("-"))?,
             text => text.to_owned(),
         };
-        Self::parse(text.trim()).ok_or_else(|| {
-            Error::usage("--token: `nubejoin1.FINGERPRINT.SECRET`, whole and on one line")
-        })
+        nube_types::text::only_line(&text)
+            .and_then(Self::parse)
+            .ok_or_else(|| {
+                Error::usage("--token: `nubejoin1.FINGERPRINT.SECRET`, whole and on one line")
+            })
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -1,7 +1,7 @@
 //! Images as messages: for hosts, for their owner, and for those who may launch from them.
 
 use nube_proto::v1;
-use nube_state::image::ExposedPort;
+use nube_state::image::{ExposedPort, UserDataSupport};
 use nube_state::security_group::Protocol;
 use nube_state::{self as state, State};
 use nube_types::ProjectId;
@@ -46,6 +46,13 @@ pub fn image(image: &state::Image) -> v1::Image {
         state::Firmware::Bios => v1::Firmware::Bios,
         state::Firmware::Uefi => v1::Firmware::Uefi,
     };
+    let hints = spec.hints.unwrap_or_default();
+    let user_data_support = match hints.user_data {
+        None => v1::UserDataSupport::Unspecified,
+        Some(UserDataSupport::None) => v1::UserDataSupport::None,
+        Some(UserDataSupport::Scripts) => v1::UserDataSupport::Scripts,
+        Some(UserDataSupport::CloudInit) => v1::UserDataSupport::CloudInit,
+    };
     v1::Image {
         id: image.id.to_string(),
         project_id: spec.project.to_string(),
@@ -69,6 +76,9 @@ pub fn image(image: &state::Image) -> v1::Image {
         exposed_ports: spec.exposed_ports.iter().map(exposed_port).collect(),
         disk_use: disk_use(spec.disk_use).into(),
         stored_mib: image.stored().0,
+        default_memory_mib: hints.memory.0,
+        default_vcpus: hints.vcpus,
+        user_data_support: user_data_support.into(),
         ..v1::Image::default()
     }
 }
@@ -127,6 +137,9 @@ pub fn image_for(state: &State, of: &state::Image, project: ProjectId) -> v1::Im
         firmware: all.firmware,
         exposed_ports: all.exposed_ports,
         stored_mib: all.stored_mib,
+        default_memory_mib: all.default_memory_mib,
+        default_vcpus: all.default_vcpus,
+        user_data_support: all.user_data_support,
         offered_by: owner(state, of),
         public: of.public,
         ..v1::Image::default()

@@ -29,7 +29,11 @@ pub(super) async fn create(
     change: &Change<v1::CreateImageRequest>,
 ) -> Result<Done, Status> {
     let name = field::name("name", &change.name)?;
-    let version = field::printable("version", &change.version, super::VERSION_BYTES_MAX)?;
+    let version = field::printable(
+        "version",
+        &change.version,
+        nube_proto::image::VERSION_BYTES_MAX,
+    )?;
     // Before a disk is copied in vain.
     if let Some(done) = mutate::remembered(cell, change, permit).await? {
         return Ok(done);

@@ -53,5 +53,5 @@ pub(super) async fn read_newest(cell: &Cell, image: &str) -> Result<(), Status> 
 
 /// The reference means one version, now and later.
 pub(super) fn names_version(image: &str) -> bool {
-    image.contains('@') || image.parse::<ImageId>().is_ok()
+    resolve::image_reference(image).contains('@') || image.parse::<ImageId>().is_ok()
 }

@@ -6,7 +6,7 @@ use nube_state::{Image, State, image};
 use nube_types::{ImageId, ProjectId};
 use tonic::Status;
 
-use crate::api::{resolve, status};
+use crate::api::{field, resolve, status};
 
 /// The image that a launch means.
 ///
@@ -25,9 +25,11 @@ pub fn image<'a>(
         Ok(v1::InstanceKind::Container) => Some(true),
         _ => return Err(status::invalid("kind", "machine or container")),
     };
-    let size = state.instance_types.get(&request.instance_type);
+    let size = state
+        .instance_types
+        .get(&field::instance_type(&request.instance_type));
     let wanted = asked.unwrap_or_else(|| size.is_some_and(|size| size.for_containers));
-    let fitting = image::candidates(state, project, named)
+    let fitting = image::candidates(state, project, &resolve::image_reference(named))
         .into_iter()
         .filter(|image| image.is_for_containers() == wanted)
         .max_by_key(|image| (image.spec.project == project, image.edition));

@@ -89,6 +89,7 @@ impl Cell {
             clones_of: None,
             firmware: Firmware::Bios,
             exposed_ports: Vec::new(),
+            hints: None,
             disk_use: DiskUse::Unknown,
         }));
         cell.done(Command::RegisterNode(facts(LOST, "a")));

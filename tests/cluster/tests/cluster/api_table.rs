@@ -33,7 +33,7 @@ ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertif
 ClusterService: TransferLeadership o
 EventService: ListEvents v
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
-ImageService: RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
+ImageService: PreviewImage m, RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
 InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstance v
 InstanceService: Exec m, LaunchInstances m
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
@@ -368,7 +368,7 @@ const SEARCHED: [&str; 2] = ["resource", "actor"];
 
 /// Fields for which the largest number or a strange text is a legal wish, each
 /// with why.
-const LEGAL: [(&str, &str); 8] = [
+const LEGAL: [(&str, &str); 9] = [
     // No limit.
     ("SetProjectQuotaRequest", "quota"),
     ("CreateProjectRequest", "quota"),
@@ -376,6 +376,7 @@ const LEGAL: [(&str, &str); 8] = [
     ("ReadSerialLogRequest", "bytes_max"),
     // Output fields of a record are ignored.
     ("RegisterImageRequest", "image"),
+    ("PreviewImageRequest", "image"),
     // A set of labels is judged as a whole; see the value rows of `remove`.
     ("LaunchInstancesRequest", "labels"),
     ("SetNodeLabelsRequest", "labels"),
@@ -394,7 +395,7 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
             "request_id": request_id, "name": "spoilt", "public_key": "ssh-ed25519 AAAA"
         }),
         "SshKeyService/GenerateSshKey" => {
-            serde_json::json!({"request_id": request_id, "name": "theirs.not.legal"})
+            serde_json::json!({"request_id": request_id, "name": "theirs/not/legal"})
         }
         "InstanceService/LaunchInstances" | "InstanceService/PreviewLaunch" => serde_json::json!({
             "request_id": request_id, "name": "spoilt", "image": nowhere

@@ -6,6 +6,7 @@ mod backup;
 mod greedy;
 mod image_bucket;
 mod image_files;
+mod inputs;
 mod leader_kills;
 mod membership;
 mod partitions;

@@ -285,6 +285,11 @@ fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
         clones_of: None,
         firmware: Firmware::Bios,
         exposed_ports: Vec::new(),
+        hints: random.random_bool(0.5).then_some(nube_state::image::Hints {
+            memory: Mib(512),
+            vcpus: 2,
+            user_data: Some(nube_state::image::UserDataSupport::CloudInit),
+        }),
         disk_use: DiskUse::Unknown,
     })
 }

@@ -1,0 +1,161 @@
+//! Reads user-data, and predicts what a guest will not do with it.
+
+use std::path::Path;
+
+use nube_proto::v1::{DiskFormat, Image, UserDataSupport};
+use nube_types::text;
+use serde_yaml_ng::Value;
+
+use crate::error::Result;
+use crate::files;
+
+const CLOUD_CONFIG: &str = "#cloud-config";
+/// How cloud-init's other formats start, in lower case.
+const CLOUD_INIT: [&str; 6] = [
+    "#cloud-",
+    "#include",
+    "#part-handler",
+    "## template:",
+    "content-type:",
+    "mime-version:",
+];
+
+pub fn read(file: &Path) -> Result<Vec<u8>> {
+    Ok(normalize(files::read_argument(file)?))
+}
+
+/// Removes what editors add and guests trip over. Other data, such as gzip, stays as it is.
+fn normalize(bytes: Vec<u8>) -> Vec<u8> {
+    let Ok(text) = text::decode_only(&bytes) else {
+        return bytes;
+    };
+    let text = text.trim_start();
+    let first_line = text.split_inclusive('\n').next().unwrap_or_default();
+    if !text.starts_with("#!") && !is_for_cloud_init(text) {
+        return bytes;
+    }
+    // A script with LF line ends may need the CRs that it has.
+    match first_line.ends_with("\r\n") {
+        true => text.replace("\r\n", "\n").into_bytes(),
+        false => text.into(),
+    }
+}
+
+fn is_for_cloud_init(text: &str) -> bool {
+    let start: String = text.chars().take(20).collect();
+    let start = start.to_ascii_lowercase();
+    CLOUD_INIT.iter().any(|known| start.starts_with(known))
+}
+
+/// Why the guest will not run it as its author expects.
+pub fn warning(user_data: &[u8], image: &Image) -> Option<String> {
+    let name = &image.name;
+    if user_data.is_empty() || image.disk_format() == DiskFormat::Application {
+        return None;
+    }
+    let is_script = user_data.starts_with(b"#!");
+    let text = String::from_utf8_lossy(user_data);
+    match image.user_data_support() {
+        UserDataSupport::None => Some(format!(
+            "no cloud-init was found in `{name}`: user-data runs only if another program reads it"
+        )),
+        _ if is_script => None,
+        UserDataSupport::Scripts => Some(format!(
+            "`{name}` runs only scripts that start with `#!`: this user-data will be ignored"
+        )),
+        _ if text.lines().next().map(str::trim_end) == Some(CLOUD_CONFIG) => {
+            cloud_config_warning(&text, &image.user)
+        }
+        _ if is_for_cloud_init(&text) || user_data.starts_with(b"\x1f\x8b") => None,
+        _ => Some(format!(
+            "user-data starts with neither `#!` nor `{CLOUD_CONFIG}`: cloud-init will ignore it"
+        )),
+    }
+}
+
+fn cloud_config_warning(text: &str, user: &str) -> Option<String> {
+    let config = match serde_yaml_ng::from_str::<Value>(text) {
+        Ok(config @ (Value::Mapping(_) | Value::Null)) => config,
+        Ok(_) => return Some("user-data is not a YAML mapping: cloud-init will ignore it".into()),
+        // cloud-init accepts these, and keeps the last value.
+        Err(error) if error.to_string().contains("duplicate entry") => {
+            return Some(format!("user-data: {error}; only the last one counts"));
+        }
+        Err(error) => {
+            return Some(format!(
+                "user-data is not valid YAML and will not run: {error}"
+            ));
+        }
+    };
+    let users = config.get("users")?.as_sequence()?;
+    let is_default = |entry: &Value| entry.as_str() == Some("default");
+    // cloud-init gives root the keys itself.
+    (user != "root" && !users.iter().any(is_default)).then(|| {
+        format!(
+            "`users` in user-data lacks `default`, so `{user}` gets no SSH key: add `- default`, \
+             or log in with `cloudctl ssh -l USER`"
+        )
+    })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn editors_leave_no_trace_and_data_is_untouched() {
+        let utf16: Vec<u8> = "\u{feff}#!/bin/sh\r\nid\r\n"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for (saved, sent) in [
+            (&utf16[..], &b"#!/bin/sh\nid\n"[..]),
+            (
+                b"\xef\xbb\xbf\n#cloud-config\r\na: 1\r\n",
+                b"#cloud-config\na: 1\n",
+            ),
+            (
+                b"#!/bin/sh\ncat <<E\nGET /\r\nE\n",
+                b"#!/bin/sh\ncat <<E\nGET /\r\nE\n",
+            ),
+            (b"\x1f\x8b\r\n", b"\x1f\x8b\r\n"),
+            (b" own format\r\n", b" own format\r\n"),
+        ] {
+            assert_eq!(normalize(saved.to_vec()), sent);
+        }
+    }
+
+    #[test]
+    fn what_will_not_run_is_predicted() {
+        use UserDataSupport::{CloudInit, None as Nothing, Scripts, Unspecified};
+        for (support, user_data, expected) in [
+            (Scripts, "#!/bin/sh\n", ""),
+            (Scripts, "#cloud-config\n", "runs only scripts"),
+            (Nothing, "#!/bin/sh\n", "no cloud-init"),
+            (CloudInit, "#cloud-config\nusers: [default, ann]\n", ""),
+            (CloudInit, "#cloud-config-archive\n- a\n", ""),
+            (
+                CloudInit,
+                "#cloud-config\nusers:\n- name: ann\n",
+                "`debian` gets no SSH key",
+            ),
+            (CloudInit, "#cloud-config\nruncmd:\n\t- id\n", "line 3"),
+            (CloudInit, "#cloud-config\n- id\n", "not a YAML mapping"),
+            (
+                CloudInit,
+                "#cloud-config\na: 1\na: 2\n",
+                "only the last one",
+            ),
+            (Unspecified, "# cloud-config\na: 1\n", "starts with neither"),
+        ] {
+            let image = Image {
+                user: "debian".to_owned(),
+                user_data_support: support.into(),
+                ..Image::default()
+            };
+            let found = warning(user_data.as_bytes(), &image).unwrap_or_default();
+            assert!(found.contains(expected), "{user_data}: {found}");
+            assert_eq!(found.is_empty(), expected.is_empty(), "{found}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! How an instance's user-data ran, read from its console log. Nube's own images and cloud-init
+//! report there, so this needs no guest agent and nothing in the Raft log.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use nube_proto::v1::{ReadSerialLogRequest, UserDataState};
+use nube_types::ProjectId;
+use nube_types::limits::SERIAL_RING_BYTES;
+use tonic::Status;
+
+use super::serial;
+use crate::cell::Cell;
+
+const DEADLINE: Duration = Duration::from_secs(2);
+
+pub async fn state(cell: &Cell, project: ProjectId, instance: &str) -> (UserDataState, String) {
+    let request = ReadSerialLogRequest {
+        instance: instance.to_owned(),
+        bytes_max: SERIAL_RING_BYTES,
+        follow: false,
+    };
+    let read = async {
+        let mut chunks = serial::log(cell, project, request).await?;
+        let mut log = Vec::new();
+        while let Some(chunk) = chunks.try_next().await?
+            && (log.len() as u64) < SERIAL_RING_BYTES
+        {
+            log.extend_from_slice(&chunk.data);
+        }
+        Ok::<_, Status>(log)
+    };
+    let unknown = |why: &str| (UserDataState::Unknown, why.to_owned());
+    match tokio::time::timeout(DEADLINE, read).await {
+        // What remains may be of a later boot, in which user-data does not run.
+        Ok(Ok(log)) if log.len() as u64 >= SERIAL_RING_BYTES => {
+            unknown("the first boot is no longer in the log")
+        }
+        Ok(Ok(log)) => of_log(&String::from_utf8_lossy(&log)),
+        Ok(Err(_)) | Err(_) => unknown("its log cannot be read now"),
+    }
+}
+
+/// The guest controls the log, so only a number or a module's name is taken from it.
+fn of_log(log: &str) -> (UserDataState, String) {
+    use UserDataState::{Failed, Ignored, Running, Succeeded, Unknown};
+    let mut found = (Unknown, "the guest has reported nothing".to_owned());
+    for line in log.lines() {
+        let word_after = |marker: &str| {
+            let (_, rest) = line.split_once(marker)?;
+            let letters = rest
+                .chars()
+                .take_while(|it| it.is_ascii_alphanumeric() || "-_".contains(*it));
+            Some(letters.take(40).collect::<String>())
+        };
+        if let Some(status) = word_after("nube: user-data ended with status ") {
+            let state = if status == "0" { Succeeded } else { Failed };
+            return (state, format!("exit status {status}"));
+        } else if line.contains("nube: user-data ignored") {
+            return (Ignored, "this image runs only scripts".to_owned());
+        } else if line.contains("Unhandled non-multipart") && line.contains("userdata") {
+            return (
+                Ignored,
+                "cloud-init does not know its first line".to_owned(),
+            );
+        } else if line.contains("Failed loading yaml blob") {
+            return (Failed, "it is not valid YAML".to_owned());
+        } else if let Some(module) = word_after("[WARNING]: Running module ") {
+            return (Failed, format!("cloud-init's module {module} failed"));
+        } else if line.contains("Cloud-init v. ") && line.contains(" finished at ") {
+            return (Succeeded, "cloud-init finished".to_owned());
+        } else if line.contains("nube: user-data started") || line.contains("Cloud-init v. ") {
+            found = (Running, String::new());
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_first_boot_decides() {
+        use UserDataState::{Failed, Ignored, Running, Succeeded, Unknown};
+        let running = "[ 9.1] cloud-init[400]: Cloud-init v. 22.4.2 running 'init' at Fri\r\n";
+        let finished = "[ 30.1] cloud-init[500]: Cloud-init v. 22.4.2 finished at Fri\r\n";
+        let script = "util.py[WARNING]: Running module scripts-user (<module 'x'>) failed\r\n";
+        let unknown = "[WARNING]: Unhandled non-multipart (text/x-not-multipart) userdata: 'a'\n";
+        for (log, state, detail) in [
+            (vec!["login: "], Unknown, "the guest has reported nothing"),
+            (vec![running], Running, ""),
+            (
+                vec![running, finished, script],
+                Succeeded,
+                "cloud-init finished",
+            ),
+            (
+                vec![running, script, finished],
+                Failed,
+                "cloud-init's module scripts-user failed",
+            ),
+            (
+                vec![unknown, finished],
+                Ignored,
+                "cloud-init does not know its first line",
+            ),
+            (
+                vec!["nube: user-data ended with status 3\x1b[0m\r\n"],
+                Failed,
+                "exit status 3",
+            ),
+            (
+                vec!["nube: user-data ended with status 0\r\n"],
+                Succeeded,
+                "exit status 0",
+            ),
+        ] {
+            assert_eq!(of_log(&log.concat()), (state, detail.to_owned()));
+        }
+    }
+}

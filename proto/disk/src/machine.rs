@@ -1,0 +1,63 @@
+//! What an export's descriptor says about its VM, and the XML reading that descriptors share.
+
+use roxmltree::{Document, Node, ParsingOptions};
+
+use crate::Refused;
+use crate::boot::Firmware;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Machine {
+    pub firmware: Option<Firmware>,
+    pub memory_bytes: Option<u64>,
+    pub vcpus: Option<u32>,
+    /// Of the boot disk. It may be more than the disk file holds.
+    pub disk_bytes: Option<u64>,
+    /// In the descriptor's own spelling.
+    pub architecture: Option<String>,
+    /// The login user by the format's convention.
+    pub user: Option<&'static str>,
+    /// Disks besides the boot disk.
+    pub more_disks: usize,
+}
+
+/// Xen's metadata has about 20 nodes per field.
+const NODES_MAX: u32 = 500_000;
+
+/// Entities and document types are refused: they could make a small file expand without end.
+pub(crate) fn xml<'a>(kind: &'static str, text: &'a [u8]) -> Result<Document<'a>, Refused> {
+    let wrong = |what: String| Refused::Description(kind, what);
+    let text = std::str::from_utf8(text).map_err(|_| wrong("is not UTF-8".to_owned()))?;
+    let options = ParsingOptions {
+        allow_dtd: false,
+        nodes_limit: NODES_MAX,
+        ..ParsingOptions::default()
+    };
+    let document = Document::parse_with_options(text.trim_start_matches('\u{feff}'), options);
+    document.map_err(|error| wrong(format!("is no XML that is read: {error}")))
+}
+
+/// The elements of a name below `node`, whatever their namespace.
+pub(crate) fn all<'a, 'b>(node: Node<'a, 'b>, name: &str) -> impl Iterator<Item = Node<'a, 'b>> {
+    let all = node.descendants();
+    all.filter(move |node| node.tag_name().name() == name)
+}
+
+pub(crate) fn child<'a, 'b>(node: Node<'a, 'b>, name: &str) -> Option<Node<'a, 'b>> {
+    let mut children = node.children();
+    children.find(|child| child.tag_name().name() == name)
+}
+
+/// The value of an attribute, whatever its namespace.
+pub(crate) fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    let mut attributes = node.attributes();
+    Some(attributes.find(|found| found.name() == name)?.value())
+}
+
+/// `efi`, `EFI64`, `uefi` or `bios`.
+pub(crate) fn firmware(word: &str) -> Option<Firmware> {
+    match word.to_ascii_lowercase() {
+        word if word.contains("efi") => Some(Firmware::Uefi),
+        word if word == "bios" => Some(Firmware::Bios),
+        _ => None,
+    }
+}

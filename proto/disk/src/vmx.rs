@@ -1,0 +1,45 @@
+//! VMware's settings file (`.vmx`): lines of `key = "value"`, with keys in any case.
+
+use std::collections::BTreeMap;
+
+use crate::machine::{self, Machine};
+use crate::{Refused, architecture};
+
+/// The file of the boot disk, and the VM.
+pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
+    let text = String::from_utf8_lossy(text);
+    let lines = text.lines().filter_map(|line| line.split_once('='));
+    let entry = |(key, value): (&str, &str)| {
+        let value = value.trim().trim_matches('"').to_owned();
+        (key.trim().to_ascii_lowercase(), value)
+    };
+    let settings: BTreeMap<String, String> = lines.map(entry).collect();
+    let value = |key: &str| settings.get(key).map(String::as_str);
+    let mut disks: Vec<(&str, &str)> = Vec::new();
+    for (key, file) in &settings {
+        if let Some(drive) = key.strip_suffix(".filename")
+            && file.to_ascii_lowercase().ends_with(".vmdk")
+            && !value(&format!("{drive}.present"))
+                .is_some_and(|it| it.eq_ignore_ascii_case("false"))
+        {
+            disks.push((drive, file));
+        }
+    }
+    let order = value("bios.hddorder").and_then(|order| order.split(',').next());
+    let boot = disks.iter().find(|(drive, _)| Some(*drive) == order);
+    // VMware names the first disk after the VM, and later ones NAME_1 or NAME-0.
+    let disk = boot.or_else(|| disks.iter().min_by_key(|(_, file)| file.len()));
+    let none = || Refused::Description("VMX", "names no disk with a file".to_owned());
+    let (_, disk) = disk.ok_or_else(none)?;
+    let memory_mib = value("memsize").and_then(|mib| mib.parse::<u64>().ok());
+    let os = value("guestos").and_then(architecture::in_text);
+    let machine = Machine {
+        firmware: value("firmware").and_then(machine::firmware),
+        memory_bytes: memory_mib.and_then(|mib| mib.checked_mul(1 << 20)),
+        vcpus: value("numvcpus").and_then(|count| count.parse().ok()),
+        architecture: os.map(Into::into),
+        more_disks: disks.len() - 1,
+        ..Machine::default()
+    };
+    Ok(((*disk).to_owned(), machine))
+}

@@ -1,0 +1,70 @@
+//! `ova.xml` of an XVA: an XML-RPC value that lists XenAPI objects as `class`, `id` and
+//! `snapshot`, the record. A VBD attaches a disk (VDI) to a VM.
+
+use roxmltree::Node;
+
+use crate::Refused;
+use crate::machine::{self, Machine, child};
+
+/// The folder of the boot disk's blocks, such as `Ref:12`, and the VM.
+pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
+    let document = machine::xml("XVA", text)?;
+    let list = member(document.root_element(), "objects");
+    let list = list.and_then(|list| child(child(list, "array")?, "data"));
+    let objects = |class: &'static str| {
+        let all = list.into_iter().flat_map(|list| list.children());
+        let of_class = all.filter(move |object| field(*object, "class") == Some(class));
+        of_class.filter_map(|object| Some((field(object, "id")?, member(object, "snapshot")?)))
+    };
+    let no_disk = || Refused::Foreign {
+        what: "a Xen export (XVA) whose ova.xml lists no VM with a disk",
+        next: "export the VM again with `xe vm-export`, or its disk with `xe vdi-export format=vhd`",
+    };
+    let vm = objects("VM").min_by_key(|(_, vm)| is_set(*vm, "is_a_snapshot"));
+    let (id, vm) = vm.ok_or_else(no_disk)?;
+    let drives = objects("VBD").map(|(_, drive)| drive);
+    let drives =
+        drives.filter(|it| (field(*it, "VM"), field(*it, "type")) == (Some(id), Some("Disk")));
+    let drives: Vec<_> = drives.collect();
+    let order = |drive: &&Node<'_, '_>| {
+        let number = number(**drive, "userdevice");
+        (!is_set(**drive, "bootable"), number.unwrap_or(u64::MAX))
+    };
+    let wanted = drives
+        .iter()
+        .min_by_key(order)
+        .and_then(|it| field(*it, "VDI"));
+    let disk = objects("VDI").find(|(id, _)| Some(*id) == wanted);
+    let (folder, disk) = disk.ok_or_else(no_disk)?;
+    let firmware = member(vm, "HVM_boot_params").and_then(|it| field(it, "firmware"));
+    let machine = Machine {
+        firmware: firmware.and_then(machine::firmware),
+        memory_bytes: number(vm, "memory_static_max"),
+        vcpus: number(vm, "VCPUs_at_startup").and_then(|count| count.try_into().ok()),
+        disk_bytes: number(disk, "virtual_size"),
+        more_disks: drives.len() - 1,
+        ..Machine::default()
+    };
+    Ok((folder.to_owned(), machine))
+}
+
+/// Of a `<value>` that holds a `<struct>`.
+fn member<'a, 'b>(value: Node<'a, 'b>, name: &str) -> Option<Node<'a, 'b>> {
+    let mut members = child(value, "struct")?.children();
+    let has_name = |it: &Node<'_, '_>| child(*it, "name").and_then(|it| it.text()) == Some(name);
+    child(members.find(has_name)?, "value")
+}
+
+/// A scalar, with or without an element for its type.
+fn field<'a>(value: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    let value = member(value, name)?;
+    Some(value.first_element_child().unwrap_or(value).text()?.trim())
+}
+
+fn is_set(value: Node<'_, '_>, name: &str) -> bool {
+    field(value, name) == Some("1")
+}
+
+fn number(value: Node<'_, '_>, name: &str) -> Option<u64> {
+    field(value, name)?.parse().ok()
+}

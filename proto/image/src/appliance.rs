@@ -1,0 +1,226 @@
+//! Exports of other hypervisors: finds the boot disk among their files, and what their
+//! descriptor says about the VM.
+
+mod ovf;
+mod split;
+pub mod xva;
+
+use nube_disk::format::{self, Descriptor, Wrapper};
+use nube_disk::machine::Machine;
+use nube_disk::{Refused, vbox, vmx};
+use serde::Deserialize;
+
+use crate::container::Container;
+use crate::error::{Context, Error, InFile, Result};
+use crate::part::Part;
+use crate::unpack;
+use crate::workspace::Workspace;
+
+const DESCRIPTOR_BYTES_MAX: usize = 1 << 20;
+/// In order of preference: an exported VM's folder may hold several.
+const DESCRIPTORS: [(&str, Descriptor); 3] = [
+    (".ovf", Descriptor::Ovf),
+    (".vmx", Descriptor::Vmx),
+    (".vbox", Descriptor::Vbox),
+];
+/// The disk in an Incus or LXD backup of a VM, and in an image.
+const INCUS_DISKS: [&str; 2] = ["backup/virtual-machine.img", "rootfs.img"];
+
+/// The one file to import, and its VM if something describes it.
+pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Machine>)> {
+    let names = files.names()?;
+    let vagrant = vagrant(work, files)?;
+    let (disk, mut machine) = match descriptor(files, &names)? {
+        Some((name, kind)) => {
+            let (disk, machine) = described(work, files, name, kind)?;
+            (disk, Some(machine))
+        }
+        None => {
+            let first = vagrant.as_ref().and_then(|found| found.disks.first());
+            let listed = first.map(|disk| &*disk.path).into_iter();
+            match listed.chain(INCUS_DISKS).find(|name| files.has(name)) {
+                Some(name) => (files.file(work, name)?, None),
+                None => (only_image(work, files, &names)?, None),
+            }
+        }
+    };
+    if let Some(vagrant) = vagrant {
+        vagrant.apply(machine.get_or_insert_default());
+    }
+    if let Some(architecture) = incus_architecture(work, files)? {
+        machine.get_or_insert_default().architecture = Some(architecture);
+    }
+    Ok((disk, machine))
+}
+
+fn descriptor<'a>(files: &Container, names: &'a [String]) -> Result<Option<(&'a str, Descriptor)>> {
+    for (ending, kind) in DESCRIPTORS {
+        let has_ending = |name: &&String| name.to_ascii_lowercase().ends_with(ending);
+        match names.iter().filter(has_ending).collect::<Vec<_>>()[..] {
+            [] => {}
+            [name] => return Ok(Some((name, kind))),
+            ref several => return Err(ambiguous(files, several)),
+        }
+    }
+    Ok(None)
+}
+
+/// The boot disk that the descriptor `name` refers to.
+pub fn described(
+    work: &Workspace<'_>,
+    files: &Container,
+    name: &str,
+    kind: Descriptor,
+) -> Result<(Part, Machine)> {
+    let descriptor = files.file(work, name)?;
+    let text = || descriptor.text(DESCRIPTOR_BYTES_MAX);
+    let (disk, machine) = match kind {
+        Descriptor::Ovf => return ovf::open(work, files, name),
+        Descriptor::Vmdk => (name.to_owned(), Machine::default()),
+        Descriptor::Vmx | Descriptor::Vbox => {
+            let (disk, machine) = match kind {
+                Descriptor::Vmx => vmx::read(&text()?),
+                _ => vbox::read(&text()?),
+            }
+            .in_file(&descriptor)?;
+            (sibling(files, &descriptor, name, &disk)?, machine)
+        }
+    };
+    Ok((disk_file(work, files, &disk)?, machine))
+}
+
+/// A disk; if it is a VMDK descriptor, its extents joined.
+fn disk_file(work: &Workspace<'_>, files: &Container, name: &str) -> Result<Part> {
+    let file = files.file(work, name)?;
+    match format::wrapper(&file.read(0, format::DETECT_BYTES)?) {
+        Some(Wrapper::Descriptor(Descriptor::Vmdk)) => split::join(work, files, name, &file),
+        _ => Ok(file),
+    }
+}
+
+/// The name of a file that the descriptor `name` refers to. It must be beside the descriptor,
+/// and not hidden: anything else could bring this machine's files into a guest.
+fn sibling(files: &Container, descriptor: &Part, name: &str, reference: &str) -> Result<String> {
+    let file = reference.strip_prefix("./").unwrap_or(reference);
+    let is_plain = !file.is_empty() && !file.starts_with('.') && !file.contains(['/', '\\', '\0']);
+    let path = match name.rsplit_once('/') {
+        Some((folder, _)) => format!("{folder}/{file}"),
+        None => file.to_owned(),
+    };
+    match is_plain && files.has(&path) {
+        true => Ok(path),
+        false => Err(Refused::NotBeside(reference.chars().take(200).collect())).in_file(descriptor),
+    }
+}
+
+/// Without a descriptor there must be exactly one file that can be imported.
+fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Result<Part> {
+    let (mut images, mut descriptors) = (Vec::new(), Vec::new());
+    for name in names.iter().filter(|name| !is_incus_metadata(name)) {
+        let head = files.head(work, name, format::DETECT_BYTES)?;
+        match format::wrapper(&head) {
+            Some(Wrapper::Descriptor(Descriptor::Vmdk)) => descriptors.push(name),
+            _ if unpack::identify(&head).is_ok() => images.push(name),
+            _ => {}
+        }
+    }
+    // The other files are then its extents.
+    let found = if descriptors.is_empty() {
+        images
+    } else {
+        descriptors
+    };
+    match (&found[..], names) {
+        ([name], _) => disk_file(work, files, name),
+        ([], _) if files.has("metadata.yaml") => {
+            let text = format!("{files} holds only the metadata of an Incus or LXD image");
+            let hint = "import the other file of the export: .squashfs, .qcow2 or rootfs.tar.xz";
+            Err(Error::failed(text).hint(hint))
+        }
+        // Its own error is the most useful, and --format may identify it.
+        ([], [name]) => files.file(work, name),
+        ([], _) => {
+            let hint = match files {
+                Container::Folder(path) if path.join("etc").is_dir() => {
+                    "pack a root file system: `tar -C DIR --xattrs -c . | cloudctl image import - \
+                     --name NAME`"
+                }
+                _ => "`cloudctl image import --help` lists the formats",
+            };
+            let text = format!("{files} holds no disk, VM descriptor or container image");
+            Err(Error::failed(text).hint(hint))
+        }
+        (several, _) => Err(ambiguous(files, several)),
+    }
+}
+
+fn ambiguous(files: &Container, names: &[&String]) -> Error {
+    let error = Error::failed(format!("{files} holds {} images", names.len()));
+    let error = names.iter().take(10).fold(error, Error::detail);
+    error.hint("import one of them by its own path; unpack an archive first")
+}
+
+/// The first of the two files of a split Incus or LXD image.
+fn is_incus_metadata(name: &str) -> bool {
+    let mut starts = ["meta-", "meta.", "incus.tar", "lxd.tar"].iter();
+    name.contains(".tar") && starts.any(|start| name.starts_with(start))
+}
+
+fn incus_architecture(work: &Workspace<'_>, files: &Container) -> Result<Option<String>> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        architecture: Option<String>,
+    }
+    if !(files.has("metadata.yaml") && files.has("rootfs.img")) {
+        return Ok(None);
+    }
+    let file = files.file(work, "metadata.yaml")?;
+    let text = file.text(DESCRIPTOR_BYTES_MAX)?;
+    let metadata: Metadata = serde_yaml_ng::from_slice(&text).context(&file)?;
+    Ok(metadata.architecture)
+}
+
+/// `metadata.json` of a Vagrant box.
+#[derive(Deserialize)]
+struct Vagrant {
+    provider: Option<String>,
+    architecture: Option<String>,
+    /// In GiB; a number, or in some boxes a string.
+    #[serde(default)]
+    virtual_size: serde_json::Value,
+    #[serde(default)]
+    disks: Vec<VagrantDisk>,
+}
+
+#[derive(Deserialize)]
+struct VagrantDisk {
+    path: String,
+}
+
+fn vagrant(work: &Workspace<'_>, files: &Container) -> Result<Option<Vagrant>> {
+    if !files.has("metadata.json") {
+        return Ok(None);
+    }
+    let text = files.head(work, "metadata.json", DESCRIPTOR_BYTES_MAX)?;
+    // Other archives have files of this name too.
+    let found = serde_json::from_slice::<Vagrant>(&text).ok();
+    let mut found = found.filter(|found| found.provider.is_some());
+    if let Some(found) = &mut found {
+        found
+            .disks
+            .retain(|disk| !disk.path.contains('/') && !disk.path.starts_with('.'));
+    }
+    Ok(found)
+}
+
+impl Vagrant {
+    fn apply(self, machine: &mut Machine) {
+        let size = &self.virtual_size;
+        let gib = size.as_u64().or_else(|| size.as_str()?.parse().ok());
+        let bytes = gib.map(|gib| gib.saturating_mul(1 << 30));
+        machine.disk_bytes = machine.disk_bytes.or(bytes);
+        machine.more_disks += self.disks.len().saturating_sub(1);
+        machine.architecture = machine.architecture.take().or(self.architecture);
+        machine.user = Some("vagrant");
+    }
+}

@@ -1,0 +1,106 @@
+//! An OVF package, as an OVA or a folder: the boot disk, verified against the manifest.
+
+use nube_disk::checksums::{self, Algorithm, Checksum};
+use nube_disk::machine::Machine;
+use nube_disk::{Refused, ovf};
+use percent_encoding::percent_decode_str;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
+
+use super::{DESCRIPTOR_BYTES_MAX, disk_file, sibling};
+use crate::container::Container;
+use crate::digest;
+use crate::error::{COPY_AGAIN, Error, InFile, Result};
+use crate::part::Part;
+use crate::workspace::Workspace;
+
+pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part, Machine)> {
+    let manifest = Manifest::beside(work, files, name)?;
+    let verified = |name: &str| {
+        let file = files.file(work, name)?;
+        manifest
+            .iter()
+            .try_for_each(|it| it.verify(work, name, &file))?;
+        Ok::<_, Error>(file)
+    };
+    let descriptor = verified(name)?;
+    let (file, machine) =
+        ovf::read(&descriptor.text(DESCRIPTOR_BYTES_MAX)?).in_file(&descriptor)?;
+    let locate = |reference: &str| {
+        // The reference is a URL, but not every exporter escapes it.
+        let decoded = percent_decode_str(reference).decode_utf8_lossy();
+        sibling(files, &descriptor, name, reference)
+            .or_else(|_| sibling(files, &descriptor, name, &decoded))
+    };
+    let (stored, disk) = match file.is_chunked {
+        false => {
+            let name = locate(&file.href)?;
+            (verified(&name)?, Some(name))
+        }
+        true => {
+            let chunk = |number: u32| locate(&format!("{}.{number:09}", file.href));
+            let mut joined = work.create(format!("`{}` in {files}", file.href))?;
+            chunk(0)?;
+            for name in (0..).map_while(|number| chunk(number).ok()) {
+                joined.copy(verified(&name)?.reader())?;
+            }
+            (joined.finish()?, None)
+        }
+    };
+    if file.size.is_some_and(|size| size > stored.len()) {
+        let refused = Refused::Cut("part of what the OVF descriptor lists");
+        return Err(refused).in_file(&stored);
+    }
+    match disk {
+        Some(name) => Ok((disk_file(work, files, &name)?, machine)),
+        None => Ok((stored, machine)),
+    }
+}
+
+struct Manifest {
+    name: String,
+    checksums: Vec<Checksum>,
+}
+
+impl Manifest {
+    /// `NAME.mf` for `NAME.ovf`; in an archive, any manifest.
+    fn beside(work: &Workspace<'_>, files: &Container, descriptor: &str) -> Result<Option<Self>> {
+        let stem = descriptor
+            .rsplit_once('.')
+            .map_or(descriptor, |(stem, _)| stem);
+        let mut names = vec![format!("{stem}.mf")];
+        if !matches!(files, Container::Folder(_)) {
+            let all = files.names()?.into_iter();
+            names.extend(all.filter(|name| name.to_ascii_lowercase().ends_with(".mf")));
+        }
+        let Some(name) = names.into_iter().find(|name| files.has(name)) else {
+            return Ok(None);
+        };
+        let file = files.file(work, &name)?;
+        let checksums = checksums::read(&file.text(DESCRIPTOR_BYTES_MAX)?).in_file(&file)?;
+        Ok(Some(Self { name, checksums }))
+    }
+
+    fn verify(&self, work: &Workspace<'_>, name: &str, file: &Part) -> Result<()> {
+        let last = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
+        let mut listed = self.checksums.iter();
+        let Some(wanted) = listed.find(|line| last(&line.file) == last(name)) else {
+            return Ok(());
+        };
+        let algorithm = match wanted.algorithm {
+            Algorithm::Sha1 => &SHA1_FOR_LEGACY_USE_ONLY,
+            Algorithm::Sha256 => &SHA256,
+            Algorithm::Sha512 => &SHA512,
+        };
+        let found = digest::of_part(file, algorithm, work.progress)?;
+        if found == wanted.digest {
+            return Ok(());
+        }
+        let text = format!("{file} does not match the manifest `{}`", self.name);
+        Err(Error::failed(text)
+            .detail(format!("manifest: {}", wanted.digest))
+            .detail(format!("found:    {found}"))
+            .hint(format!(
+                "{COPY_AGAIN}; if you edited it, remove its line from the manifest"
+            )))
+    }
+}

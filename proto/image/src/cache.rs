@@ -1,0 +1,92 @@
+//! The user's cache directory, which holds downloads and intermediate files.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::download;
+use crate::error::{Context, Error, Result};
+
+/// What is left free for other programs.
+const RESERVE_BYTES: u64 = 256 << 20;
+
+/// A directory for large files. It is locked while its process lives, so that the
+/// next one knows what a killed one left behind.
+#[derive(Debug)]
+pub struct Scratch {
+    dir: TempDir,
+    _alive: File,
+}
+
+const SCRATCH: &str = "scratch-";
+
+impl Scratch {
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Below the user's cache: /tmp is memory on many machines.
+    pub fn create() -> Result<Self> {
+        Self::create_in(&directory()?)
+    }
+
+    pub(crate) fn create_in(cache: &Path) -> Result<Self> {
+        let name = format!("`{}`", cache.display());
+        // Held until the new directory has its own lock: nobody sweeps it before.
+        let guard = File::open(cache).context(&name)?;
+        guard.lock().context(&name)?;
+        sweep(cache);
+        let dir = tempfile::Builder::new().prefix(SCRATCH).tempdir_in(cache);
+        let dir = dir.context(&name)?;
+        let alive = File::open(dir.path()).context(&name)?;
+        alive.lock().context(&name)?;
+        Ok(Self { dir, _alive: alive })
+    }
+}
+
+/// How long a download waits for the next attempt.
+const KEPT: Duration = Duration::from_secs(24 * 3600);
+
+/// Removes what killed processes left, and downloads that nobody came back for.
+fn sweep(cache: &Path) {
+    for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
+        let is_scratch = entry.file_name().to_string_lossy().starts_with(SCRATCH);
+        let path = entry.path();
+        let written = entry.metadata().and_then(|file| file.modified());
+        let is_old = written.is_ok_and(|at| at.elapsed().is_ok_and(|passed| passed > KEPT));
+        let suffix = path.extension().and_then(|suffix| suffix.to_str());
+        if is_old && suffix.is_some_and(|suffix| download::SUFFIXES.contains(&suffix)) {
+            let _ = fs::remove_file(&path);
+        }
+        if is_scratch && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
+            // Only room is lost if it fails, and the next import tries again.
+            let _ = fs::remove_dir_all(&path);
+        }
+    }
+}
+
+/// `$XDG_CACHE_HOME/nube`, made if need be.
+pub fn directory() -> Result<PathBuf> {
+    let said = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
+    let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
+    let base = said.map(PathBuf::from).or_else(home);
+    let base = base.ok_or_else(|| {
+        Error::failed("there is no place for large files").hint("set XDG_CACHE_HOME")
+    })?;
+    let cache = std::path::absolute(base.join("nube")).context("the cache")?;
+    fs::create_dir_all(&cache).context(format!("`{}`", cache.display()))?;
+    Ok(cache)
+}
+
+/// Fails unless `bytes` more fit into the file system of `file`.
+pub fn check_space(file: &Path, bytes: u64) -> Result<()> {
+    let place = file.parent().unwrap_or(file);
+    let free = rustix::fs::statvfs(place).context(place.display())?;
+    if free.f_bavail.saturating_mul(free.f_frsize) >= bytes.saturating_add(RESERVE_BYTES) {
+        return Ok(());
+    }
+    Err(Error::failed(format!("`{}` is full", place.display()))
+        .hint("make room there, or set XDG_CACHE_HOME to another place"))
+}

@@ -1,0 +1,170 @@
+//! Runs of `qemu-img`: any disk to plain bytes, and those to what is uploaded.
+
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use nube_disk::Format;
+use serde_json::json;
+
+use crate::error::{Context, Error, Result};
+use crate::part::Part;
+use crate::progress::{Meter, Progress};
+use crate::workspace::{DATA_RATIO_MAX, Workspace};
+use crate::{cache, sandbox};
+
+const GROWTH_FREE_BYTES: u64 = 1 << 30;
+/// A run may take so long, and ten minutes more for each GiB that it reads. Files that make
+/// it work without end are small: their import is over within half a minute.
+const PATIENCE: Duration = Duration::from_secs(25);
+const PATIENCE_PER_GIB_MS: u64 = 600_000;
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// As much of its complaints as is shown.
+const COMPLAINT_BYTES_MAX: u64 = 4096;
+
+/// The disk as a sparse raw file.
+pub fn to_raw(work: &Workspace<'_>, disk: &Part, format: Format, disk_bytes: u64) -> Result<Part> {
+    let growth = work.input_bytes().saturating_mul(DATA_RATIO_MAX);
+    let job = Job {
+        what: "reading",
+        input: (disk, format),
+        output: &["-O", "raw"],
+        disk_bytes,
+        space_bytes: growth.max(GROWTH_FREE_BYTES),
+    };
+    let raw = work.new_path();
+    job.run(&raw, work.progress)?;
+    Part::temporary(&raw, disk)
+}
+
+/// Packs a raw disk as compressed qcow2. In order, so that one disk always gives
+/// one file: an image that is there already is not sent again.
+pub fn to_qcow2(work: &Workspace<'_>, raw: &Part, disk_bytes: u64) -> Result<Part> {
+    let job = Job {
+        what: "packing",
+        input: (raw, Format::Raw),
+        output: &["-c", "-O", "qcow2", "-o", "compression_type=zstd"],
+        disk_bytes,
+        space_bytes: u64::MAX,
+    };
+    let qcow2 = work.new_path();
+    job.run(&qcow2, work.progress)?;
+    Part::temporary(&qcow2, raw)
+}
+
+/// One `qemu-img convert`.
+pub struct Job<'a> {
+    pub what: &'static str,
+    pub input: (&'a Part, Format),
+    /// Options for the output.
+    pub output: &'a [&'a str],
+    pub disk_bytes: u64,
+    /// The most that the output may allocate.
+    pub space_bytes: u64,
+}
+
+impl Job<'_> {
+    /// The input as a block device graph, so that QEMU probes nothing.
+    fn source(&self) -> String {
+        let (part, format) = self.input;
+        let mut file = json!({"driver": "file", "filename": sandbox::INPUT});
+        if part.path().is_none() {
+            // QEMU counts in sectors; tar pads its members to them.
+            let (offset, size) = (part.file().1, part.len().next_multiple_of(512));
+            file = json!({"driver": "raw", "offset": offset, "size": size, "file": file});
+        }
+        let mut node = json!({"driver": format.qemu_driver(), "file": file});
+        match format {
+            // Whatever the header claims, no other file is opened.
+            Format::Qcow2 | Format::Vmdk => node["backing"] = serde_json::Value::Null,
+            // By cylinders, the end of the disk would be lost.
+            Format::Vhd => node["force_size_calc"] = "current_size".into(),
+            Format::Raw | Format::Vdi | Format::Vhdx => {}
+        }
+        format!("json:{node}")
+    }
+
+    pub fn run(&self, to: &Path, progress: &dyn Progress) -> Result<()> {
+        let source = self.source();
+        let arguments = [&["convert", "-p"], self.output, &[&source]].concat();
+        let file_bytes = self.disk_bytes + self.disk_bytes / 8 + (64 << 20);
+        let mut command = sandbox::command(sandbox::QEMU_IMG, file_bytes, &arguments)?;
+        let input = self.input.0;
+        command
+            .arg(to)
+            .stdin(input.file().0.try_clone().context(input)?);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().context("start qemu-img")?;
+        let meter = progress.meter(self.what, self.disk_bytes);
+        let stdout = child.stdout.take().expect("piped");
+        let stderr = child.stderr.take().expect("piped");
+        let (ended, text) = std::thread::scope(|scope| {
+            scope.spawn(|| follow(stdout, self.disk_bytes, &*meter));
+            // Beyond the limit it may block, and is ended by its deadline.
+            let text = scope.spawn(|| std::io::read_to_string(stderr.take(COMPLAINT_BYTES_MAX)));
+            let ended = self.watch(&mut child, to);
+            // The exit status is reported even without a text.
+            (
+                ended,
+                text.join().ok().and_then(Result::ok).unwrap_or_default(),
+            )
+        });
+        match ended? {
+            status if status.success() => Ok(()),
+            status => {
+                let last = text.lines().last().unwrap_or_default();
+                let last = last.trim_start_matches("qemu-img: ");
+                Err(Error::failed(format!("{} the disk failed ({status})", self.what)).detail(last))
+            }
+        }
+    }
+
+    fn patience(&self) -> Result<Duration> {
+        let bytes = self.input.0.allocated()?;
+        Ok(PATIENCE + Duration::from_millis(bytes.saturating_mul(PATIENCE_PER_GIB_MS) >> 30))
+    }
+
+    /// Waits, and ends a run that fills the disk or does not end by itself.
+    fn watch(&self, child: &mut Child, to: &Path) -> Result<std::process::ExitStatus> {
+        let (begun, patience) = (Instant::now(), self.patience()?);
+        loop {
+            if let Some(status) = child.try_wait().context("wait for qemu-img")? {
+                return Ok(status);
+            }
+            let used = std::fs::metadata(to).map_or(0, |file| file.blocks() * 512);
+            let refusal = if used > self.space_bytes {
+                let text =
+                    format!("its disk is more than {DATA_RATIO_MAX} times as large as the file");
+                Some(Error::failed(format!("{}: {text}", self.input.0)))
+            } else if begun.elapsed() > patience {
+                let (what, seconds) = (self.what, patience.as_secs());
+                Some(Error::failed(format!(
+                    "{what} the disk took more than {seconds} s"
+                )))
+            } else {
+                cache::check_space(to, 0).err()
+            };
+            if let Some(refusal) = refusal {
+                child.kill().context("end qemu-img")?;
+                child.wait().context("end qemu-img")?;
+                return Err(refusal);
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+}
+
+/// Reads its progress, as `    (12.34/100%)` and a carriage return.
+fn follow(mut out: impl Read, total: u64, meter: &dyn Meter) {
+    let mut buffer = [0; 256];
+    while let Ok(len @ 1..) = out.read(&mut buffer) {
+        let text = String::from_utf8_lossy(&buffer[..len]);
+        let last = text.rsplit('(').next().unwrap_or_default();
+        let percent = last.split('.').next().map(str::parse::<u64>);
+        if let Some(Ok(percent)) = percent {
+            meter.set(total / 100 * percent.min(100));
+        }
+    }
+}

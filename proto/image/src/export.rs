@@ -1,0 +1,62 @@
+//! Converts an image's stored disk to a file that other clouds and hypervisors take.
+
+mod ova;
+
+use std::path::Path;
+
+use nube_disk::Format;
+use nube_proto::v1::{DiskFormat, Image};
+
+use crate::convert::Job;
+use crate::error::{Context, Result};
+use crate::part::Part;
+use crate::progress::Progress;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    Disk(Format),
+    Ova,
+}
+
+/// `to` appears in one step, when it is complete.
+pub fn write(
+    image: &Image,
+    stored: &Path,
+    target: Target,
+    to: &Path,
+    progress: &dyn Progress,
+) -> Result<()> {
+    let output: &[&str] = match target {
+        Target::Disk(Format::Qcow2) => &["-O", "qcow2", "-c", "-o", "compression_type=zlib"],
+        // Otherwise the disk is rounded up to whole cylinders.
+        Target::Disk(Format::Vhd) => &["-O", "vpc", "-o", "force_size=on"],
+        Target::Disk(format) => &["-O", format.qemu_driver()],
+        Target::Ova => &["-O", "vmdk", "-o", "subformat=streamOptimized"],
+    };
+    let format = match image.disk_format() {
+        DiskFormat::Raw => Format::Raw,
+        _ => Format::Qcow2,
+    };
+    let job = Job {
+        what: "writing",
+        input: (&Part::open(stored)?, format),
+        output,
+        disk_bytes: image.virtual_size_bytes,
+        space_bytes: u64::MAX,
+    };
+    let place = std::path::absolute(to).context("the file's place")?;
+    let place = place.parent().unwrap_or(&place);
+    let folder = tempfile::Builder::new()
+        .prefix(".export-")
+        .tempdir_in(place);
+    let folder = folder.context(format!("`{}`", place.display()))?;
+    let whole = folder.path().join("disk");
+    if target == Target::Ova {
+        let disk = whole.with_extension("vmdk");
+        job.run(&disk, progress)?;
+        ova::write(image, &disk, &whole)?;
+    } else {
+        job.run(&whole, progress)?;
+    }
+    std::fs::rename(&whole, to).context(format!("`{}`", to.display()))
+}

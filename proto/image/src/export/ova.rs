@@ -1,0 +1,146 @@
+//! Writes an OVA: a description of the machine and its disk in one archive, as
+//! VirtualBox and VMware import it.
+
+use std::fs::File;
+use std::path::Path;
+
+use nube_proto::v1::{Firmware, Image};
+
+use crate::digest;
+use crate::error::{Context, Result};
+
+/// What a machine gets whose image asks for nothing.
+const MEMORY_MIB: u64 = 1024;
+
+/// Packs the compressed VMDK at `disk` with its description.
+pub fn write(image: &Image, disk: &Path, to: &Path) -> Result<()> {
+    let name = &image.name;
+    let (disk_sha256, file_bytes) = digest::of_file(disk)?;
+    let description = describe(image, file_bytes);
+    let digests = format!(
+        "SHA256({name}.ovf)= {}\nSHA256({name}-disk1.vmdk)= {disk_sha256}\n",
+        digest::sha256(description.as_bytes())
+    );
+    let mut archive = tar::Builder::new(File::create(to).context("create the archive")?);
+    // The description comes first: importers read no further to know what it is.
+    for (member, text) in [
+        (format!("{name}.ovf"), &description),
+        (format!("{name}.mf"), &digests),
+    ] {
+        let mut header = header(text.len() as u64);
+        let added = archive.append_data(&mut header, member, text.as_bytes());
+        added.context("write the archive")?;
+    }
+    let member = format!("{name}-disk1.vmdk");
+    let content = File::open(disk).context("open the disk")?;
+    let added = archive.append_data(&mut header(file_bytes), member, content);
+    added.context("write the archive")?;
+    let file = archive.into_inner().context("write the archive")?;
+    file.sync_all().context("write the archive")
+}
+
+fn header(size: u64) -> tar::Header {
+    let mut header = tar::Header::new_ustar();
+    header.set_size(size);
+    header.set_mode(0o644);
+    header
+}
+
+/// Names of images have no character that XML would need escaped.
+fn describe(image: &Image, file_bytes: u64) -> String {
+    let (name, disk_bytes) = (&image.name, image.virtual_size_bytes);
+    let memory_mib = match image.default_memory_mib {
+        0 => image.memory_mib_min.max(MEMORY_MIB),
+        memory_mib => memory_mib,
+    };
+    let vcpus = image.default_vcpus.max(1);
+    let firmware = match image.firmware() == Firmware::Uefi {
+        true => {
+            "\n      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>"
+        }
+        false => "",
+    };
+    let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
+    let items = [
+        format!(
+            "<rasd:ElementName>{vcpus} CPU</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID>\
+             <rasd:ResourceType>3</rasd:ResourceType>\
+             <rasd:VirtualQuantity>{vcpus}</rasd:VirtualQuantity>"
+        ),
+        format!(
+            "<rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits>\
+             <rasd:ElementName>memory</rasd:ElementName><rasd:InstanceID>2</rasd:InstanceID>\
+             <rasd:ResourceType>4</rasd:ResourceType>\
+             <rasd:VirtualQuantity>{memory_mib}</rasd:VirtualQuantity>"
+        ),
+        "<rasd:Address>0</rasd:Address><rasd:ElementName>SATA</rasd:ElementName>\
+         <rasd:InstanceID>3</rasd:InstanceID><rasd:ResourceSubType>AHCI</rasd:ResourceSubType>\
+         <rasd:ResourceType>20</rasd:ResourceType>"
+            .to_owned(),
+        "<rasd:AddressOnParent>0</rasd:AddressOnParent><rasd:ElementName>disk</rasd:ElementName>\
+         <rasd:HostResource>ovf:/disk/disk1</rasd:HostResource><rasd:InstanceID>4</rasd:InstanceID>\
+         <rasd:Parent>3</rasd:Parent><rasd:ResourceType>17</rasd:ResourceType>"
+            .to_owned(),
+        "<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation>\
+         <rasd:Connection>network</rasd:Connection><rasd:ElementName>network</rasd:ElementName>\
+         <rasd:InstanceID>5</rasd:InstanceID><rasd:ResourceSubType>E1000</rasd:ResourceSubType>\
+         <rasd:ResourceType>10</rasd:ResourceType>"
+            .to_owned(),
+    ];
+    let items: String = items.iter().map(|lines| item(lines)).collect();
+    format!(
+        r#"<?xml version="1.0" encoding="UTF-8"?>
+<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf">
+  <References>
+    <File ovf:href="{name}-disk1.vmdk" ovf:id="file1" ovf:size="{file_bytes}"/>
+  </References>
+  <DiskSection>
+    <Info>disks</Info>
+    <Disk ovf:capacity="{disk_bytes}" ovf:diskId="disk1" ovf:fileRef="file1" ovf:format="http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized"/>
+  </DiskSection>
+  <NetworkSection>
+    <Info>networks</Info>
+    <Network ovf:name="network"><Description>any</Description></Network>
+  </NetworkSection>
+  <VirtualSystem ovf:id="{name}">
+    <Info>a machine</Info>
+    <Name>{name}</Name>
+    <OperatingSystemSection ovf:id="101"><Info>Linux</Info></OperatingSystemSection>
+    <VirtualHardwareSection>
+      <Info>hardware</Info>
+      <System><vssd:ElementName>hardware</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID><vssd:VirtualSystemType>vmx-14</vssd:VirtualSystemType></System>
+{items}{firmware}
+    </VirtualHardwareSection>
+  </VirtualSystem>
+</Envelope>
+"#
+    )
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn our_own_description_is_understood() {
+        let uefi = Some(nube_disk::boot::Firmware::Uefi);
+        for (firmware, expected) in [(Firmware::Bios, None), (Firmware::Uefi, uefi)] {
+            let image = Image {
+                name: "web".to_owned(),
+                firmware: firmware.into(),
+                virtual_size_bytes: 1 << 30,
+                default_memory_mib: 512,
+                default_vcpus: 2,
+                ..Image::default()
+            };
+            let text = describe(&image, 4096);
+            let (file, machine) = nube_disk::ovf::read(text.as_bytes()).expect("understood");
+            assert_eq!((&*file.href, file.size), ("web-disk1.vmdk", Some(4096)));
+            assert_eq!((machine.firmware, machine.more_disks), (expected, 0));
+            assert_eq!(
+                (machine.memory_bytes, machine.vcpus),
+                (Some(512 << 20), Some(2))
+            );
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The files of an application image: in a container, or still in a registry.
+
+use serde::Deserialize;
+
+use super::check;
+use super::description::{Config, Descriptor, Index, Manifest, Saved};
+use crate::container::Container;
+use crate::digest;
+use crate::error::{Context, Error, Result};
+use crate::part::Part;
+use crate::registry::{Registry, What};
+use crate::workspace::Workspace;
+
+/// Registries take no longer manifest.
+pub const TEXT_BYTES_MAX: usize = 4 << 20;
+
+pub struct Bundle<'a> {
+    files: Container,
+    /// Selects one of several images.
+    tag: Option<&'a str>,
+    /// From where files come that are not in the folder yet.
+    registry: Option<Registry<'a>>,
+}
+
+/// The config and the layers, lowest first.
+pub struct Image {
+    pub config: Config,
+    pub layers: Vec<Part>,
+}
+
+impl<'a> Bundle<'a> {
+    /// What `docker save` has written, or an OCI layout.
+    pub fn local(files: Container, tag: Option<&'a str>) -> Self {
+        Self {
+            files,
+            tag,
+            registry: None,
+        }
+    }
+
+    /// Its files are fetched when they are needed.
+    pub fn registry(registry: Registry<'a>) -> Self {
+        Self {
+            files: Container::folder(registry.directory()),
+            tag: None,
+            registry: Some(registry),
+        }
+    }
+
+    pub fn image(&self, work: &Workspace<'_>) -> Result<Image> {
+        if self.registry.is_none() && self.files.has("manifest.json") {
+            let saved: Vec<Saved> = self.parse(work, "manifest.json")?;
+            let saved = Saved::choose(&saved, self.tag)?;
+            let config: Config = self.parse(work, &saved.config)?;
+            config.check_platform()?;
+            let layers = saved.layers.iter().map(|layer| self.file(work, layer));
+            let layers = layers.collect::<Result<_>>()?;
+            return Ok(Image { config, layers });
+        }
+        let index: Index = match &self.registry {
+            Some(registry) => registry.index()?,
+            None => self.parse(work, "index.json")?,
+        };
+        let manifest = self.manifest(work, index.choose(self.tag)?, 0)?;
+        let config = self.description(work, What::Config, &manifest.config)?;
+        let config: Config = serde_json::from_slice(&config).context("the image's config")?;
+        // Before gigabytes are fetched in vain.
+        config.check_platform()?;
+        let layers = manifest.layers.iter();
+        let layers = layers.map(|layer| self.blob(work, What::Layer, layer));
+        let layers = layers.collect::<Result<_>>()?;
+        Ok(Image { config, layers })
+    }
+
+    /// An index may lead to another one, which lists architectures.
+    fn manifest(&self, work: &Workspace<'_>, it: &Descriptor, depth: u32) -> Result<Manifest> {
+        let text = self.description(work, What::Manifest, it)?;
+        match serde_json::from_slice::<Index>(&text) {
+            Ok(next) if depth < 2 => self.manifest(work, next.choose(None)?, depth + 1),
+            _ => serde_json::from_slice(&text).context("the image's manifest"),
+        }
+    }
+
+    /// A file that has the size that was promised.
+    fn blob(&self, work: &Workspace<'_>, what: What, descriptor: &Descriptor) -> Result<Part> {
+        let member = member_of(&descriptor.digest)?;
+        if let Some(registry) = &self.registry {
+            registry.fetch(what, descriptor, &member)?;
+        }
+        let file = self.file(work, &member)?;
+        let (found, wanted) = (file.len(), descriptor.size);
+        match found == wanted {
+            true => Ok(file),
+            false => Err(Error::failed(format!(
+                "{file} has {found} bytes, and its image says {wanted}"
+            ))
+            .hint("save or copy the image again")),
+        }
+    }
+
+    fn description(&self, work: &Workspace<'_>, what: What, it: &Descriptor) -> Result<Vec<u8>> {
+        let file = self.blob(work, what, it)?;
+        let text = file.text(TEXT_BYTES_MAX)?;
+        check(&it.digest, &digest::sha256(&text), &file)?;
+        Ok(text)
+    }
+
+    fn parse<T: for<'b> Deserialize<'b>>(&self, work: &Workspace<'_>, member: &str) -> Result<T> {
+        let file = self.file(work, member)?;
+        serde_json::from_slice(&file.text(TEXT_BYTES_MAX)?).context(&file)
+    }
+
+    fn file(&self, work: &Workspace<'_>, member: &str) -> Result<Part> {
+        let file = self.files.linked(work, member)?.ok_or_else(|| {
+            Error::failed(format!("the image lacks `{member}`, which it speaks of"))
+                .hint("save or copy the image again")
+        })?;
+        Ok(file.named(format!("`{member}`")))
+    }
+}
+
+/// Where a layout keeps what has this digest.
+pub fn member_of(digest: &str) -> Result<String> {
+    match nube_types::digest::parse(digest) {
+        // Registries and layouts know one spelling only.
+        Ok(hex) if digest.strip_prefix("sha256:") == Some(&hex) => {
+            Ok(format!("blobs/sha256/{hex}"))
+        }
+        _ => Err(Error::failed(format!("`{digest}` is no SHA-256 digest"))),
+    }
+}

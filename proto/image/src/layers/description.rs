@@ -1,0 +1,177 @@
+//! What images say of themselves, in Docker's words and in the OCI's.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::error::{Error, Result};
+
+/// Of `manifest.json` in what `docker save` writes.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Saved {
+    pub config: String,
+    pub layers: Vec<String>,
+    #[serde(default)]
+    pub repo_tags: Option<Vec<String>>,
+}
+
+/// Several manifests, as one for each architecture.
+#[derive(Deserialize)]
+pub struct Index {
+    pub manifests: Vec<Descriptor>,
+}
+
+/// A file of an image, named by its content.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Descriptor {
+    pub digest: String,
+    pub size: u64,
+    pub platform: Option<Platform>,
+    #[serde(default)]
+    pub annotations: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct Platform {
+    pub architecture: String,
+    pub os: String,
+}
+
+#[derive(Deserialize)]
+pub struct Manifest {
+    pub config: Descriptor,
+    pub layers: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+pub struct Config {
+    pub architecture: String,
+    pub os: String,
+    #[serde(default)]
+    pub config: Option<Process>,
+    pub rootfs: RootFs,
+}
+
+#[derive(Deserialize)]
+pub struct RootFs {
+    /// Digests of the layers as they are unpacked.
+    pub diff_ids: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Process {
+    pub entrypoint: Option<Vec<String>>,
+    pub cmd: Option<Vec<String>>,
+    pub env: Option<Vec<String>>,
+    pub user: String,
+    pub working_dir: String,
+    pub stop_signal: String,
+    pub exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
+    pub volumes: Option<BTreeMap<String, IgnoredAny>>,
+}
+
+impl Process {
+    /// What Docker creates if no layer has it.
+    pub fn directories(&self) -> Vec<String> {
+        let volumes = self.volumes.iter().flat_map(BTreeMap::keys);
+        volumes.chain([&self.working_dir]).cloned().collect()
+    }
+}
+
+/// Whether an image with these names is the one that the user asked for, if any.
+fn is_meant<'a>(mut names: impl Iterator<Item = &'a String>, tag: Option<&str>) -> bool {
+    let Some(tag) = tag else { return true };
+    // `1.2`, `web:1.2` and `web` may be short for `docker.io/library/web:1.2` or `web:latest`.
+    let endings = [
+        format!("/{tag}"),
+        format!(":{tag}"),
+        format!("/{tag}:latest"),
+    ];
+    names.any(|name| endings.iter().any(|it| format!("/{name}").ends_with(it)))
+}
+
+fn not_one<'a>(count: usize, names: impl Iterator<Item = &'a String>, prefix: &str) -> Error {
+    let error = Error::failed(match count {
+        0 => "no image has this tag".to_owned(),
+        count => format!("there are {count} images"),
+    });
+    let error = names.take(20).fold(error, Error::detail);
+    error.hint(format!("choose one as {prefix}:PATH:TAG"))
+}
+
+impl Saved {
+    pub fn choose<'a>(all: &'a [Self], tag: Option<&str>) -> Result<&'a Self> {
+        let names = |saved: &'a Self| saved.repo_tags.iter().flatten();
+        let meant = all.iter().filter(|saved| is_meant(names(saved), tag));
+        match &meant.collect::<Vec<_>>()[..] {
+            [first, rest @ ..] if rest.iter().all(|it| it.config == first.config) => Ok(first),
+            meant => Err(not_one(
+                meant.len(),
+                all.iter().flat_map(names),
+                "docker-archive",
+            )),
+        }
+    }
+}
+
+impl Descriptor {
+    fn names(&self) -> impl Iterator<Item = &String> {
+        let keys = [
+            "org.opencontainers.image.ref.name",
+            "io.containerd.image.name",
+        ];
+        keys.into_iter()
+            .filter_map(|key| self.annotations.as_ref()?.get(key))
+    }
+}
+
+fn is_ours(architecture: &str, os: &str) -> bool {
+    (architecture, os) == ("amd64", "linux")
+}
+
+impl Index {
+    /// The manifest for the hosts here.
+    pub fn choose(&self, tag: Option<&str>) -> Result<&Descriptor> {
+        let meant = self.manifests.iter().filter(|it| is_meant(it.names(), tag));
+        let meant: Vec<_> = meant.collect();
+        let fits = |descriptor: &&Descriptor| match &descriptor.platform {
+            Some(platform) => is_ours(&platform.architecture, &platform.os),
+            None => true,
+        };
+        let found: Vec<_> = meant.iter().copied().filter(fits).collect();
+        let all_names = self.manifests.iter().flat_map(Descriptor::names);
+        // One image may have several tags. One architecture may have several variants, without
+        // tags and the usual one first.
+        let is_same = |first: &Descriptor, other: &Descriptor| {
+            let is_variant = other.platform.is_some() && first.names().eq(other.names());
+            is_variant || other.digest == first.digest
+        };
+        match &found[..] {
+            [first, rest @ ..] if rest.iter().all(|other| is_same(first, other)) => Ok(first),
+            _ if !found.is_empty() || meant.is_empty() => {
+                Err(not_one(found.len(), all_names, "oci"))
+            }
+            _ => {
+                let platforms = self.manifests.iter().flat_map(|m| &m.platform);
+                let names = platforms.map(|p| format!("{} on {}", p.os, p.architecture));
+                let names: Vec<String> = names.take(20).collect();
+                Err(Error::failed("the image is for other machines")
+                    .detail(format!("it is for {}", names.join(", ")))
+                    .hint("hosts here are linux on amd64"))
+            }
+        }
+    }
+}
+
+impl Config {
+    pub fn check_platform(&self) -> Result<()> {
+        if is_ours(&self.architecture, &self.os) {
+            return Ok(());
+        }
+        let text = format!("the image is for {} on {}", self.os, self.architecture);
+        Err(Error::failed(text).hint("hosts here are linux on amd64"))
+    }
+}

@@ -1,0 +1,46 @@
+//! Turns what people have into an image that a cluster can register, and back.
+//!
+//! ```text
+//! source ─► compression ─► container ─► disk ─► raw ─► compressed qcow2
+//! (file, folder,  ▲       (tar, zip, │  root file system ─► tar
+//!  URL, stdin,    └─────── folder) ◄─┘  layers ─► one tar
+//!  registry)                            installer ISO, unchanged
+//! ```
+//!
+//! All of it runs on the client: conversion takes minutes of CPU time and parses untrusted
+//! files. Hosts receive one plain format per kind, and inspect it again. Every step streams
+//! through a scratch directory, so memory does not grow with the input.
+
+mod appliance;
+mod archive;
+mod cache;
+mod compression;
+mod container;
+mod convert;
+mod digest;
+mod disk;
+mod download;
+mod error;
+pub mod export;
+mod import;
+mod installer;
+mod layers;
+mod options;
+mod part;
+mod progress;
+mod registry;
+mod rootfs;
+pub mod sandbox;
+mod source;
+mod system;
+mod unpack;
+mod workspace;
+
+pub use cache::Scratch;
+pub use digest::of_file as digest;
+pub use error::{Error, Kind};
+pub use import::{Prepared, prepare};
+pub use nube_disk::Format;
+pub use nube_disk::boot::Firmware;
+pub use options::{Login, Options};
+pub use progress::{Meter, Progress};

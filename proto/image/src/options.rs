@@ -1,0 +1,31 @@
+//! What the user says about a source. It overrides what the source says about itself.
+
+use nube_disk::Format;
+use nube_disk::boot::Firmware;
+use nube_proto::v1::Datasource;
+
+#[derive(Default)]
+pub struct Options {
+    pub name: Option<String>,
+    pub user: Option<String>,
+    pub firmware: Option<Firmware>,
+    pub datasource: Option<Datasource>,
+    /// Of the disk, after decompression and unpacking.
+    pub format: Option<Format>,
+    /// Of the file as published, in lower-case hexadecimal.
+    pub sha256: Option<String>,
+    /// For a registry. Without it, the logins that Docker and Podman store are used.
+    pub login: Option<Login>,
+    pub plain_http: bool,
+}
+
+/// Has no `Debug`, so that it cannot reach an error or a log.
+#[derive(Clone)]
+pub enum Login {
+    Password {
+        user: String,
+        password: String,
+    },
+    /// An identity token: it replaces the password when asking for access tokens.
+    Token(String),
+}

@@ -1,0 +1,221 @@
+//! Images in registries, by the distribution protocol that Docker, Podman and the OCI have
+//! in common.
+//!
+//! ```text
+//! reference ─► login ─► manifest ─► config, layers: each into the cache, by its digest
+//! ```
+//!
+//! Nothing of what a registry says is believed: each file must have the digest and the size
+//! by which the one before it names it. What has arrived stays until the image is
+//! registered, so that a broken import goes on where it ended.
+
+mod login;
+mod reference;
+mod session;
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use nube_types::limits::IMAGE_FILE_BYTES_MAX;
+
+pub use self::reference::Reference;
+
+use self::session::Session;
+use crate::download::{self, Download, PATIENCE, Patience, Wanted};
+use crate::error::{Context, Error, Kind, Result};
+use crate::layers::description::{Descriptor, Index};
+use crate::layers::{TEXT_BYTES_MAX, check, member_of};
+use crate::options::Options;
+use crate::progress::Progress;
+use crate::{cache, digest};
+
+/// An image that is being fetched.
+pub struct Registry<'a> {
+    session: Session,
+    reference: Reference,
+    directory: PathBuf,
+    patience: Patience,
+    progress: &'a dyn Progress,
+}
+
+/// What a file of an image is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum What {
+    Manifest,
+    Config,
+    Layer,
+}
+
+impl<'a> Registry<'a> {
+    /// Nothing is asked yet. The cache belongs to this import until it is dropped.
+    pub fn open(
+        reference: &Reference,
+        options: &Options,
+        progress: &'a dyn Progress,
+    ) -> Result<(Self, Download)> {
+        let login = match &options.login {
+            Some(login) => Some(login.clone()),
+            None => login::stored(reference)?,
+        };
+        let is_plain = reference.is_local() || options.plain_http;
+        let session = Session::new(reference.clone(), login, is_plain, PATIENCE)?;
+        let name = download::name(&reference.to_string());
+        let directory = cache::directory()?.join(format!("{name}.layers"));
+        fs::create_dir_all(directory.join("blobs/sha256")).context(directory.display())?;
+        let lock = File::open(&directory).context(directory.display())?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let text = format!("`{reference}` is being imported already");
+                return Err(Error::new(Kind::Conflict, text).hint("wait for its end"));
+            }
+            Err(TryLockError::Error(error)) => return Err(error).context(directory.display()),
+        }
+        let registry = Self {
+            session,
+            reference: reference.clone(),
+            directory: directory.clone(),
+            patience: PATIENCE,
+            progress,
+        };
+        Ok((registry, Download::locked(directory, lock)))
+    }
+
+    /// A layout without its index.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// What the registry means by the reference now.
+    pub fn index(&self) -> Result<Index> {
+        let which = &self.reference.which;
+        let name = self.reference.to_string();
+        let text = download::patiently(self.patience, &name, self.progress, || {
+            let mut answer = self.session.get("manifests", which, |request| request)?;
+            match answer.status().as_u16() {
+                200 => download::text(&mut answer, TEXT_BYTES_MAX as u64),
+                status => Err(download::refusal(&self.reference, status)),
+            }
+        })?;
+        let found = digest::sha256(&text);
+        if self.reference.is_digest() {
+            check(which, &found, format!("`{name}`"))?;
+        }
+        let digest = format!("sha256:{found}");
+        self.progress.say(&format!("{}: {digest}", self.reference));
+        let path = self.directory.join(member_of(&digest)?);
+        fs::write(&path, &text).context(path.display())?;
+        let top = Descriptor {
+            digest,
+            size: text.len() as u64,
+            platform: None,
+            annotations: Default::default(),
+        };
+        Ok(Index {
+            manifests: vec![top],
+        })
+    }
+
+    /// Brings a file of the image to its place in the directory, if it is not there.
+    pub fn fetch(&self, what: What, wanted: &Descriptor, member: &str) -> Result<()> {
+        let path = self.directory.join(member);
+        if path.exists() {
+            return Ok(());
+        }
+        let Descriptor {
+            digest: name, size, ..
+        } = wanted;
+        if *size > IMAGE_FILE_BYTES_MAX {
+            let text = format!("`{name}` is larger than {IMAGE_FILE_BYTES_MAX} bytes");
+            return Err(Error::failed(text));
+        }
+        let kind = match what {
+            What::Manifest => "manifests",
+            What::Config | What::Layer => "blobs",
+        };
+        let short = format!("layer {}", &member[member.len() - 64..][..12]);
+        let unfinished = path.with_extension("part");
+        let wanted = Wanted {
+            name: &format!("`{name}` of {}", self.reference.host),
+            label: if what == What::Layer {
+                &short
+            } else {
+                "description"
+            },
+            bytes_max: *size,
+            patience: self.patience,
+            ask: &|rest| self.session.get(kind, name, |request| rest.ask(request)),
+        };
+        download::receive(&wanted, &unfinished, self.progress)?;
+        let (found, len) = digest::of_file(&unfinished)?;
+        if len != *size || name.strip_prefix("sha256:") != Some(&found) {
+            fs::remove_file(&unfinished).context(unfinished.display())?;
+            let text = format!("{} sends something else than `{name}`", self.reference.host);
+            return Err(Error::failed(text)
+                .detail(format!("wanted: {size} bytes"))
+                .detail(format!("came:   {len} bytes, sha256:{found}"))
+                .hint("ask whoever runs the registry"));
+        }
+        fs::rename(&unfinished, &path).context(path.display())?;
+        if what == What::Layer {
+            self.progress.say(&format!("{short}: {size} bytes"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use std::io::Write;
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// A server that sends `begin` to whoever connects, then nothing, and never hangs up.
+    fn silent(begin: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        std::thread::spawn(move || {
+            let mut open = Vec::new();
+            for socket in listener.incoming() {
+                let mut socket = socket.expect("a connection");
+                // The client may have left already.
+                let _ = socket.write_all(begin.as_bytes());
+                open.push(socket);
+            }
+        });
+        address.to_string()
+    }
+
+    #[test]
+    fn a_silent_registry_is_left_with_a_clear_error() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let progress = crate::progress::Silent;
+        let patience = Patience {
+            silence_max: Duration::from_millis(30),
+            pause: Duration::ZERO,
+        };
+        let half = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{";
+        // From the first byte on, with TLS as well, and in the middle of an answer.
+        for (begin, is_plain) in [("", true), ("", false), (half, true)] {
+            let source = format!("docker://{}/web:1", silent(begin));
+            let reference = Reference::of(&source).expect("a name").expect("an image");
+            let registry = Registry {
+                session: Session::new(reference.clone(), None, is_plain, patience)
+                    .expect("a client"),
+                reference,
+                directory: directory.path().to_owned(),
+                patience,
+                progress: &progress,
+            };
+            let error = registry.index().err().expect("nothing came");
+            assert_eq!(error.kind, Kind::Unavailable);
+            let said = error.message;
+            assert!(
+                said.contains("did not come: the server is silent"),
+                "{said}"
+            );
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The logins that `docker login`, `podman login` and `skopeo login` have stored.
+
+use std::env;
+use std::fs::File;
+use std::io::{BufReader, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use docker_credential::{CredentialRetrievalError as Missing, DockerCredential};
+
+use super::reference::Reference;
+use crate::error::{Context, Error, Result};
+use crate::options::Login;
+
+/// `None`: anonymous, which is enough for public images.
+pub fn stored(reference: &Reference) -> Result<Option<Login>> {
+    for path in kept() {
+        for name in reference.login_names() {
+            if let Some(login) = look_up(&path, name)? {
+                return Ok(Some(login));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn look_up(path: &Path, name: &str) -> Result<Option<Login>> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => BufReader::new(file.context(path.display())?),
+    };
+    match docker_credential::get_credential_from_reader(file, name) {
+        Ok(DockerCredential::UsernamePassword(user, password)) => {
+            Ok(Some(Login::Password { user, password }))
+        }
+        Ok(DockerCredential::IdentityToken(token)) => Ok(Some(Login::Token(token))),
+        Err(Missing::NoCredentialConfigured) => Ok(None),
+        // So says a store that has no such login.
+        Err(Missing::HelperFailure { stdout, .. }) if stdout.contains("not found") => Ok(None),
+        Err(error) => {
+            let text = format!("the login to {name} in `{}`: {error}", path.display());
+            Err(Error::failed(text).hint("log in again, or say --login USER --password-file FILE"))
+        }
+    }
+}
+
+/// Files with logins: Podman's and skopeo's, then Docker's.
+fn kept() -> Vec<PathBuf> {
+    let at = |name: &str, rest: &str| {
+        let directory = env::var_os(name).filter(|directory| !directory.is_empty())?;
+        Some(Path::new(&directory).join(rest))
+    };
+    let podman = [
+        env::var_os("REGISTRY_AUTH_FILE").map(PathBuf::from),
+        at("XDG_RUNTIME_DIR", "containers/auth.json"),
+        at("XDG_CONFIG_HOME", "containers/auth.json")
+            .or_else(|| at("HOME", ".config/containers/auth.json")),
+    ];
+    let docker = at("DOCKER_CONFIG", "config.json").or_else(|| at("HOME", ".docker/config.json"));
+    podman.into_iter().flatten().chain(docker).collect()
+}

@@ -1,0 +1,197 @@
+//! Requests to one registry, with the proof that it asks for.
+//!
+//! ```text
+//! GET ─► 401, "ask there for a token" ─► token, for the login or for nobody ─► GET
+//! ```
+
+use std::cell::{Cell, RefCell};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use http_auth::ChallengeRef;
+use serde::Deserialize;
+use ureq::http::{Response, StatusCode, header};
+use ureq::{Agent, Body, RequestBuilder, typestate::WithoutBody};
+
+use super::reference::Reference;
+use crate::download::{self, Broken, Patience};
+use crate::error::{Error, Kind};
+use crate::options::Login;
+
+/// Descriptions that are understood: Docker's, the OCI's, and lists of both.
+const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, \
+    application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.v2+json";
+/// A token is a few kilobytes.
+const TOKEN_BYTES_MAX: u64 = 1 << 20;
+
+pub struct Session {
+    agent: Agent,
+    is_plain: Cell<bool>,
+    reference: Reference,
+    login: Option<Login>,
+    /// The header that the registry has accepted. Tokens end after some minutes, and a new
+    /// one is asked for.
+    proof: RefCell<Option<String>>,
+}
+
+/// Servers send either field, and Docker Hub sends both.
+#[derive(Deserialize)]
+struct Token {
+    token: Option<String>,
+    access_token: Option<String>,
+}
+
+impl Session {
+    pub fn new(
+        reference: Reference,
+        login: Option<Login>,
+        is_plain: bool,
+        patience: Patience,
+    ) -> Result<Self, Error> {
+        Ok(Self {
+            agent: download::agent(!is_plain, Some(&reference.host), patience)?,
+            is_plain: Cell::new(is_plain),
+            reference,
+            login,
+            proof: RefCell::default(),
+        })
+    }
+
+    /// Asks for a file of the image: `manifests` or `blobs`, and a digest or a tag.
+    pub fn get(
+        &self,
+        kind: &str,
+        which: &str,
+        change: impl Fn(RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody>,
+    ) -> Result<Response<Body>, Broken> {
+        let (server, repository) = (self.reference.server(), &self.reference.repository);
+        let ask = || {
+            let scheme = if self.is_plain.get() { "http" } else { "https" };
+            let url = format!("{scheme}://{server}/v2/{repository}/{kind}/{which}");
+            let request = self.agent.get(&url).header(header::ACCEPT, MANIFESTS);
+            let request = match &*self.proof.borrow() {
+                Some(proof) => request.header(header::AUTHORIZATION, proof),
+                None => request,
+            };
+            Ok::<_, Broken>(change(request).call()?)
+        };
+        let mut answer = ask()?;
+        // How a TLS server answers plain HTTP. A registry on loopback may use either.
+        if answer.status() == StatusCode::BAD_REQUEST && self.is_plain.replace(false) {
+            answer = ask()?;
+        }
+        if answer.status() == StatusCode::UNAUTHORIZED {
+            let proof = self.prove(&answer)?;
+            self.proof.replace(Some(proof));
+            answer = ask()?;
+        }
+        match answer.status() {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.refused().into()),
+            StatusCode::NOT_FOUND => {
+                let text = format!("the registry has no `{}`", self.reference);
+                Err(Error::new(Kind::NotFound, text).into())
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// The registry's question is in the header of its refusal.
+    fn prove(&self, refusal: &Response<Body>) -> Result<String, Broken> {
+        let questions = refusal.headers().get_all(header::WWW_AUTHENTICATE).iter();
+        let questions = questions.filter_map(|question| question.to_str().ok());
+        let questions = questions.filter_map(|text| http_auth::parse_challenges(text).ok());
+        let questions: Vec<ChallengeRef<'_>> = questions.flatten().collect();
+        let asks_for = |scheme: &str| {
+            let mut questions = questions.iter();
+            questions.find(|question| question.scheme.eq_ignore_ascii_case(scheme))
+        };
+        match (asks_for("Bearer"), asks_for("Basic"), &self.login) {
+            (Some(question), _, _) => Ok(format!("Bearer {}", self.token(question)?)),
+            (None, Some(_), Some(Login::Password { user, password })) => Ok(basic(user, password)),
+            _ => Err(self.refused().into()),
+        }
+    }
+
+    /// A token from the server that the registry trusts. It gets the login, as the tools of
+    /// Docker send it, but never in plain text when the registry itself is asked by TLS.
+    fn token(&self, question: &ChallengeRef<'_>) -> Result<String, Broken> {
+        let word = |name: &str| {
+            let mut words = question.params.iter();
+            let word = words.find(|(word, _)| word.eq_ignore_ascii_case(name));
+            word.map(|(_, value)| value.to_unescaped())
+        };
+        let server = word("realm").unwrap_or_default();
+        let service = word("service").unwrap_or_default();
+        let scope = format!("repository:{}:pull", self.reference.repository);
+        let scope = word("scope").unwrap_or(scope);
+        let mut answer = match &self.login {
+            Some(Login::Token(token)) => self.agent.post(&server).send_form([
+                ("grant_type", "refresh_token"),
+                ("client_id", "cloudctl"),
+                ("service", &service),
+                ("scope", &scope),
+                ("refresh_token", token),
+            ])?,
+            login => {
+                let request = self.agent.get(&server);
+                let request = request.query("service", &service).query("scope", &scope);
+                match login {
+                    Some(Login::Password { user, password }) => {
+                        let proof = basic(user, password);
+                        request.header(header::AUTHORIZATION, proof).call()?
+                    }
+                    _ => request.call()?,
+                }
+            }
+        };
+        match answer.status().as_u16() {
+            200 => {}
+            status @ (408 | 429 | 500..=599) => {
+                let text = format!("the server of its tokens answers {status}");
+                return Err(Broken::Connection(text));
+            }
+            _ => return Err(self.refused().into()),
+        }
+        let text = download::text(&mut answer, TOKEN_BYTES_MAX)?;
+        // The parser's error could quote the token.
+        let answer = serde_json::from_slice::<Token>(&text).ok();
+        let mut tokens = answer
+            .into_iter()
+            .flat_map(|it| [it.token, it.access_token])
+            .flatten();
+        let token = tokens.find(|token| !token.is_empty()).ok_or_else(|| {
+            let host = &self.reference.host;
+            Error::failed(format!("{host}: the server of its tokens sends none"))
+        });
+        Ok(token?)
+    }
+
+    fn refused(&self) -> Error {
+        let Reference { host, .. } = &self.reference;
+        let (who, hint) = match &self.login {
+            Some(Login::Password { user, .. }) => (
+                format!("`{user}`"),
+                "see that the password is right, and that the user may read the image".to_owned(),
+            ),
+            Some(Login::Token(_)) => (
+                "the login that is kept here".to_owned(),
+                format!("`docker login {host}` makes a new one"),
+            ),
+            None => (
+                "anybody without a login".to_owned(),
+                format!(
+                    "see that the name is right; `docker login {host}` keeps a login, and \
+                     --login USER --password-file FILE gives one"
+                ),
+            ),
+        };
+        let text = format!("{host} does not give `{}` to {who}", self.reference);
+        Error::new(Kind::Forbidden, text).hint(hint)
+    }
+}
+
+fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", BASE64.encode(format!("{user}:{password}")))
+}

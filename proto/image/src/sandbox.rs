@@ -1,0 +1,110 @@
+//! The sandbox of the programs that parse untrusted files with the user's permissions.
+//!
+//! The calling program starts itself again with the argument [`WORD`], drops what a
+//! conversion never needs, and executes the tool. The file is its standard input: its name is
+//! in no argument, so it cannot be taken for a URL.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::{Resource, Rlimit, Signal, setrlimit};
+use rustix::thread::UnshareFlags;
+
+use crate::error::{Context, Error, Result};
+
+/// First argument of the second start; no command has such a name.
+const WORD: &str = "internal-convert";
+/// Of memory that can be written to: what a conversion needs several times over.
+const MEMORY_BYTES: u64 = 512 << 20;
+/// In seconds, and more for each GiB of the disk.
+const CPU_SECONDS: u64 = 60;
+const CPU_SECONDS_PER_GIB: u64 = 60;
+
+/// The path of the input in a tool's arguments.
+pub(crate) const INPUT: &str = "/proc/self/fd/0";
+/// Programs and their Debian packages.
+pub(crate) const QEMU_IMG: (&str, &str) = ("qemu-img", "qemu-utils");
+pub(crate) const SQFS2TAR: (&str, &str) = ("sqfs2tar", "squashfs-tools-ng");
+
+/// A tool that may write files of `file_bytes` at most.
+pub(crate) fn command(
+    (program, package): (&str, &str),
+    file_bytes: u64,
+    arguments: &[&str],
+) -> Result<Command> {
+    let program = nube_os::needs::find(program).ok_or_else(|| {
+        Error::failed(format!(
+            "`{program}` is not on this machine; it converts this file"
+        ))
+        .hint(format!("apt-get install {package}"))
+    })?;
+    let own = std::env::current_exe().context("find this program")?;
+    let mut command = Command::new(own);
+    command.arg(WORD).arg(file_bytes.to_string()).arg(program);
+    command.args(arguments).env_clear().env("LC_ALL", "C");
+    Ok(command)
+}
+
+/// Call this first in `main`. It returns an exit code if this is the second start.
+pub fn enter() -> Option<u8> {
+    let mut arguments = std::env::args_os().skip(1);
+    if arguments.next()? != WORD {
+        return None;
+    }
+    let file_bytes = arguments.next()?.to_str()?.parse().ok()?;
+    let program = arguments.next()?;
+    let error = restricted(file_bytes, Path::new(&program), arguments.collect());
+    eprintln!("{}: {error}", program.display());
+    Some(1)
+}
+
+fn restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std::io::Error {
+    let cpu = CPU_SECONDS + CPU_SECONDS_PER_GIB * (file_bytes >> 30);
+    let limits = [
+        (Resource::Data, MEMORY_BYTES),
+        (Resource::Cpu, cpu),
+        (Resource::Fsize, file_bytes),
+        (Resource::Core, 0),
+        (Resource::Nofile, 64),
+    ];
+    for (resource, limit) in limits {
+        let limit = Rlimit {
+            current: Some(limit),
+            maximum: Some(limit),
+        };
+        if let Err(error) = setrlimit(resource, limit) {
+            return error.into();
+        }
+    }
+    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
+        return error.into();
+    }
+    without_network();
+    if let Err(error) = rustix::thread::set_no_new_privs(true) {
+        return error.into();
+    }
+    Command::new(program).args(arguments).exec()
+}
+
+/// Bounds this program's own memory before it looks into what a stranger wrote: a file
+/// that needs more ends the import, and not the machine.
+pub(crate) fn bound_memory() -> Result<()> {
+    let mut limit = rustix::process::getrlimit(Resource::Data);
+    let now = limit.current.unwrap_or(u64::MAX);
+    limit.current = Some(now.min(MEMORY_BYTES));
+    setrlimit(Resource::Data, limit).context("bound the memory")
+}
+
+/// An empty network of its own. An ordinary user needs a user namespace for that,
+/// which some systems do not allow: the header was inspected in any case.
+fn without_network() {
+    let network = UnshareFlags::NEWNET | UnshareFlags::NEWIPC;
+    for flags in [network, network | UnshareFlags::NEWUSER] {
+        // SAFETY: only FILES would change what other threads see, and there are none.
+        if unsafe { rustix::thread::unshare_unsafe(flags) }.is_ok() {
+            return;
+        }
+    }
+}

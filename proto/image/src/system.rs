@@ -1,0 +1,196 @@
+//! What a disk says about the system on it: firmware, architecture and login user.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use ext4_view::{Ext4, Ext4Read};
+use nube_disk::architecture;
+use nube_disk::boot::{self, Firmware};
+use nube_disk::tables::ReadAt;
+use nube_proto::v1::UserDataSupport;
+use serde_yaml_ng::Value;
+
+use crate::error::{Error, InFile, Result};
+use crate::part::Part;
+
+pub const CLOUD_CFG: &str = "etc/cloud/cloud.cfg";
+pub const CLOUD_CFG_BYTES_MAX: usize = 256 << 10;
+pub const CLOUD_CFG_FILES_MAX: usize = 100;
+/// Files that tell what a system does with user-data. The first that exists decides.
+pub const USER_DATA_SIGNS: [(&str, UserDataSupport); 3] = [
+    (CLOUD_CFG, UserDataSupport::CloudInit),
+    ("usr/lib/nube/finish", UserDataSupport::Scripts),
+    ("etc/passwd", UserDataSupport::None),
+];
+/// Programs that every Linux has one of, whose header names the architecture.
+pub const PROGRAMS: [&str; 6] = [
+    "usr/bin/env",
+    "usr/bin/dash",
+    "usr/bin/bash",
+    "bin/busybox",
+    "usr/sbin/init",
+    "sbin/init",
+];
+/// What is read of an untrusted file system, whatever its tables say.
+const READ_BYTES_MAX: u64 = 256 << 20;
+/// The directories of an EFI system partition are near its start.
+const ESP_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub struct System {
+    /// Those that can start it, the preferred one first.
+    pub firmwares: Vec<Firmware>,
+    pub user: Option<String>,
+    pub user_data: UserDataSupport,
+}
+
+/// Refuses a disk that ends inside a partition, or is for another architecture.
+pub fn of_disk(raw: &Part) -> Result<System> {
+    let start = raw.read(0, boot::BYTES)?;
+    let mut volumes = Vec::new();
+    let mut named = Vec::new();
+    for partition in boot::partitions(&start) {
+        let (at, end) = (partition.bytes.start, partition.bytes.end);
+        let volume = raw.slice(at, end.saturating_sub(at));
+        let volume = volume.ok_or(nube_disk::Refused::Cut("the end of a partition"));
+        let volume = volume.in_file(raw)?;
+        named.extend(match partition.is_esp() {
+            true => architecture::of_esp(&volume.read(0, ESP_BYTES_MAX)?),
+            false => architecture::of_partition(&partition.guid),
+        });
+        volumes.push(volume);
+    }
+    if volumes.is_empty() {
+        boot::check_ext4_size(&start, raw.len()).in_file(raw)?;
+        volumes.push(raw.clone());
+    }
+    // A disk with systems for several architectures is good if one of them is ours.
+    if !named.iter().any(|name| architecture::is_supported(name)) {
+        check_architecture(raw, named.first().copied())?;
+    }
+    let (mut user, mut user_data) = (None, None);
+    for volume in volumes {
+        // Other file systems than ext4 are not inspected.
+        let Ok(root) = Ext4::load(Box::new(View(volume, READ_BYTES_MAX))) else {
+            continue;
+        };
+        let of_program = |path| architecture::of_elf(&read(&root, path, architecture::ELF_BYTES)?);
+        if named.is_empty() {
+            check_architecture(raw, PROGRAMS.into_iter().find_map(of_program))?;
+        }
+        user = user.or_else(|| login_user(&cloud_config(&root)));
+        let mut signs = USER_DATA_SIGNS.into_iter();
+        user_data = user_data.or(signs.find(|(path, _)| read(&root, path, 0).is_some()));
+    }
+    Ok(System {
+        firmwares: boot::firmwares(&start),
+        user,
+        user_data: user_data.map(|(_, support)| support).unwrap_or_default(),
+    })
+}
+
+pub fn check_architecture(file: impl Display, architecture: Option<&str>) -> Result<()> {
+    match architecture {
+        Some(name) if !architecture::is_supported(name) => Err(Error::failed(format!(
+            "{file} is for the architecture {name}; hosts run x86_64"
+        ))
+        .hint("import the publisher's amd64 or x86_64 image")),
+        _ => Ok(()),
+    }
+}
+
+/// Whether cloud-init reads this file as its configuration.
+pub fn is_cloud_config(path: &str) -> bool {
+    let rest = path.strip_prefix(CLOUD_CFG);
+    let drop_in = rest.and_then(|rest| rest.strip_prefix(".d/"));
+    rest == Some("") || drop_in.is_some_and(|name| name.ends_with(".cfg") && !name.contains('/'))
+}
+
+/// cloud-init's default user. `files` are by path, which is also the order in which later
+/// ones override earlier ones. Like cloud-init, it skips a file that is not YAML.
+pub fn login_user(files: &BTreeMap<String, Vec<u8>>) -> Option<String> {
+    let parse = |text: &Vec<u8>| serde_yaml_ng::from_slice::<Value>(text).ok();
+    let configs: Vec<Value> = files.values().rev().filter_map(parse).collect();
+    // The key `user` overrides the distribution's default user.
+    let paths: [&[&str]; 3] = [
+        &["user", "name"],
+        &["user"],
+        &["system_info", "default_user", "name"],
+    ];
+    paths.into_iter().find_map(|keys| {
+        configs.iter().find_map(|config| {
+            let value = keys.iter().try_fold(config, |value, key| value.get(key))?;
+            value.as_str().map(str::to_owned)
+        })
+    })
+}
+
+fn cloud_config(root: &Ext4) -> BTreeMap<String, Vec<u8>> {
+    let entries = root
+        .read_dir(&format!("/{CLOUD_CFG}.d"))
+        .into_iter()
+        .flatten();
+    let entries = entries.take(CLOUD_CFG_FILES_MAX).flatten();
+    let paths = entries.map(|entry| format!("{CLOUD_CFG}.d/{}", entry.file_name().display()));
+    let paths = paths.chain([CLOUD_CFG.to_owned()]);
+    let paths = paths.filter(|path| is_cloud_config(path));
+    let with_text = |path: String| Some((path.clone(), read(root, &path, CLOUD_CFG_BYTES_MAX)?));
+    paths.filter_map(with_text).collect()
+}
+
+/// The start of a file; `None` if it is missing or unreadable.
+fn read(root: &Ext4, path: &str, len: usize) -> Option<Vec<u8>> {
+    let mut file = root.open(&format!("/{path}")).ok()?;
+    let (mut bytes, mut done) = (vec![0; len], 0);
+    while let count @ 1.. = file.read_bytes(&mut bytes[done..]).ok()? {
+        done += count;
+    }
+    bytes.truncate(done);
+    Some(bytes)
+}
+
+/// A partition, and how many bytes may still be read of it.
+struct View(Part, u64);
+
+impl Ext4Read for View {
+    fn read(
+        &mut self,
+        at: u64,
+        to: &mut [u8],
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let len = to.len() as u64;
+        self.1 = self.1.checked_sub(len).ok_or("it reads too much")?;
+        let range = self.0.slice(at, len).ok_or("it reads too far")?;
+        Ok(range.read_at(0, to)?)
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn later_files_and_the_user_key_override() {
+        let default = |name: &str| format!("system_info:\n  default_user:\n    name: {name}\n");
+        let mut files = BTreeMap::new();
+        for (path, text, expected) in [
+            ("", default("debian"), "debian"),
+            (".d/50_a.cfg", default("admin"), "admin"),
+            (".d/10_b.cfg", default("early"), "admin"),
+            (
+                ".d/90_c.cfg",
+                "system_info: {distro: debian}".to_owned(),
+                "admin",
+            ),
+            (".d/91_d.cfg", ": not [ yaml".to_owned(), "admin"),
+            (".d/20_e.cfg", "user: ops".to_owned(), "ops"),
+        ] {
+            let path = format!("{CLOUD_CFG}{path}");
+            assert!(is_cloud_config(&path));
+            files.insert(path, text.into_bytes());
+            assert_eq!(login_user(&files).as_deref(), Some(expected));
+        }
+        assert!(!is_cloud_config("etc/cloud/cloud.cfg.d/README"));
+        assert!(!is_cloud_config("etc/cloud/cloud.cfg.dpkg-old"));
+    }
+}

@@ -1,0 +1,61 @@
+//! The rules for an image's fields. The controller enforces them, and clients apply them before
+//! they convert or upload anything.
+
+use nube_types::Name;
+use nube_types::limits::{CMDLINE_BYTES_MAX, IMAGE_DISK_BYTES_MAX};
+
+use crate::v1::Image;
+
+pub const VERSION_BYTES_MAX: usize = 63;
+const USER_BYTES_MAX: usize = 32;
+
+/// The field of `Image`, and its rule.
+pub type Violation = (&'static str, String);
+
+pub fn check(image: &Image) -> Result<(), Violation> {
+    check_name(&image.name)?;
+    if image.disk.is_none() {
+        return Err(("disk", "required".to_owned()));
+    }
+    if image.architecture != "x86_64" {
+        return Err(("architecture", "x86_64".to_owned()));
+    }
+    if !(1..=IMAGE_DISK_BYTES_MAX).contains(&image.virtual_size_bytes) {
+        return Err(("virtual_size_bytes", format!("1 to {IMAGE_DISK_BYTES_MAX}")));
+    }
+    if image.kernel.is_some() != image.initrd.is_some() {
+        return Err(("initrd", "kernel and initrd go together".to_owned()));
+    }
+    check_user(&image.user)?;
+    check_version(&image.version)?;
+    printable("cmdline", &image.cmdline, CMDLINE_BYTES_MAX)
+}
+
+pub fn check_name(name: &str) -> Result<Name, Violation> {
+    Name::general(name).map_err(|error| ("name", error.to_string()))
+}
+
+pub fn check_version(version: &str) -> Result<(), Violation> {
+    printable("version", version, VERSION_BYTES_MAX)
+}
+
+pub fn check_user(user: &str) -> Result<(), Violation> {
+    if user.len() <= USER_BYTES_MAX && Name::general(user).is_ok() {
+        return Ok(());
+    }
+    let shown: String = user.chars().take(40).flat_map(char::escape_debug).collect();
+    let rule = format!(
+        "`{shown}` is not a login name: 1 to {USER_BYTES_MAX} of A-Z, a-z, 0-9, '.', '_' and '-'"
+    );
+    Err(("user", rule))
+}
+
+fn printable(field: &'static str, text: &str, bytes_max: usize) -> Result<(), Violation> {
+    match text.len() <= bytes_max && text.bytes().all(|byte| (0x20..0x7f).contains(&byte)) {
+        true => Ok(()),
+        false => Err((
+            field,
+            format!("at most {bytes_max} printable ASCII characters"),
+        )),
+    }
+}
