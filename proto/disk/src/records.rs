@@ -13,7 +13,9 @@
 //! that it reads there are records. Nothing has to be parsed a second time.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// All records of one file. The map of a sparse file is the longest of them: it takes 24
@@ -30,6 +32,8 @@ pub struct Stream<R> {
     inner: R,
     pass_over: fn(&mut R, u64) -> io::Result<()>,
     shared: Rc<RefCell<Shared>>,
+    /// PAX records that were read ahead, as the library gets them.
+    masked: VecDeque<u8>,
 }
 
 /// The other end of a [`Stream`], which knows when records are read.
@@ -66,6 +70,7 @@ impl<R: Read> Stream<R> {
             inner,
             pass_over,
             shared,
+            masked: VecDeque::new(),
         };
         (stream, records)
     }
@@ -84,6 +89,22 @@ impl<R: Read + Seek> Stream<R> {
 impl<R: Read> Read for Stream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut shared = self.shared.borrow_mut();
+        if shared.is_between_entries
+            && let Some(range) = pax_range(&shared.records)
+            && range.start == shared.records.len()
+            && range.end <= RECORDS_BYTES_MAX as usize
+        {
+            let (mut body, len) = (Vec::new(), range.len() as u64);
+            (&mut self.inner).take(len).read_to_end(&mut body)?;
+            shared.records.extend_from_slice(&body);
+            mask_line_breaks(&mut body);
+            self.masked = body.into();
+        }
+        if !self.masked.is_empty() {
+            let count = self.masked.read(buffer)?;
+            shared.at += count as u64;
+            return Ok(count);
+        }
         let left = match shared.is_between_entries {
             true => RECORDS_BYTES_MAX as usize - shared.records.len(),
             false => usize::MAX,
@@ -135,41 +156,65 @@ impl Records {
         self.0.borrow().at
     }
 
-    /// The PAX records of the current entry. The library splits them at line breaks, which
-    /// loses binary values such as some file capabilities.
+    /// The PAX records of the current entry as stored. The library gets them without the line
+    /// breaks that binary values, such as some file capabilities, contain.
     #[must_use]
     pub fn pax(&self) -> Vec<Record> {
         pax(&self.0.borrow().records)
     }
 }
 
-/// Up to the first malformed record.
-fn pax(mut headers: &[u8]) -> Vec<Record> {
-    let number = |digits: &[u8], radix| {
-        let digits = std::str::from_utf8(digits).ok()?;
-        usize::from_str_radix(digits.trim_matches(['\0', ' ']), radix).ok()
-    };
-    let mut body = loop {
-        let Some((header, rest)) = headers.split_at_checked(512) else {
-            return Vec::new();
-        };
-        let split = number(&header[124..136], 8).and_then(|len| rest.split_at_checked(len));
-        match (header[156], split) {
-            (b'x', Some((body, _))) => break body,
-            (b'L' | b'K', Some((_, rest))) => headers = rest,
-            _ => return Vec::new(),
+fn number(digits: &[u8], radix: u32) -> Option<usize> {
+    let digits = std::str::from_utf8(digits).ok()?;
+    usize::from_str_radix(digits.trim_matches(['\0', ' ']), radix).ok()
+}
+
+/// Where the PAX records are among the headers of an entry. They may not have been read yet.
+fn pax_range(headers: &[u8]) -> Option<Range<usize>> {
+    let mut at = 0;
+    loop {
+        let header = headers.get(at..)?.get(..512)?;
+        let body = at + 512..(at + 512).checked_add(number(&header[124..136], 8)?)?;
+        match header[156] {
+            b'x' => return Some(body),
+            b'L' | b'K' => at = body.end,
+            _ => return None,
         }
-    };
-    // `LENGTH KEY=VALUE\n`, where the length counts all of it.
-    let next = || {
-        let space = body.iter().position(|byte| *byte == b' ')?;
-        let (record, rest) = body.split_at_checked(number(&body[..space], 10)?)?;
-        body = rest;
-        let record = record.get(space + 1..)?.strip_suffix(b"\n")?;
-        let (key, value) = record.split_at(record.iter().position(|byte| *byte == b'=')?);
-        Some((String::from_utf8_lossy(key).into(), value[1..].to_vec()))
-    };
-    std::iter::from_fn(next).take(PAX_RECORDS_MAX).collect()
+    }
+}
+
+/// The key of the record at `at`, and where its value is. A record is `LENGTH KEY=VALUE\n`,
+/// where the length counts all of it.
+fn record(body: &[u8], at: usize) -> Option<(&[u8], Range<usize>)> {
+    let rest = body.get(at..)?;
+    let space = rest.iter().position(|byte| *byte == b' ')?;
+    let record = rest.get(..number(&rest[..space], 10)?)?;
+    let record = record.strip_suffix(b"\n")?;
+    let equals = record.iter().position(|byte| *byte == b'=')?;
+    let key = record.get(space + 1..equals)?;
+    Some((key, at + equals + 1..at + record.len()))
+}
+
+/// Up to the first malformed record.
+fn pax(headers: &[u8]) -> Vec<Record> {
+    let body = pax_range(headers).and_then(|range| headers.get(range));
+    let body = body.unwrap_or_default();
+    let all = std::iter::successors(record(body, 0), |(_, value)| record(body, value.end + 1));
+    let all = all.map(|(key, value)| (String::from_utf8_lossy(key).into(), body[value].to_vec()));
+    all.take(PAX_RECORDS_MAX).collect()
+}
+
+/// The library would stop at a line break in an attribute and miss the path, size and owner
+/// after it, or take the rest of the attribute for one of them.
+fn mask_line_breaks(body: &mut [u8]) {
+    let mut at = 0;
+    while let Some((key, value)) = record(body, at) {
+        at = value.end + 1;
+        if !matches!(key, b"path" | b"linkpath") {
+            let breaks = body[value].iter_mut().filter(|byte| **byte == b'\n');
+            breaks.for_each(|byte| *byte = b' ');
+        }
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use crate::{Refused, architecture};
 /// The file of the boot disk, and the VM.
 pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let text = String::from_utf8_lossy(text);
-    let lines = text.lines().filter_map(|line| line.split_once('='));
+    let lines = text.lines().map(str::trim_start);
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    let lines = lines.filter_map(|line| line.split_once('='));
     let entry = |(key, value): (&str, &str)| {
         let value = value.trim().trim_matches('"').to_owned();
         (key.trim().to_ascii_lowercase(), value)
@@ -27,8 +29,9 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     }
     let order = value("bios.hddorder").and_then(|order| order.split(',').next());
     let boot = disks.iter().find(|(drive, _)| Some(*drive) == order);
-    // VMware names the first disk after the VM, and later ones NAME_1 or NAME-0.
-    let disk = boot.or_else(|| disks.iter().min_by_key(|(_, file)| file.len()));
+    // Between buses the name decides: the first disk is NAME, later ones NAME_1 or NAME-0.
+    let rank = |(drive, file): &&(&str, &str)| (position(drive), file.len());
+    let disk = boot.or_else(|| disks.iter().min_by_key(rank));
     let none = || Refused::Description("VMX", "names no disk with a file".to_owned());
     let (_, disk) = disk.ok_or_else(none)?;
     let memory_mib = value("memsize").and_then(|mib| mib.parse::<u64>().ok());
@@ -42,4 +45,11 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         ..Machine::default()
     };
     Ok(((*disk).to_owned(), machine))
+}
+
+/// The controller and unit of a drive such as `scsi0:1`.
+fn position(drive: &str) -> [u32; 2] {
+    let numbers = drive.trim_start_matches(char::is_alphabetic);
+    let (controller, unit) = numbers.split_once(':').unwrap_or_default();
+    [controller, unit].map(|number| number.parse().unwrap_or(u32::MAX))
 }

@@ -23,11 +23,16 @@ const DESCRIPTORS: [(&str, Descriptor); 3] = [
     (".vmx", Descriptor::Vmx),
     (".vbox", Descriptor::Vbox),
 ];
-/// The disk in an Incus or LXD backup of a VM, and in an image.
-const INCUS_DISKS: [&str; 2] = ["backup/virtual-machine.img", "rootfs.img"];
+/// The disk in an Incus or LXD image of a VM, and in a backup.
+const INCUS_DISK: &str = "rootfs.img";
+const INCUS_BACKUP_DISK: &str = "backup/virtual-machine.img";
 
 /// The one file to import, and its VM if something describes it.
 pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Machine>)> {
+    // A backup has links among its other files, which `names` refuses.
+    if files.has(INCUS_BACKUP_DISK) {
+        return Ok((files.file(work, INCUS_BACKUP_DISK)?, None));
+    }
     let names = files.names()?;
     let vagrant = vagrant(work, files)?;
     let (disk, mut machine) = match descriptor(files, &names)? {
@@ -38,7 +43,7 @@ pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Mac
         None => {
             let first = vagrant.as_ref().and_then(|found| found.disks.first());
             let listed = first.map(|disk| &*disk.path).into_iter();
-            match listed.chain(INCUS_DISKS).find(|name| files.has(name)) {
+            match listed.chain([INCUS_DISK]).find(|name| files.has(name)) {
                 Some(name) => (files.file(work, name)?, None),
                 None => (only_image(work, files, &names)?, None),
             }
@@ -171,7 +176,7 @@ fn incus_architecture(work: &Workspace<'_>, files: &Container) -> Result<Option<
     struct Metadata {
         architecture: Option<String>,
     }
-    if !(files.has("metadata.yaml") && files.has("rootfs.img")) {
+    if !(files.has("metadata.yaml") && files.has(INCUS_DISK)) {
         return Ok(None);
     }
     let file = files.file(work, "metadata.yaml")?;

@@ -31,6 +31,13 @@ impl<R: Read> Member<'_, R> {
     }
 }
 
+/// Whether these are the records of a sparse file in one of the POSIX formats. The library
+/// takes its map for content, under a made-up name.
+pub fn is_pax_sparse(records: &[Record]) -> bool {
+    let mut keys = records.iter().map(|(key, _)| key);
+    keys.any(|key| key.starts_with("GNU.sparse."))
+}
+
 /// Visits the members of an archive, and returns whether it has its end marker. An archive
 /// that ends inside a member is refused.
 pub fn each_member(

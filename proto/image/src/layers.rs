@@ -106,12 +106,13 @@ fn apply(
     tree: &mut Tree,
 ) -> Result<()> {
     tree.start_layer();
-    each_entry(layer, name, |entry, _| {
+    each_entry(layer, name, |entry, records| {
         let path = archive::path_in(name, &entry.path_bytes())?;
         let target = entry.link_name_bytes().unwrap_or_default();
-        let change = match entry.header().entry_type() {
+        let kind = entry.header().entry_type();
+        let change = match kind {
             // Its holes could be larger than all disks, and cost nothing until they are read.
-            EntryType::GNUSparse => {
+            _ if kind.is_gnu_sparse() || archive::is_pax_sparse(&records.pax()) => {
                 let path = String::from_utf8_lossy(&path);
                 let text = format!("`{path}` is stored with holes, which layers must not have");
                 return Err(Error::failed(text));

@@ -39,6 +39,7 @@ pub struct Root {
 pub struct RootFinder {
     found: Option<Root>,
     has_passwd: bool,
+    has_pax_sparse: bool,
 }
 
 impl RootFinder {
@@ -46,6 +47,7 @@ impl RootFinder {
         let Some(path) = archive::normalize(&member.entry.path_bytes()) else {
             return Ok(());
         };
+        self.has_pax_sparse |= archive::is_pax_sparse(&member.records);
         self.has_passwd |= path == b"etc/passwd" || path == b"rootfs/etc/passwd";
         let prefixes = INITS.iter().filter_map(|init| path.strip_suffix(*init));
         let mut prefixes = prefixes.filter(|prefix| prefix.is_empty() || prefix.ends_with(b"/"));
@@ -77,6 +79,10 @@ impl RootFinder {
             let hint = "install an init system in it; for an application use `docker save`, \
                         not `docker export`";
             return Err(Error::failed(text).hint(hint));
+        }
+        if self.found.is_some() && self.has_pax_sparse {
+            let text = format!("{archive} has sparse files in a format that hosts do not unpack");
+            return Err(Error::failed(text).hint("pack it again without `--sparse`"));
         }
         Ok(self.found)
     }

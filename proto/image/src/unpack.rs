@@ -128,12 +128,22 @@ impl<'a> Unpacker<'a> {
     }
 
     fn container(&mut self, files: Container) -> Result<Level> {
-        if files.has("oci-layout") || files.has("manifest.json") {
+        if files.has("oci-layout") || self.is_docker_archive(&files)? {
             return Ok(Level::Content(Content::Layers(files)));
         }
         let (inner, machine) = appliance::find(self.work, &files)?;
         self.machine = machine;
         Ok(Level::Inner(inner))
+    }
+
+    /// Docker's manifest is a list. Some disks come with an object of the same name.
+    fn is_docker_archive(&self, files: &Container) -> Result<bool> {
+        const MANIFEST: &str = "manifest.json";
+        if !files.has(MANIFEST) {
+            return Ok(false);
+        }
+        let head = files.head(self.work, MANIFEST, 64)?;
+        Ok(!head.trim_ascii_start().starts_with(b"{"))
     }
 }
 
