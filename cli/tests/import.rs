@@ -4,14 +4,30 @@
 //! more than it may. Each is refused with an error of its own, the canary's text shows
 //! up nowhere, and nothing stays behind.
 
+#[path = "import/appliance.rs"]
+mod appliance;
+#[path = "import/bombs.rs"]
+mod bombs;
+#[path = "import/containers.rs"]
+mod containers;
 #[path = "import/craft.rs"]
 mod craft;
+#[path = "import/folder.rs"]
+mod folder;
 #[path = "import/hostile.rs"]
 mod hostile;
+#[path = "import/packed.rs"]
+mod packed;
 #[path = "import/registry.rs"]
 mod registry;
+#[path = "import/system.rs"]
+mod system;
+#[path = "import/truncated.rs"]
+mod truncated;
 #[path = "import/web.rs"]
 mod web;
+#[path = "import/xva.rs"]
+mod xva;
 
 use std::fs;
 use std::path::Path;
@@ -24,16 +40,19 @@ use web::Fault;
 
 const CANARY: &str = "canary-5d1f0c77-must-not-leave";
 
-/// Runs the import with a cache of its own.
-fn import(home: &Path, file: &Path, more: &[&str]) -> Output {
+/// A dry run with a cache of its own.
+fn command(home: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cloudctl"));
-    command.args(["image", "import", "--dry-run"]).arg(file);
-    command.args(more);
+    command.args(["image", "import", "--dry-run"]);
     command
         .env("HOME", home)
         .env("XDG_CACHE_HOME", home.join("cache"));
-    // Logins of whoever runs the tests.
+    // Clouds and logins of whoever runs the tests.
     for name in [
+        "NUBE_CONFIG",
+        "NUBE_CONTEXT",
+        "NUBE_DIR",
+        "XDG_DATA_HOME",
         "XDG_CONFIG_HOME",
         "XDG_RUNTIME_DIR",
         "REGISTRY_AUTH_FILE",
@@ -41,7 +60,12 @@ fn import(home: &Path, file: &Path, more: &[&str]) -> Output {
     ] {
         command.env_remove(name);
     }
-    command.output().expect("cloudctl runs")
+    command
+}
+
+fn import(home: &Path, file: &Path, more: &[&str]) -> Output {
+    let output = command(home).arg(file).args(more).output();
+    output.expect("cloudctl runs")
 }
 
 fn text(output: &Output) -> String {
@@ -137,9 +161,11 @@ fn what_a_file_cannot_tell_is_asked_for() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("Some_Disk.raw");
     fs::write(&file, craft::bootable(1 << 20)).expect("written");
-    let cases: [(&[&str], &str); 4] = [
+    let other = "0".repeat(64);
+    let cases: [(&[&str], &str); 5] = [
         (&[], "say --user NAME"),
-        (&["--user", "root", "--sha256", "00"], "another digest"),
+        (&["--user", "root", "--sha256", "00"], "--sha256 `00`"),
+        (&["--user", "root", "--sha256", &other], "another digest"),
         (
             &["--user", "root", "--format", "vdi"],
             "this is no VDI file",
@@ -277,6 +303,17 @@ fn an_image_comes_from_a_registry_by_one_command() {
     let by_digest = format!("docker://{}/team/web@{}", there.host, there.digest);
     let image = from(&by_digest, &["--name", "other"]);
     assert_eq!(image["version"], "");
+}
+
+#[test]
+fn a_token_is_taken_under_either_name_or_both() {
+    for door in [Door::AccessToken, Door::BothTokens] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let there = registry::serve(door, registry::Fault::None);
+        let source = format!("docker://{}/team/web:1", there.host);
+        let output = import(dir.path(), Path::new(&source), &[]);
+        assert!(output.status.success(), "{}", text(&output));
+    }
 }
 
 #[test]

@@ -4,6 +4,8 @@ use crate::craft::{self, Craft, DISK_SIZE, FILE_PARAMETERS, Member, PARENT};
 
 type File = (&'static str, Vec<u8>, &'static str);
 
+const NOT_BESIDE: &str = "not a regular file beside it";
+
 fn file(what: &'static str, bytes: Craft, expected: &'static str) -> File {
     (what, bytes.0, expected)
 }
@@ -74,7 +76,7 @@ fn qcow2(canary: &str) -> Vec<File> {
             extension(0x0537_be77, "x"),
             "encrypted (qcow2 with LUKS)",
         ),
-        file("snapshots", good().be32(60, 1), "internal snapshots"),
+        file("snapshot", backed(canary).be32(60, 1), "qcow2 backing file"),
         file("dirty", good().be64(72, 1), "(qcow2 dirty bit)"),
         file("corrupt", good().be64(72, 2), "(qcow2 corrupt bit)"),
         file(
@@ -89,8 +91,8 @@ fn qcow2(canary: &str) -> Vec<File> {
             "first table is longer",
         ),
         file(
-            "128 GiB",
-            good().be64(24, 128 << 30).be32(36, 256),
+            "4 TiB",
+            good().be64(24, 4 << 40).be32(36, 8192),
             "more than the",
         ),
         file("no size", good().be64(24, 0), "has no size"),
@@ -153,7 +155,7 @@ fn vmdk(canary: &str) -> Vec<File> {
         (
             "a description with an extent elsewhere",
             description.clone().into_bytes(),
-            "a VMDK description alone",
+            NOT_BESIDE,
         ),
         file(
             "a header without a size",
@@ -408,7 +410,9 @@ fn archives(canary: &str) -> Vec<File> {
     let told = |text: &str| craft::tar(&[("a.ovf", text.as_bytes()), ("disk.vmdk", b"x")]);
     let entities = "<!DOCTYPE a [<!ENTITY b SYSTEM \"file:///etc/passwd\">]><a>&b;</a>";
     let packed = description.replace("ovf:id=\"f\"", "ovf:id=\"f\" ovf:compression=\"gzip\"");
-    let many: Vec<(&str, &[u8])> = vec![("a", b""); 200];
+    let gzip = craft::tar(&[("a.ovf", packed.as_bytes()), ("disk.vmdk", b"\x1f\x8b")]);
+    let names: Vec<String> = (0..=10_000).map(|number| number.to_string()).collect();
+    let many: Vec<(&str, &[u8])> = names.iter().map(|name| (&**name, &b""[..])).collect();
     vec![
         (
             "climbs out",
@@ -428,9 +432,9 @@ fn archives(canary: &str) -> Vec<File> {
             "more than plain files",
         ),
         (
-            "a long name record",
+            "a long name without its member",
             one(b'L', &craft::octal(0)),
-            "more than plain files",
+            "cut off",
         ),
         (
             "a member without end",
@@ -450,27 +454,16 @@ fn archives(canary: &str) -> Vec<File> {
         (
             "no description",
             craft::tar(&[("disk.vmdk", &disk)]),
-            "no .ovf description",
+            "VMDK parent",
         ),
-        (
-            "no disk",
-            craft::tar(&[("a.ovf", text)]),
-            "disk that it describes is not in it",
-        ),
+        ("no disk", craft::tar(&[("a.ovf", text)]), NOT_BESIDE),
         ("too many members", craft::tar(&many), "too many members"),
         ("entities", told(entities), "is no XML that is read"),
         ("no XML", told("nothing"), "is no XML that is read"),
         ("no disk named", told("<Envelope/>"), "names no disk"),
-        (
-            "a host file",
-            told(&craft::ovf(canary)),
-            "disk that it describes is not in it",
-        ),
-        (
-            "compressed once more",
-            told(&packed),
-            "compressed once more",
-        ),
+        ("a host file", told(&craft::ovf(canary)), NOT_BESIDE),
+        ("a cut compressed disk", gzip, "cut off"),
+        ("one name twice", with("a.ovf"), "two files of one name"),
         (
             "a hostile disk inside",
             craft::tar(&[("a.ovf", text), ("disk.vmdk", &disk)]),
@@ -487,9 +480,9 @@ fn archives(canary: &str) -> Vec<File> {
 fn others() -> Vec<File> {
     let at = |at, magic: &[u8]| Craft(vec![0; 40_000]).put(at, magic);
     vec![
-        file("gzip", at(0, b"\x1f\x8b"), "a gzip archive"),
-        file("xz", at(0, b"\xfd7zXZ\0"), "an xz archive"),
-        file("zip", at(0, b"PK\x03\x04"), "a zip archive"),
+        file("gzip", at(0, b"\x1f\x8b"), "the file is damaged"),
+        file("xz", at(0, b"\xfd7zXZ\0"), "the file is damaged"),
+        file("zip", at(0, b"PK\x03\x04"), "directory is damaged"),
         file("a page", at(0, b"<!DOCTYPE html>"), "a web page"),
         file("LUKS", at(0, b"LUKS\xba\xbe"), "a LUKS container"),
         file("QED", at(0, b"QED\0"), "a QED disk"),

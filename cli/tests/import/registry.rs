@@ -37,6 +37,10 @@ pub enum Fault {
 pub enum Door {
     /// Everybody may read, with a token.
     Token,
+    /// The same, under the name that OAuth 2.0 uses.
+    AccessToken,
+    /// Under both names, as Docker Hub sends it.
+    BothTokens,
     /// `web` with the password `right: é`.
     Password,
 }
@@ -157,14 +161,19 @@ impl Site {
         drop(seen);
         if let Some(question) = request.path.strip_prefix("/token?") {
             let good = "service=us%20%26%20them&scope=repository%3Ateam%2Fweb%3Apull";
-            let body = json!({ "token": TOKEN, "expires_in": 300 }).to_string();
+            let body = match self.door {
+                Door::AccessToken => json!({ "access_token": TOKEN }),
+                Door::BothTokens => json!({ "token": TOKEN, "access_token": TOKEN }),
+                _ => json!({ "token": TOKEN, "expires_in": 300 }),
+            };
+            let body = body.to_string();
             return match question == good && self.fault != Fault::NoToken {
                 true => send(&mut to, "200 OK", "", body.as_bytes()),
                 false => send(&mut to, "400 Bad Request", "", question.as_bytes()),
             };
         }
         let (is_open, question) = match self.door {
-            Door::Token => (
+            Door::Token | Door::AccessToken | Door::BothTokens => (
                 proof == Some(&format!("Bearer {TOKEN}")),
                 format!(
                     "Bearer realm=\"http://{}/token\",service=\"us & them\"",

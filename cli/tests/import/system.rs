@@ -1,0 +1,100 @@
+//! What a disk says about itself: size, snapshots, architecture, firmware and login user.
+
+use crate::craft::Craft;
+use crate::folder::{Folder, cloud_config, program};
+
+#[test]
+fn thin_disks_are_taken_up_to_2_tib() {
+    let (folder, _) = Folder::with_disk();
+    folder.convert("thin.qcow2", "qcow2");
+    for bytes in [100_u64 << 30, 2 << 40] {
+        folder.run(&format!("qemu-img resize -q thin.qcow2 {bytes}"));
+        let image = folder.image_of("thin.qcow2", &folder.import("thin.qcow2"));
+        assert_eq!(image["virtual_size_bytes"], bytes.to_string());
+        let stored = image["disk"]["size_bytes"].as_str().expect("a size");
+        assert!(stored.parse::<u64>().expect("a number") < 2 << 20);
+    }
+    folder.run("qemu-img resize -q thin.qcow2 +1M");
+    folder.refuses("thin.qcow2", "more than the");
+}
+
+#[test]
+fn a_thin_disk_is_one_image_in_every_format() {
+    let (folder, _) = Folder::with_disk();
+    folder.run("truncate -s 20G disk.raw");
+    let digest = folder.digest("disk.raw");
+    folder.run("tar -Scf gnu.tar disk.raw");
+    folder.run("tar -Scf posix.tar --format=posix disk.raw");
+    folder.convert("split.vmdk", "vmdk -o subformat=twoGbMaxExtentSparse");
+    for name in ["gnu.tar", "posix.tar", "split.vmdk"] {
+        folder.takes(name, &[("sha256", &digest)]);
+    }
+}
+
+#[test]
+fn the_current_state_of_a_disk_with_snapshots_is_taken() {
+    let (folder, before) = Folder::with_disk();
+    folder.convert("disk.qcow2", "qcow2 -c");
+    folder.run("qemu-img snapshot -c before disk.qcow2");
+    folder.write("tree/etc/cloud/cloud.cfg", cloud_config("later"));
+    folder.disk("later.raw");
+    folder.run("qemu-img convert -n -f raw -O qcow2 later.raw disk.qcow2");
+    let after = folder.digest("later.raw");
+    assert_ne!(before, after);
+    let said = folder.takes("disk.qcow2", &[("sha256", &after), ("user", "later")]);
+    assert!(said.contains("snapshots"), "{said}");
+}
+
+#[test]
+fn the_login_user_is_the_one_that_cloud_init_creates() {
+    let (folder, _) = Folder::with_disk();
+    folder.takes("disk.raw", &[("user", "tester")]);
+    for (name, user) in [
+        ("10_a.cfg", "early"),
+        ("50_b.cfg", "admin"),
+        ("99.off", "no"),
+    ] {
+        let path = format!("tree/etc/cloud/cloud.cfg.d/{name}");
+        folder.write(&path, cloud_config(user));
+    }
+    folder.disk("drop-in.raw");
+    folder.takes("drop-in.raw", &[("user", "admin")]);
+    folder.takes("drop-in.raw --user me", &[("user", "me")]);
+    folder.write("tree/sbin/init", program(62));
+    folder.run("tar -cf rootfs.tar -C tree .");
+    folder.takes("rootfs.tar", &[("user", "admin")]);
+}
+
+#[test]
+fn partition_types_tell_firmware_and_architecture() {
+    let folder = Folder::new();
+    let disk = |root: &str| {
+        folder.write("disk.raw", Craft(vec![0; 4 << 20]).0);
+        let script = format!("label: gpt\nsize=1MiB,type={root}\nsize=512KiB,type=U\n");
+        folder.partition("disk.raw", &script);
+        folder.convert("disk.qcow2", "qcow2");
+        "disk.qcow2 --user root"
+    };
+    let fields = [("firmware", "FIRMWARE_UEFI"), ("architecture", "x86_64")];
+    folder.takes(disk("4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709"), &fields);
+    folder.refuses(disk("B921B045-1DF0-41C3-AF44-4C6F280D3FAE"), "arm64");
+    folder.refuses(disk("72EC70A6-CF74-40E6-BD49-4BDA08E8F224"), "riscv64");
+}
+
+#[test]
+fn programs_and_labels_tell_the_architecture() {
+    let folder = Folder::new();
+    folder.write("tree/usr/bin/env", program(183));
+    folder.write("tree/sbin/init", "#!/bin/sh\n");
+    folder.disk("disk.raw");
+    folder.run("tar -czf rootfs.tar.gz -C tree .");
+    folder.run("xorriso -as mkisofs -quiet -V Debian_arm64_1 -o disc.iso tree");
+    for name in ["disk.raw", "rootfs.tar.gz", "disc.iso"] {
+        folder.refuses(&format!("{name} --user root"), "architecture arm64");
+    }
+    folder.run("xorriso -as mkisofs -quiet -V Debian_amd64_1 -o disc.iso tree");
+    folder.run("xz -0k disc.iso");
+    let digest = folder.checksum(256, "disc.iso");
+    let fields = [("disk_format", "DISK_FORMAT_CD"), ("sha256", &digest)];
+    folder.takes("disc.iso.xz", &fields);
+}
