@@ -41,6 +41,8 @@ enum Name {
     Containers,
     /// Imports, clones and twenty launches at once, beside plain tools and boots
     Images,
+    /// Imports of compressed disks, beside the decompressor and qemu-img
+    Compressed,
     /// Seconds to a login on Debian: instant, booted, and booted by hand
     Debian,
     /// Speed between guests on two hosts, encrypted beside in clear
@@ -57,12 +59,13 @@ enum Name {
     Scale,
 }
 
-const ALL: [Name; 10] = [
+const ALL: [Name; 11] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
     Name::Containers,
     Name::Images,
+    Name::Compressed,
     Name::Debian,
     Name::Network,
     Name::Mutations,
@@ -76,6 +79,7 @@ impl Name {
             Self::Launch => "launch",
             Self::Containers => "containers",
             Self::Images => "images",
+            Self::Compressed => "compressed",
             Self::Debian => "debian",
             Self::Network => "network",
             Self::Mutations => "mutations",

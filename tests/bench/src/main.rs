@@ -7,6 +7,7 @@
 
 mod batch;
 mod cell;
+mod compressed;
 mod containers;
 mod debian;
 mod doors;
@@ -46,6 +47,7 @@ enum Part {
     Launch,
     Containers,
     Images,
+    Compressed,
     Debian,
     Network,
     Mutations,
@@ -64,6 +66,7 @@ fn main() -> anyhow::Result<()> {
         Part::Launch => launch::run(args.quick)?,
         Part::Containers => containers::run(args.quick)?,
         Part::Images => images::run(args.quick)?,
+        Part::Compressed => compressed::run(args.quick)?,
         Part::Debian => debian::run(args.quick)?,
         Part::Network => network::run(args.quick)?,
         Part::Mutations => runtime.block_on(mutations::run(args.quick))?,
