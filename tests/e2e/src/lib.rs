@@ -2,10 +2,12 @@
 
 pub mod disk;
 pub mod doctor;
+pub mod layout;
 pub mod mirror;
 pub mod moment;
 pub mod registry;
 pub mod stranger;
+pub mod user_data;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

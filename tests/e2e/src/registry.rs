@@ -1,6 +1,8 @@
 //! A registry as people run it, with a login, and an image in it that was made by others'
 //! tools: `docker-registry`, `buildah` and `skopeo` from Debian.
 
+mod tokens;
+
 use std::fs::File;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_harness::{eventually, run};
+use serde_json::{Value, json};
 
 const USER: &str = "team";
 const PASSWORD: &str = "secret of a test";
@@ -26,13 +29,22 @@ impl Registry {
     pub fn start(directory: PathBuf) -> anyhow::Result<Self> {
         std::fs::create_dir(&directory)?;
         std::fs::write(directory.join("htpasswd"), KNOWN)?;
+        let auth = json!({ "htpasswd": { "realm": "test", "path": directory.join("htpasswd") } });
+        Self::serve(directory, json!({ "auth": auth }))
+    }
+
+    /// The same with TLS under a private CA, and with tokens from a second server.
+    pub fn start_with_tokens(directory: PathBuf) -> anyhow::Result<Self> {
+        std::fs::create_dir(&directory)?;
+        let configuration = tokens::serve(&directory)?;
+        Self::serve(directory, configuration)
+    }
+
+    fn serve(directory: PathBuf, mut configuration: Value) -> anyhow::Result<Self> {
         let free = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let configuration = serde_json::json!({
-            "version": "0.1",
-            "storage": { "filesystem": { "rootdirectory": directory.join("images") } },
-            "http": { "addr": free.to_string() },
-            "auth": { "htpasswd": { "realm": "test", "path": directory.join("htpasswd") } },
-        });
+        configuration["version"] = json!("0.1");
+        configuration["storage"]["filesystem"]["rootdirectory"] = json!(directory.join("images"));
+        configuration["http"]["addr"] = json!(free.to_string());
         let file = directory.join("config.yml");
         std::fs::write(&file, configuration.to_string())?;
         let log = File::create(directory.join("log"))?;
@@ -57,6 +69,24 @@ impl Registry {
     /// Lets a program find the login.
     pub fn known_by<'a>(&self, program: &'a mut Command) -> &'a mut Command {
         program.env("REGISTRY_AUTH_FILE", self.directory.join("login.json"))
+    }
+
+    /// Its address and port.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// The certificate of the private CA.
+    #[must_use]
+    pub fn ca(&self) -> PathBuf {
+        self.directory.join(tokens::CA_FILE)
+    }
+
+    /// How many TLS handshakes have failed.
+    pub fn failed_handshakes(&self) -> anyhow::Result<usize> {
+        let log = std::fs::read_to_string(self.directory.join("log"))?;
+        Ok(log.matches("TLS handshake error").count())
     }
 
     /// How the registry calls an image.
@@ -93,6 +123,13 @@ impl Registry {
         buildah(&["commit", &made, image])?;
         buildah(&["push", "--tls-verify=false", image, &self.name(image)])?;
         Ok(())
+    }
+
+    /// Pushes an image that `skopeo` finds under `source`.
+    pub fn push(&self, source: &str, image: &str) -> anyhow::Result<()> {
+        let mut copy = self.tool("skopeo", &["copy", "--dest-tls-verify=false"]);
+        copy.args(["--dest-compress-level", "1", source, &self.name(image)]);
+        run(&mut copy)?.ok().map(drop)
     }
 
     /// Writes an image to a file as `docker save` does.

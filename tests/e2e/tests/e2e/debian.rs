@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::moment::{facts, kept, nothing_is_shared, stage};
-use nube_e2e::{ask, mirror};
+use nube_e2e::{ask, mirror, user_data};
 use nube_harness::{Cloud, Internet, Size, eventually};
 
 const SMALL: Size = Size {
@@ -56,6 +56,10 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
         assert_eq!(cloud.ssh(name, &[who])?, expected);
         println!("{name}: login after {:?}", started.elapsed());
         let record = cloud.json(&["show", name])?;
+        if record["has_user_data"] == true {
+            user_data::ends(&cloud, name, "SUCCEEDED", "cloud-init finished")?;
+            cloud.ssh(name, &["test -e /root/mark"])?;
+        }
         cloud.ctl(&["delete", name, "--wait"])?;
         anyhow::Ok(record)
     };
@@ -63,7 +67,14 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
     let booted = start("boots", &vm, "debian")?;
     assert_eq!(booted["kind"], "INSTANCE_KIND_MACHINE");
     assert_eq!(booted["stage"], "INSTANCE_STAGE_RUNNING");
-    let container = start("box", &["--kind", "container"], "root")?;
+    let with_bom = "\u{feff}#cloud-config\nruncmd:\n  - touch /root/mark\n";
+    let file = user_data::file(&cloud, "bom.yaml", with_bom)?;
+    let container = start(
+        "box",
+        &["--kind", "container", "--user-data", &file],
+        "root",
+    )?;
+    assert_eq!(container["has_user_data"], true);
     assert_eq!(container["kind"], "INSTANCE_KIND_CONTAINER");
     kept(&cloud, KEPT_WITHIN)?;
     let resumed = start("resumes", &vm, "debian")?;
@@ -117,6 +128,7 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     let id = cloud.json(&["show", name])?["id"].clone();
     assert_eq!(id, inside("cat /var/lib/cloud/data/instance-id")?.as_str());
     assert_eq!(inside("sudo cat /var/told")?, "told");
+    user_data::ends(cloud, name, "SUCCEEDED", "cloud-init finished")?;
     assert_eq!(inside("systemctl --failed --no-legend")?, "");
     // What made way for the first login has its share of the processor again.
     assert_eq!(inside("systemctl is-system-running --wait")?, "running");

@@ -227,7 +227,9 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     assert_eq!(guest_of(&id)?, guest, "it went on");
 
     cloud.ssh("web", &[WITHOUT_AGENT])?;
-    let copy = cloud.json(&["snapshot", "create", "cut", "--from", "web"])?;
+    let said = cloud.try_ctl(&["snapshot", "create", "cut", "--from", "web"])?;
+    assert!(said.err.contains("only crash-consistent"), "{said:?}");
+    let copy = cloud.json(&["snapshot", "show", "cut"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_WRITTEN_TO", "{copy}");
     let list = cloud.ctl(&["snapshot", "list"])?;
     assert!(list.contains(" rest ") && list.contains(" cut "), "{list}");

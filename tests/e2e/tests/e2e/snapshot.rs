@@ -82,6 +82,22 @@ fn a_guest_that_is_off_has_the_disk_at_its_next_start() -> anyhow::Result<()> {
     cloud.verify_bill()
 }
 
+#[test]
+fn a_snapshot_just_after_launch_waits_for_the_guest_agent() -> anyhow::Result<()> {
+    let cloud = Cloud::shared(&["micro"])?;
+    cloud.launch("web")?;
+    // Stopping the script that starts the agent makes it late on a host of any speed. Without
+    // `sync`, the file reaches the disk only if the agent freezes the file system.
+    let late = "killall -STOP finish; killall qemu-ga; \
+        (sleep 4; killall -CONT finish) </dev/null >/dev/null 2>&1 & echo fresh >kept";
+    cloud.ssh("web", &[late])?;
+    let made = cloud.json(&["snapshot", "create", "early", "--from", "web"])?;
+    assert_eq!(made["disk_use"], "DISK_USE_AT_REST", "{made}");
+    cloud.ctl(&["snapshot", "restore", "early", "--wait"])?;
+    assert_eq!(cloud.ssh("web", &["cat kept"])?, "fresh");
+    cloud.ctl(&["snapshot", "delete", "early"]).map(drop)
+}
+
 /// A host that is silent or lost the file: nothing is changed.
 #[test]
 fn a_restore_that_fails_leaves_the_guest_alone() -> anyhow::Result<()> {
