@@ -32,13 +32,16 @@ pub fn taken_port_is_reported(host: &Host, init: &str) -> Result<()> {
     Ok(())
 }
 
-/// Kills `init` at three stages; each run continues from the one before.
+/// Kills `init` at three stages; each run continues from the one before. The stages are
+/// seconds apart, so that a run cannot pass two of them before it is killed.
 pub fn interrupt_three_times(host: &Host, init: &str) -> Result<()> {
     for stage in [
         "[ -n \"$(find /var/lib/nube -type f)\" ]",
-        "[ -e /var/lib/nube/controller/controller.toml ]",
+        "[ -L /run/systemd/units/invocation:cloud-controller.service ]",
         "[ -e /var/lib/nube/agent/agent.toml ]",
     ] {
+        let early = host.try_run(stage)?.code == Some(0);
+        ensure!(!early, "an earlier run has already reached {stage}");
         // As a session leader, `init` is killed together with its children.
         let output = host.try_run(&format!(
             "setsid {init} & pid=$!
