@@ -8,7 +8,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Once;
 
 use nube_image::{Meter, Options, Prepared, Progress};
 use serde_json::{Value, json};
@@ -31,12 +30,22 @@ impl Meter for Silent {
 }
 
 /// On the build's file system, because `/tmp` may lack extended attributes.
+const BASE: &str = env!("CARGO_TARGET_TMPDIR");
+
 fn directory() -> tempfile::TempDir {
-    static CACHE: Once = Once::new();
-    let base = env!("CARGO_TARGET_TMPDIR");
-    // SAFETY: every test calls this first, so the other threads wait here.
-    CACHE.call_once(|| unsafe { std::env::set_var("XDG_CACHE_HOME", base) });
-    tempfile::tempdir_in(base).expect("a directory")
+    tempfile::tempdir_in(BASE).expect("a directory")
+}
+
+/// Runs the test `name` in a process whose cache is not the user's.
+fn with_own_cache(name: &str, test: impl FnOnce()) {
+    if std::env::var_os("XDG_CACHE_HOME").is_some_and(|cache| cache == BASE) {
+        return test();
+    }
+    let mut again = Command::new(std::env::current_exe().expect("this program"));
+    again.args(["--exact", name, "--include-ignored"]);
+    let output = again.env("XDG_CACHE_HOME", BASE).output().expect("it runs");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("ok. 1 passed"), "{}: {said}", output.status);
 }
 
 fn prepare(source: &Path) -> Prepared {
@@ -143,13 +152,17 @@ fn compare_with_umoci(seed: u64) {
 
 #[test]
 fn layers_are_flattened_as_umoci_does() {
-    (0..36).for_each(compare_with_umoci);
+    with_own_cache("layers_are_flattened_as_umoci_does", || {
+        (0..36).for_each(compare_with_umoci);
+    });
 }
 
 #[test]
 #[ignore = "long: a thousand layer stacks"]
 fn many_layers_are_flattened_as_umoci_does() {
-    (36..1036).for_each(compare_with_umoci);
+    with_own_cache("many_layers_are_flattened_as_umoci_does", || {
+        (36..1036).for_each(compare_with_umoci);
+    });
 }
 
 /// The members of a root file system below `prefix`, with IDs that start at `shift`.
@@ -184,6 +197,10 @@ fn members(archive: &Path) -> String {
 
 #[test]
 fn exports_keep_owners_links_and_attributes() {
+    with_own_cache("exports_keep_owners_links_and_attributes", compare_exports);
+}
+
+fn compare_exports() {
     let dir = directory();
     let file = dir.path().join("export.tar");
     fs::write(&file, stack::archive(&system("", 0))).expect("written");
