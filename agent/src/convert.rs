@@ -191,6 +191,7 @@ fn port(port: Port) -> Result<PortSpec, String> {
         .ok()
         .filter(|length| *length <= 32);
     Ok(PortSpec {
+        is_eth0: port.is_eth0,
         network: port.network_id.parse().map_err(|e| format!("{e}"))?,
         network_number: port.network_number,
         address: address(&port.address)?,
@@ -255,6 +256,7 @@ mod test {
                     ..Default::default()
                 }),
                 port: Some(Port {
+                    is_eth0: false,
                     network_id: "net-0000000000000001".to_owned(),
                     network_number: 1,
                     address: "10.0.0.5".to_owned(),

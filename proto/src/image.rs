@@ -40,12 +40,14 @@ pub fn check_version(version: &str) -> Result<(), Violation> {
 }
 
 pub fn check_user(user: &str) -> Result<(), Violation> {
-    if user.len() <= USER_BYTES_MAX && Name::general(user).is_ok() {
+    let is_name = user.starts_with(|first: char| first.is_ascii_alphabetic());
+    if is_name && user.len() <= USER_BYTES_MAX && Name::general(user).is_ok() {
         return Ok(());
     }
     let shown: String = user.chars().take(40).flat_map(char::escape_debug).collect();
     let rule = format!(
-        "`{shown}` is not a login name: 1 to {USER_BYTES_MAX} of A-Z, a-z, 0-9, '.', '_' and '-'"
+        "`{shown}` is not a login name: 1 to {USER_BYTES_MAX} of A-Z, a-z, 0-9, '.', '_' and '-', \
+         starting with a letter"
     );
     Err(("user", rule))
 }

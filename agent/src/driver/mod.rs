@@ -139,6 +139,9 @@ pub struct PortSpec {
     /// Middle label of the guest's DNS name; unknown to older records.
     #[serde(default)]
     pub network_name: String,
+    /// cloud-init may rename the interface to eth0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_eth0: bool,
 }
 
 /// Identifies one run of a QEMU process. Equal values mean the same process.

@@ -31,6 +31,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
             uefi: false,
         },
         port: PortSpec {
+            is_eth0: false,
             network: NetworkId(1),
             network_number: 1,
             address: Ipv4Addr::new(10, 0, 0, 5),

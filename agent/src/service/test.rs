@@ -25,6 +25,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
             uefi: false,
         },
         port: PortSpec {
+            is_eth0: false,
             network: NetworkId(9),
             network_number: 9,
             address: Ipv4Addr::new(10, 0, 0, number),

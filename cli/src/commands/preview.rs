@@ -75,6 +75,7 @@ fn view(look: Look, preview: &LaunchPreview, policy: HostFailurePolicy, again: &
     let hour = money(preview.price_nanos_per_hour, 4);
     let month = money(preview.price_nanos_per_month, 2);
     let currency = &preview.currency;
+    fields.add("type", &preview.instance_type);
     fields.add(
         "price",
         format!("{hour} {currency} per hour, while running"),
@@ -160,6 +161,7 @@ mod test {
             left: limit.saturating_sub(used + asked),
         };
         LaunchPreview {
+            instance_type: "n1.nano".into(),
             revision: 1042,
             price_nanos_per_hour: 2_000_000,
             price_nanos_per_month: 1_460_000_000,

@@ -270,6 +270,7 @@ impl InstanceService for Notes {
             _ => "",
         };
         ok(LaunchPreview {
+            instance_type: "n1.nano".into(),
             revision: 1042,
             price_nanos_per_hour: 2_000_000,
             price_nanos_per_month: 1_460_000_000,

@@ -82,6 +82,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             mtu: MTU,
             ipv6_address: net::address_v6(network.id, instance.address.into()).to_string(),
             network_name: network.name().to_owned(),
+            // Guests of older images, and those resumed from a boot snapshot, keep their name.
+            is_eth0: image.spec.hints.is_some() && image.spec.kernel.is_none(),
         }),
         authorized_keys: instance.authorized_keys.clone(),
         user_data: user_data.unwrap_or_default().into(),

@@ -109,7 +109,7 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
             v1::UserDataSupport::CloudInit => Some(UserDataSupport::CloudInit),
         },
     };
-    (hints != Hints::default() && version::of(state) >= version::IMAGE_HINTS).then_some(hints)
+    (version::of(state) >= version::IMAGE_HINTS).then_some(hints)
 }
 
 /// What a registration means on a state.

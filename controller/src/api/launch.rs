@@ -89,7 +89,7 @@ pub fn command(
     let placed = place(cell, state, &wish);
     match placed.refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(propose(cell, wish, placed.chosen)),
+        None => Ok(Command::LaunchInstances(propose(cell, wish, placed.chosen))),
     }
 }
 
@@ -373,7 +373,7 @@ pub fn place(cell: &Cell, state: &State, wish: &Wish) -> Placed {
     Placed { chosen, refusal }
 }
 
-fn propose(cell: &Cell, wish: Wish, chosen: Vec<(NodeId, Explanation)>) -> Command {
+pub fn propose(cell: &Cell, wish: Wish, chosen: Vec<(NodeId, Explanation)>) -> LaunchInstances {
     let named = wish.names.iter().zip(chosen);
     let instances = named.map(|(name, (node, why))| {
         let id = InstanceId(rand::random());
@@ -386,7 +386,7 @@ fn propose(cell: &Cell, wish: Wish, chosen: Vec<(NodeId, Explanation)>) -> Comma
         }
     });
     let instances = instances.collect();
-    Command::LaunchInstances(LaunchInstances {
+    LaunchInstances {
         project: wish.project,
         instance_type: wish.size.name,
         image: wish.image,
@@ -405,7 +405,7 @@ fn propose(cell: &Cell, wish: Wish, chosen: Vec<(NodeId, Explanation)>) -> Comma
         address: wish.port.address,
         security_groups: wish.port.security_groups,
         image_named: wish.image_named,
-    })
+    }
 }
 
 fn refuse(decision: &Decision, hosts: usize, wish: &Wish, placed: usize) -> Status {

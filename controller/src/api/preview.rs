@@ -36,7 +36,7 @@ pub async fn preview(
         let whose = (String::new(), name.to_string());
         placement::shown(&state, why, caller.sees_hosts(), whose)
     });
-    Ok(v1::LaunchPreview {
+    let preview = v1::LaunchPreview {
         revision: state.placement_revision,
         price_nanos_per_hour: hourly,
         price_nanos_per_month: hourly.saturating_mul(HOURS_PER_MONTH),
@@ -47,7 +47,16 @@ pub async fn preview(
             .map(|status| status.message().to_owned())
             .unwrap_or_default(),
         time_ms: state.time.0,
-    })
+        instance_type: wish.size.name.clone(),
+    };
+    if preview.refusal.is_empty() {
+        // What only applying finds, such as a name or an address that is taken.
+        let mut command = launch::propose(cell, wish, placed.chosen);
+        command.if_revision = None;
+        let refusal = nube_state::instance::launch::preview(&state, &command);
+        refusal.map_err(|refusal| status::from_refusal(&refusal))?;
+    }
+    Ok(preview)
 }
 
 fn quota_left(row: &project::QuotaRow) -> v1::QuotaLeft {

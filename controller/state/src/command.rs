@@ -438,7 +438,8 @@ pub struct RegisterImage {
     /// What the instance did whose disk was copied for this image.
     #[cbor(n(18), skip_if = "DiskUse::is_unknown")]
     pub disk_use: DiskUse,
-    /// Needs cluster version [`crate::version::IMAGE_HINTS`].
+    /// Absent if it was registered before cluster version [`crate::version::IMAGE_HINTS`], or
+    /// copied from an instance of such an image.
     #[n(19)]
     pub hints: Option<crate::image::Hints>,
 }

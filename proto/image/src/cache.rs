@@ -60,7 +60,8 @@ fn sweep(cache: &Path) {
         if is_old && suffix.is_some_and(|suffix| download::SUFFIXES.contains(&suffix)) {
             let _ = fs::remove_file(&path);
         }
-        if is_scratch && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
+        let is_abandoned = is_scratch || (is_old && suffix == Some("layers"));
+        if is_abandoned && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
             // Only room is lost if it fails, and the next import tries again.
             let _ = fs::remove_dir_all(&path);
         }

@@ -22,7 +22,7 @@ pub fn describe(work: &Workspace<'_>, iso: Part, options: &Options) -> Result<Co
         disk_format: v1::DiskFormat::Cd.into(),
         // The installed system needs at least as much space.
         virtual_size_bytes: iso.len(),
-        datasource: v1::Datasource::Nocloud.into(),
+        datasource: options.datasource.unwrap_or(v1::Datasource::Nocloud).into(),
         firmware: disk::wire(options.firmware.unwrap_or(Firmware::Bios)).into(),
         ..v1::Image::default()
     };

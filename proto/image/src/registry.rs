@@ -71,6 +71,9 @@ impl<'a> Registry<'a> {
             }
             Err(TryLockError::Error(error)) => return Err(error).context(directory.display()),
         }
+        // The cache is swept by this time.
+        let touched = lock.set_modified(std::time::SystemTime::now());
+        touched.context(directory.display())?;
         let registry = Self {
             session,
             reference: reference.clone(),

@@ -69,7 +69,7 @@ fn cloud(spec: &GuestSpec) {
     let keys = meta["public-keys"].as_array().map_or(0, Vec::len);
     assert!(keys <= spec.authorized_keys.len(), "{meta}");
     let network = yaml("network-config", &network);
-    assert_eq!(network["version"], 2);
+    assert_eq!(network["version"], if spec.port.is_eth0 { 1 } else { 2 });
     // The key's block is indented: nothing of it may become another key.
     let vendor = yaml("vendor-data", &vendor);
     assert_eq!(vendor.as_array().map(Vec::len), Some(2), "{vendor}");

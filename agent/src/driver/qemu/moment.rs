@@ -173,6 +173,7 @@ fn nobody(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         disk_mib: spec.disk_mib,
         image: spec.image.clone(),
         port: PortSpec {
+            is_eth0: false,
             network: NetworkId(0),
             network_number: 0,
             // Of a network that exists nowhere (RFC 5737).

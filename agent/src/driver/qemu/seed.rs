@@ -152,9 +152,33 @@ pub(crate) fn cloud_meta_data(spec: &GuestSpec) -> String {
     text
 }
 
+/// Format 1 works in every cloud-init without a warning, but has to name the interface.
+pub(crate) fn cloud_network(port: &PortSpec) -> String {
+    if !port.is_eth0 {
+        return cloud_network_unnamed(port);
+    }
+    let address = format!("{}/{}", port.address, port.prefix_length);
+    let mut subnets =
+        vec![json!({ "type": "static", "address": address, "gateway": port.gateway })];
+    if let Some(domain) = domain(port) {
+        subnets[0]["dns_nameservers"] = json!([RESOLVER]);
+        subnets[0]["dns_search"] = json!([domain]);
+    }
+    if let Some(address) = port.address_v6 {
+        let address = format!("{address}/128");
+        subnets.push(json!({ "type": "static6", "address": address, "gateway": GATEWAY_V6 }));
+    }
+    let interface = json!({
+        "type": "physical", "name": "eth0", "mac_address": mac_text(port.mac),
+        "mtu": port.mtu, "subnets": subnets,
+    });
+    // JSON is YAML.
+    format!("version: 1\nconfig: [{interface}]\n")
+}
+
 /// `gateway4` and `gateway6` are deprecated, but `routes` does not work in cloud-init 22.4: it
 /// turns `::/0` into `::/64`, and with ifupdown it sets no route unless net-tools is installed.
-pub(crate) fn cloud_network(port: &PortSpec) -> String {
+fn cloud_network_unnamed(port: &PortSpec) -> String {
     let mut addresses = format!("\"{}/{}\"", port.address, port.prefix_length);
     let mut gateways = format!("    gateway4: \"{}\"\n", port.gateway);
     if let Some(address) = port.address_v6 {
@@ -230,6 +254,7 @@ mod test {
                 uefi: false,
             },
             port: PortSpec {
+                is_eth0: false,
                 network: NetworkId(1),
                 network_number: 1,
                 address: Ipv4Addr::new(10, 0, 0, 5),
@@ -255,6 +280,26 @@ mod test {
         let files = files(&spec());
         let (_, bytes) = files.iter().find(|(of, _)| *of == name).expect("file");
         String::from_utf8(bytes.clone()).expect("utf-8")
+    }
+
+    #[test]
+    fn an_interface_that_may_be_named_gets_format_1() {
+        let mut port = spec().port;
+        port.is_eth0 = true;
+        port.address_v6 = "fd00::5".parse().ok();
+        port.network_name = "lab".to_owned();
+        let text = cloud_network(&port);
+        let config = text.strip_prefix("version: 1\nconfig: ").expect("format 1");
+        let config: Value = serde_json::from_str(config).expect("JSON");
+        assert_eq!(config[0]["mac_address"], "02:00:00:00:00:05");
+        let expected = json!([
+            {
+                "type": "static", "address": "10.0.0.5/16", "gateway": "10.0.0.1",
+                "dns_nameservers": ["169.254.169.253"], "dns_search": ["lab.internal"],
+            },
+            { "type": "static6", "address": "fd00::5/128", "gateway": "fe80::1" },
+        ]);
+        assert_eq!(config[0]["subnets"], expected);
     }
 
     #[test]

@@ -108,6 +108,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         disk_mib: 128,
         image,
         port: PortSpec {
+            is_eth0: false,
             network: NetworkId(9),
             network_number: 9,
             address: Ipv4Addr::new(10, 0, 0, 10 + number),

@@ -140,6 +140,7 @@ fn checksum(bytes: &[u8]) -> u16 {
 
 fn port(number: u8) -> PortSpec {
     PortSpec {
+        is_eth0: false,
         network: nube_types::NetworkId(3),
         network_number: 3,
         address: Ipv4Addr::new(10, 0, 0, number),

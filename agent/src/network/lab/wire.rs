@@ -77,6 +77,7 @@ pub fn instance(number: u32, last: u8) -> InstanceId {
 pub fn port(number: u32, last: u8) -> PortSpec {
     let address = Ipv4Addr::new(10, 0, 0, last);
     PortSpec {
+        is_eth0: false,
         network: network_id(number),
         network_number: number,
         address,

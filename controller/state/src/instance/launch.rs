@@ -19,6 +19,11 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{eviction, placement, project, security_group, traffic};
 
+/// Refuses what the launch would be refused for, and changes nothing.
+pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
+    launch(&mut state.clone(), command).map(drop)
+}
+
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     check_revision(state, command)?;

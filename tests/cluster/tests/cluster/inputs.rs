@@ -31,10 +31,17 @@ fn an_image_keeps_its_name_and_its_memory() -> anyhow::Result<()> {
         // Other tests may have taken the host's room.
         let answer = cloud.try_ctl(&[&launch, more].concat())?;
         anyhow::ensure!(matches!(answer.code, Some(0 | 6)), "{}", answer.err);
-        Ok(serde_json::from_str::<serde_json::Value>(&answer.out)?["instance_type"].take())
+        Ok(serde_json::from_str::<serde_json::Value>(&answer.out)?)
     };
-    assert_eq!(preview(&[])?["memory_mib"], "4096");
-    assert_eq!(preview(&["--type", "N1.Small"])?["name"], "n1.small");
+    let quota = preview(&[])?["quota"].take();
+    let mut rows = quota.as_array().into_iter().flatten();
+    let memory = rows.find(|row| row["resource"] == "memory_mib");
+    // The smallest type with at least 4096 MiB.
+    assert_eq!(memory.map(|row| &row["asked"]), Some(&"8192".into()));
+    assert_eq!(
+        preview(&["--type", "N1.Small"])?["instance_type"],
+        "n1.small"
+    );
     let refusal = cloud.try_ctl(&["launch", "ubuntu-24.04", "--name", "a.b", "--dry-run"])?;
     assert!(refusal.refused(1)?.contains("`a.b` is not a name"));
     Ok(())
@@ -106,6 +113,8 @@ fn labels_sizes_and_snapshot_names_are_taken_as_typed() -> anyhow::Result<()> {
     let launch = ["launch", "micro-container", "--name", "box"];
     cloud.ctl(&[&launch[..], &["--label", "env=prod,team=web"]].concat())?;
     assert!(cloud.ctl(&["list", "--label", "env=prod"])?.contains("box"));
+    let again = cloud.try_ctl(&[&launch[..], &["--dry-run"]].concat())?;
+    assert!(again.refused(5)?.contains("`box`"));
     for size in ["2G", "2GB", "2048M", "2"] {
         let resized = cloud.json(&["resize", "box", "--disk", size])?;
         assert_eq!(resized["instance"]["disk_mib"], "2048");
@@ -133,7 +142,7 @@ fn a_client_s_files_work_as_windows_saves_them() -> anyhow::Result<()> {
         &who,
         "--role",
         "viewer",
-        "--out",
+        "--save",
         &token,
     ])?;
     let token = format!("# from the operator\n\n{}", fs::read_to_string(token)?);

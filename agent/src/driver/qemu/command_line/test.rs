@@ -33,6 +33,7 @@ fn spec() -> GuestSpec {
             uefi: false,
         },
         port: PortSpec {
+            is_eth0: false,
             network: NetworkId(7),
             network_number: 7,
             address: Ipv4Addr::new(10, 0, 0, 5),
