@@ -25,6 +25,12 @@ const LOOP_GET_STATUS64: libc::Ioctl = 0x4c05;
 const READ_ONLY: u32 = 1;
 /// The device lets go of its file with the last mount.
 const AUTOCLEAR: u32 = 4;
+/// Writes bypass the host's page cache. That cache counts towards the container's memory, so
+/// a container whose memory is full of unwritten data could not write it back, and the kernel
+/// would kill its processes. The kernel ignores the flag where the file does not allow it.
+const DIRECT_IO: u32 = 16;
+/// With direct I/O the kernel may otherwise choose sectors larger than the file system's blocks.
+const SECTOR_BYTES: u32 = 512;
 /// Sizes of which an empty disk is kept: those of the types, and some that people choose.
 const BLANKS_MAX: usize = 16;
 /// Others take a free device in between; a host has a few hundred guests.
@@ -148,10 +154,10 @@ pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, Str
             .read(true)
             .write(!is_read_only)
             .open(&path)?;
-        let flags = AUTOCLEAR | if is_read_only { READ_ONLY } else { 0 };
+        let flags = AUTOCLEAR | if is_read_only { READ_ONLY } else { DIRECT_IO };
         let configuration = Configuration {
             file: file.as_raw_fd().cast_unsigned(),
-            block_size: 0,
+            block_size: SECTOR_BYTES,
             info: Info { flags, ..NOTHING },
             reserved: [0; 8],
         };
