@@ -111,6 +111,7 @@ http {
     access_log /dev/stdout;
     server {
         listen 80;
+        listen [::]:80;
         return 200 'served by nginx';
     }
 }

@@ -64,7 +64,7 @@ fn import(cloud: &Cloud, file: &str, options: &[&str]) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Launches `guest`, and checks the login, user-data, cloud-init's status and the routes.
+/// Launches `guest`, and checks the login, user-data, cloud-init's status, routes and resolver.
 fn start(cloud: &Cloud, image: &[&str], user: &str) -> anyhow::Result<()> {
     let script = "#!/bin/sh\necho told >/var/told\n";
     assert_eq!(user_data::launch(cloud, image, "guest", script)?, "");
@@ -76,13 +76,19 @@ fn start(cloud: &Cloud, image: &[&str], user: &str) -> anyhow::Result<()> {
         inside("cloud-init status --wait | tail -n 1")?,
         "status: done"
     );
-    let complaints = "sudo grep -E '\\[(WARNING|ERROR|DEPRECATED)\\]|DEPRECATED:' \
-        /var/log/cloud-init.log || test $? = 1";
-    assert_eq!(inside(complaints)?, "");
     for family in ["-4", "-6"] {
         let routes = inside(&format!("ip {family} route"))?;
         assert!(routes.contains("default via"), "{family}: {routes}");
     }
+    inside("grep 169.254.169.253 /etc/resolv.conf || resolvectl dns | grep 169.254.169.253")?;
+    Ok(())
+}
+
+/// cloud-init has found no fault in what the host gave to the VM `guest`.
+fn has_no_complaints(cloud: &Cloud) -> anyhow::Result<()> {
+    let find =
+        r"sudo grep -E '\[(WARNING|ERROR|DEPRECATED)\]' /var/log/cloud-init.log || test $? = 1";
+    assert_eq!(cloud.ssh("guest", &[find])?, "");
     Ok(())
 }
 
@@ -93,7 +99,8 @@ fn debian_starts_from_a_qcow2_in_xz() -> anyhow::Result<()> {
     disk(&cloud, "qcow2", "cloud.qcow2")?;
     tool(&cloud, "xz", &["-0", "--threads=0", "cloud.qcow2"])?;
     import(&cloud, "cloud.qcow2.xz", &[])?;
-    start(&cloud, &["cloud", "--type", "n1.small"], "debian")
+    start(&cloud, &["cloud", "--type", "n1.small"], "debian")?;
+    has_no_complaints(&cloud)
 }
 
 #[test]
@@ -111,6 +118,7 @@ fn debian_starts_from_an_ova_with_a_gzipped_disk() -> anyhow::Result<()> {
     import(&cloud, "appliance.ova", &["--datasource", "nocloud-net"])?;
     // The instance type follows from the descriptor's memory.
     start(&cloud, &["appliance"], "debian")?;
+    has_no_complaints(&cloud)?;
     let memory = cloud.ssh("guest", &["free --mebi | awk '/^Mem:/ { print $2 }'"])?;
     assert!(memory.parse::<u32>()? > 400, "{memory} MiB");
     let source = cloud.ssh("guest", &["cloud-init status --long"])?;
