@@ -17,7 +17,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         of_class.filter_map(|object| Some((field(object, "id")?, member(object, "snapshot")?)))
     };
     let no_disk = || Refused::Foreign {
-        what: "a Xen export (XVA) whose ova.xml lists no VM with a disk",
+        what: "a Xen export (XVA) that describes no bootable VM",
         next: "export the VM again with `xe vm-export`, or its disk with `xe vdi-export format=vhd`",
     };
     let vm = objects("VM").min_by_key(|(_, vm)| is_set(*vm, "is_a_snapshot"));

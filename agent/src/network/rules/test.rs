@@ -124,6 +124,7 @@ fn each_address_comes_from_its_own_host() {
 fn a_plan_has_a_way_to_each_port() {
     let spec = spec();
     let near = PortSpec {
+        is_eth0: false,
         network: NetworkId(1),
         network_number: 1,
         address: Ipv4Addr::new(10, 0, 0, 11),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::os::unix::ffi::OsStrExt;
 
 use super::budget::Names;
@@ -262,8 +262,8 @@ impl<'a> Plan<'a> {
 }
 
 /// The keys below a directory. `0` is the character after `/`.
-fn below(path: &[u8]) -> (Bound<Box<[u8]>>, Bound<Box<[u8]>>) {
-    let with = |last: &[u8]| [path, last].concat().into();
+fn below(path: &[u8]) -> impl RangeBounds<Box<[u8]>> + use<> {
+    let with = |last: &[u8]| [path, last].concat().into_boxed_slice();
     match path {
         [] => (Bound::Unbounded, Bound::Unbounded),
         _ => (Bound::Included(with(b"/")), Bound::Excluded(with(b"0"))),
