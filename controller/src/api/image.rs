@@ -112,6 +112,17 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
     (version::of(state) >= version::IMAGE_HINTS).then_some(hints)
 }
 
+/// A new cluster raises its version a second or two after it starts to serve, and an image
+/// registered before that would lack its hints for good.
+async fn wait_for_hints(cell: &SharedCell) {
+    for _ in 0..50 {
+        if version::of(&cell.views.now()) >= version::IMAGE_HINTS {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+}
+
 /// What a registration means on a state.
 fn meaning(
     state: &State,
@@ -214,6 +225,7 @@ impl ImageService for Service {
         request: Request<v1::RegisterImageRequest>,
     ) -> Result<Response<v1::Image>, Status> {
         let (permit, change) = mutate::take(request)?;
+        wait_for_hints(&self.0).await;
         let register = |state: &State| {
             let file = |field: &str, blob: &v1::Blob| stored(state, permit.project, field, blob);
             meaning(state, permit.project, change.image.as_ref(), file).map(Command::RegisterImage)

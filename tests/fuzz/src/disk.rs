@@ -134,14 +134,21 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (1024, b"Hah!IdontNeedEFI"),
         (1056, &[34]),
     ];
-    let description = b"<Envelope><References><File href=\"d\" id=\"f\"/></References>\
-        <Disk diskId=\"d\" fileRef=\"f\"/></Envelope>";
-    vec![
+    let mut seeds = vec![
         file(2048, &qcow2),
         file(4096, &vmdk),
         file(2048, &vdi),
         file(256, &vhdx),
         file(2048, &gpt),
+    ];
+    seeds.extend(descriptor_seeds());
+    seeds
+}
+
+fn descriptor_seeds() -> Vec<Vec<u8>> {
+    let description = b"<Envelope><References><File href=\"d\" id=\"f\"/></References>\
+        <Disk diskId=\"d\" fileRef=\"f\"/></Envelope>";
+    vec![
         description.to_vec(),
         b"memsize = \"64\"\nscsi0:0.fileName = \"a.vmdk\"\nguestOS = \"arm-debian\"\n".to_vec(),
         b"RW 8 FLAT \"a\" 1\nRW 8 SPARSE \"b\"\nRW 8 ZERO\n".to_vec(),

@@ -58,7 +58,7 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
         let record = cloud.json(&["show", name])?;
         if record["has_user_data"] == true {
             user_data::ends(&cloud, name, "SUCCEEDED", "cloud-init finished")?;
-            cloud.ssh(name, &["test -e /root/mark"])?;
+            cloud.ssh(name, &["test -e /var/tmp/mark"])?;
         }
         cloud.ctl(&["delete", name, "--wait"])?;
         anyhow::Ok(record)
@@ -67,7 +67,7 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
     let booted = start("boots", &vm, "debian")?;
     assert_eq!(booted["kind"], "INSTANCE_KIND_MACHINE");
     assert_eq!(booted["stage"], "INSTANCE_STAGE_RUNNING");
-    let with_bom = "\u{feff}#cloud-config\nruncmd:\n  - touch /root/mark\n";
+    let with_bom = "\u{feff}#cloud-config\nruncmd:\n  - touch /var/tmp/mark\n";
     let file = user_data::file(&cloud, "bom.yaml", with_bom)?;
     let container = start(
         "box",

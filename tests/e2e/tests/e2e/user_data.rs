@@ -4,12 +4,12 @@
 use nube_e2e::user_data::{ends, launch};
 use nube_harness::{Cloud, Size};
 
-const CRLF: &str = "#!/bin/sh\r\ntouch /root/mark\r\n";
-const PLAIN: &str = "#cloud-config\nruncmd:\n  - touch /root/mark\n";
+const CRLF: &str = "#!/bin/sh\r\ntouch /var/tmp/mark\r\n";
+const PLAIN: &str = "#cloud-config\nruncmd:\n  - touch /var/tmp/mark\n";
 const EXIT_3: &str = "#!/bin/sh\nexit 3\n";
 const FAILING_RUNCMD: &str = "#cloud-config\nruncmd:\n  - [ls, /missing]\n";
-const BROKEN_YAML: &str = "#cloud-config\nruncmd:\n\t- touch /root/mark\n";
-const NO_HEADER: &str = "runcmd:\n  - touch /root/mark\n";
+const BROKEN_YAML: &str = "#cloud-config\nruncmd:\n\t- touch /var/tmp/mark\n";
+const NO_HEADER: &str = "runcmd:\n  - touch /var/tmp/mark\n";
 
 const CONTAINER: &[&str] = &["debian-12", "--kind", "container"];
 const VM: &[&str] = &["debian-12", "--type", "n1.small"];
@@ -74,8 +74,7 @@ fn check(cloud: &Cloud, image: &[&str], cases: &[Case]) -> anyhow::Result<()> {
             "{name}: {warning}"
         );
         ends(cloud, name, case.state, case.detail)?;
-        let sudo = if image == VM { "sudo" } else { "" };
-        let has_run = cloud.ssh(name, &[sudo, "ls /root"])?.contains("mark");
+        let has_run = cloud.ssh(name, &["ls /var/tmp/"])?.contains("mark");
         assert_eq!(has_run, case.state == "SUCCEEDED", "{name}");
         cloud.ctl(&["delete", name, "--wait"])?;
     }
