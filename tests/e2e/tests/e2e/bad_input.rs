@@ -57,12 +57,12 @@ fn table(scratch: &str) -> Vec<(Vec<String>, i32, Vec<&'static str>)> {
         row(
             "ssh-key|import|opts|SCRATCH/options.pub",
             INVALID,
-            &["public_key", "options"],
+            &["options.pub", "line 1", "options", "nothing was sent"],
         ),
         row(
             "ssh-key|import|huge|SCRATCH/huge.pub",
             INVALID,
-            &["public_key", "16384"],
+            &["huge.pub", "line 1", "nothing was sent"],
         ),
         row(
             "ssh-key|import|secret|SCRATCH/private",
