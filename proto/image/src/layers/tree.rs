@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// As in Linux.
+/// Symbolic links followed in one path; Linux gives ELOOP after as many.
 const SYMLINKS_MAX: u32 = 40;
 /// The entry number of a directory that only its content implies.
 const IMPLIED: u32 = 0;
