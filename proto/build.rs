@@ -96,7 +96,7 @@ fn watched(compiler: &Compiler) -> Result<String, String> {
     ))
 }
 
-/// `CALLER_CELL_ADMIN` as Rust has it: `CellAdmin`.
+/// `CALLER_CLUSTER_ADMIN` as Rust has it: `CellAdmin`.
 fn variant(name: &str) -> String {
     let words = name.split('_').skip(1);
     words

@@ -4,7 +4,6 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
-
 use nube_telemetry::log::Format;
 
 /// Nube's agent: runs guests on this host.
@@ -113,8 +112,8 @@ pub enum Testbed {
     /// Make or repair the hosts of a cell; prints them as JSON.
     Create {
         /// Eight lower-case hexadecimal digits.
-        #[arg(long)]
-        cell: String,
+        #[arg(long = "cell", visible_alias = "cluster")]
+        cluster: String,
         /// Network address of a /24 for the hosts.
         #[arg(long)]
         subnet: Ipv4Addr,
@@ -125,13 +124,13 @@ pub enum Testbed {
     /// Remove the hosts of a cell. Absent is fine.
     Delete {
         /// As given to `create`.
-        #[arg(long)]
-        cell: String,
+        #[arg(long = "cell", visible_alias = "cluster")]
+        cluster: String,
     },
     /// Print the hosts of a cell as JSON.
     Show {
         /// As given to `create`.
-        #[arg(long)]
-        cell: String,
+        #[arg(long = "cell", visible_alias = "cluster")]
+        cluster: String,
     },
 }

@@ -10,10 +10,10 @@ use nube_types::InstanceId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::Config;
-use crate::driver::qemu::{QemuConfig, QemuDriver};
-use crate::driver::{Driver, Recovered};
+use crate::driver::local::LocalDriver;
+use crate::driver::{Driver, Recovered, clean};
 use crate::host::accelerator::Accelerator;
-use crate::host::clean;
+use crate::sandbox::Settings;
 
 /// Presses every power button, waits, and cuts off who stays. The caller holds
 /// the lock of the data directory. Says what was switched off.
@@ -22,7 +22,7 @@ pub async fn halt(
     netns: Option<String>,
     grace: Duration,
 ) -> anyhow::Result<Vec<String>> {
-    let driver = QemuDriver::open(QemuConfig {
+    let driver = LocalDriver::open(Settings {
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),
         qemu: config.qemu.clone(),

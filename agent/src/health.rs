@@ -2,7 +2,6 @@
 //! the host. `cloudctl doctor` shows the problems, and the scheduler avoids such hosts.
 
 pub mod check;
-pub mod starts;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use nube_proto::agent::v1::Hello;
 use nube_proto::v1::HostProblem;
 use tokio::sync::watch;
 
-use self::starts::Starts;
+use crate::driver::starts::Starts;
 use crate::host::accelerator::{Accelerator, Probe};
 use crate::host::changes::Changes;
 

@@ -6,9 +6,9 @@
 //! checked: what has a digest for a name is what the digest says. Room is made
 //! by dropping the files that were unused for longest and are needed by nobody.
 
+mod copies;
 mod fetch;
 pub mod header;
-mod shelf;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,9 +23,9 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::Stream;
 
-use crate::driver::{DiskFormat, ImageFiles, ImageSpec};
+use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
 
-pub use shelf::{Fetching, Shelf};
+pub use self::copies::{CopyStore, Fetching};
 
 /// The bytes of a file from an offset on.
 pub type BlobStream = Pin<Box<dyn Stream<Item = Result<Bytes, String>> + Send>>;
@@ -182,7 +182,7 @@ impl<S: BlobSource> Cache<S> {
     }
 
     /// Drops unused files, oldest first, until `wanted_bytes` more fit.
-    fn make_room(&self, sha256: &str, wanted_bytes: u64) -> Result<(), Error> {
+    fn allocate(&self, sha256: &str, wanted_bytes: u64) -> Result<(), Error> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;

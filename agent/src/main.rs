@@ -11,16 +11,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
-
-use nube_telemetry::log::{Format, start};
-use nube_telemetry::trace::Exporter;
-
 use nube_agent::args::{Args, Command, Testbed};
 use nube_agent::config::Config;
-use nube_agent::driver::qemu::{guest_agent, nursery};
 use nube_agent::health::check;
 use nube_agent::log::FILTER;
-use nube_agent::{container, fencer, host, log, run};
+use nube_agent::runtime::container;
+use nube_agent::runtime::container::fork_server;
+use nube_agent::runtime::qemu::guest_agent;
+use nube_agent::sandbox::fencer;
+use nube_agent::{host, log, run};
+use nube_telemetry::log::{Format, start};
+use nube_telemetry::trace::Exporter;
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -30,16 +31,16 @@ fn main() -> ExitCode {
     }
     match args.command {
         Command::Fencer { pid } => return fencer::run(pid),
-        Command::Containers => return nursery::run(),
-        Command::Exec { order } => return container::exec::run(order),
-        Command::Files { order } => return container::files::run(order),
+        Command::Containers => return fork_server::run(),
+        Command::Exec { order } => return container::exec_helper::run(order),
+        Command::Files { order } => return container::files_helper::run(order),
         Command::Unpack => return container::base::run(),
         Command::Pack {
             ref image,
             first_uid,
         } => return container::pack::run(image, first_uid),
         Command::Thaw => return container::freeze::run(),
-        Command::ThawMachine => return guest_agent::rest::run(),
+        Command::ThawMachine => return guest_agent::freeze::run(),
         _ => {}
     }
     // Logs, disks and records are for root alone, however the agent was started. Files for
@@ -133,12 +134,12 @@ fn run_logged(config: Config, format: Format) -> anyhow::Result<()> {
 fn testbed(command: Testbed) -> anyhow::Result<()> {
     let hosts = match command {
         Testbed::Create {
-            cell,
+            cluster,
             subnet,
             nodes,
-        } => host::testbed::create(&cell, &nodes, subnet)?,
-        Testbed::Show { cell } => host::testbed::hosts(&cell)?,
-        Testbed::Delete { cell } => return Ok(host::testbed::delete(&cell)?),
+        } => nube_agent::network::testbed::create(&cluster, &nodes, subnet)?,
+        Testbed::Show { cluster } => nube_agent::network::testbed::hosts(&cluster)?,
+        Testbed::Delete { cluster } => return Ok(nube_agent::network::testbed::delete(&cluster)?),
     };
     println!("{}", serde_json::to_string_pretty(&hosts)?);
     Ok(())

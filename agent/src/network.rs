@@ -9,6 +9,7 @@
 
 pub mod apply;
 pub mod elastic;
+pub mod firewall;
 pub mod guests;
 pub mod health;
 pub mod hosts;
@@ -16,10 +17,18 @@ pub mod kernel;
 pub mod keys;
 pub mod meter;
 pub mod plan;
+pub mod port;
 pub mod rules;
+#[cfg(test)]
+pub mod scratch;
+pub mod service;
 pub mod spec;
 pub mod store;
 pub mod task;
+pub mod tenant;
+pub mod testbed;
+pub mod veth;
+pub mod wireguard;
 
 #[cfg(test)]
 mod lab;

@@ -21,7 +21,13 @@
 //! - Until the leader has sent its list once, nothing is planned: the host
 //!   comes back as it is and waits (no controller, no change).
 
+pub mod convert;
 pub mod core;
+pub mod instance;
+pub mod journal;
+pub mod lease;
+pub mod plan;
+pub mod report;
 #[cfg(test)]
 mod test;
 mod verb;
@@ -38,15 +44,17 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 
 use self::core::{Core, Input, Output};
-use crate::driver::{Driver, DriverError, GuestEnded};
-use crate::fencer::Deadline;
+use self::instance::{DesiredInstance, Done, Verb};
+use self::journal::Journal;
+use self::lease::Held;
+use self::report::View;
+use crate::driver::Driver;
+use crate::error::DriverError;
 use crate::host::clock::Clock;
 use crate::image::Images;
-use crate::instance::{Done, Verb, Wish};
-use crate::journal::{self, Journal};
-use crate::lease::Held;
 use crate::log::chain;
-use crate::report::View;
+use crate::sandbox::fencer::Deadline;
+use crate::sandbox::watch::GuestEnded;
 
 /// The longest sleep: only bounds how late a missed wake-up can be.
 const IDLE_MS: u64 = 60_000;
@@ -57,7 +65,7 @@ pub enum Event {
     /// The leader's list, complete.
     Desired {
         /// One for each instance of this node.
-        wishes: Vec<Wish>,
+        desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
@@ -154,8 +162,8 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                 // noticed only at the next event.
                 joined = self.verbs.join_next(), if !self.verbs.is_empty() => self.joined(joined),
                 event = events.recv() => match event {
-                    Some(Event::Desired { wishes, fence_epoch }) => {
-                        self.feed(Input::Desired { wishes, fence_epoch });
+                    Some(Event::Desired { desired_list, fence_epoch }) => {
+                        self.feed(Input::Desired { desired_list, fence_epoch });
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
                     Some(Event::Told(ids)) => self.feed(Input::Told(ids)),
@@ -225,22 +233,22 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                 instance,
                 token,
                 verb,
-                wish,
-            } => self.begin(instance, token, verb, *wish),
+                desired,
+            } => self.begin(instance, token, verb, *desired),
             Output::Show(change) => self.view.send_modify(|view| view.apply(change)),
             Output::WakeAt(at_ms) => self.wake_at_ms = Some(at_ms),
         }
         None
     }
 
-    fn begin(&mut self, instance: InstanceId, token: u64, verb: Verb, wish: Wish) {
-        tracing::info!(%instance, ?verb, version = ?wish.version, "step begins");
+    fn begin(&mut self, instance: InstanceId, token: u64, verb: Verb, desired: DesiredInstance) {
+        tracing::info!(%instance, ?verb, version = ?desired.version, "step begins");
         let work = verb::run(
             self.driver.clone(),
             self.images.clone(),
             self.lanes.clone(),
             verb,
-            wish,
+            desired,
         );
         let handle = self
             .verbs

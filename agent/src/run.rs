@@ -16,35 +16,34 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::config::{self, Config, DriverKind};
-use crate::container;
-use crate::driver::Driver;
-use crate::driver::qemu::{Fence, QemuConfig, QemuDriver};
+use crate::driver::local::LocalDriver;
 use crate::driver::simulated::SimulatedDriver;
-use crate::fencer::{self, Deadline};
+use crate::driver::{Driver, clean};
 use crate::halt::halt;
 use crate::health::Health;
 use crate::host::accelerator::{Accelerator, Answer, Probe};
-use crate::host::clean;
 use crate::host::clock::{Clock, unix_now_s};
 use crate::host::fingerprint::Fingerprint;
 use crate::host::namespace::Namespace;
-use crate::host::port::Networks;
-use crate::host::wireguard::key::PublicKeys;
 use crate::image::Cache;
-use crate::journal::Journal;
-use crate::metrics;
 use crate::network::guests::Present;
 use crate::network::hosts::Hosts;
 use crate::network::keys::OwnKeys;
+use crate::network::port::Networks;
+use crate::network::service::Services;
 use crate::network::store::Store;
 use crate::network::task::{Parts, Task};
+use crate::network::wireguard::key::PublicKeys;
 use crate::reconciler::Reconciler;
-use crate::renew;
-use crate::service::Services;
+use crate::reconciler::journal::Journal;
+use crate::runtime::container;
+use crate::sandbox::fencer::Deadline;
+use crate::sandbox::{Fence, Settings, fencer};
+use crate::session::blobs::Controllers;
 use crate::session::roster::{self, Roster};
-use crate::session::{HubTask, Networking, blobs::Controllers, link};
+use crate::session::tls::Tls;
+use crate::session::{HubTask, Networking, link, renew};
 use crate::stream::Streams;
-use crate::tls::Tls;
 
 /// Events that wait for a task; beyond, their senders wait.
 const EVENTS_QUEUED: usize = 256;
@@ -75,7 +74,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             let probe = probe(&config, &facts)?;
             let answer = choose_accelerator(&config, probe.as_ref()).await?;
             let accelerator = watch::Sender::new(answer.accelerator);
-            let driver = QemuDriver::open(QemuConfig {
+            let driver = LocalDriver::open(Settings {
                 node: clean::local_id(config.node_id, &config.data_dir),
                 instances_dir: config.data_dir.join("instances"),
                 qemu: config.qemu.clone(),
@@ -138,7 +137,7 @@ impl TenantNetworks {
         config: &Config,
         desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
         tell: mpsc::Sender<agent_message::Message>,
-        greeting: watch::Sender<Option<PublicKeys>>,
+        handshake: watch::Sender<Option<PublicKeys>>,
     ) -> Task {
         // A resolver on loopback, such as systemd-resolved, exists only in the machine's own
         // namespace.
@@ -149,7 +148,7 @@ impl TenantNetworks {
             desired,
             tell,
             store: self.store,
-            hosts: Hosts::new(self.overlay, self.keys, greeting),
+            hosts: Hosts::new(self.overlay, self.keys, handshake),
             traffic_report: Duration::from_secs(config.traffic_report_seconds.into()),
             services: Services::new(host, resolvers, Some(config.zone.clone())),
         })
@@ -191,8 +190,8 @@ async fn serve<D: Driver>(
     let obeyed_term = journal.leader_term()?;
     let driver = Arc::new(driver);
     let controllers = Controllers::new();
-    let room = config.image_cache_mib(facts.disk_mib) << 20;
-    let images = Cache::open(&config.data_dir, room, controllers.clone())
+    let space = config.image_cache_mib(facts.disk_mib) << 20;
+    let images = Cache::open(&config.data_dir, space, controllers.clone())
         .context("cannot open the image cache")?;
     let images = Arc::new(images);
     let (reconciler, view) = Reconciler::recover(
@@ -207,10 +206,10 @@ async fn serve<D: Driver>(
     let (to_hub, for_hub) = mpsc::channel(EVENTS_QUEUED);
     let (roster, wanted) = Roster::new(config.controllers.clone(), journal.controllers()?);
     let overlay = networks.as_ref().and_then(|networks| networks.overlay);
-    let (desired, wished) = watch::channel(None);
+    let (desired, requested) = watch::channel(None);
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
-    let (greeting, keys) = watch::channel(None);
-    let network_task = networks.map(|networks| networks.task(&config, wished, tell, greeting));
+    let (handshake, keys) = watch::channel(None);
+    let network_task = networks.map(|networks| networks.task(&config, requested, tell, handshake));
     let hub = HubTask::new(
         agent_epoch,
         obeyed_term,
@@ -221,7 +220,7 @@ async fn serve<D: Driver>(
         Networking { desired, said },
         Clock::BootTime,
     );
-    metrics::start(&config, view.clone());
+    crate::exporter::start(&config, view.clone());
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
     let known = (facts, answer);
     let hello = watch::Sender::new(hello(&config, known, driver.name(), agent_epoch, overlay));

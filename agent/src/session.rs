@@ -14,8 +14,10 @@
 pub mod blobs;
 pub mod hub;
 pub mod link;
+pub mod renew;
 pub mod roster;
 pub mod rules;
+pub mod tls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,11 +27,11 @@ use nube_proto::agent::v1::{AgentMessage, DesiredNetworks, agent_message, contro
 use tokio::sync::{mpsc, watch};
 
 use crate::host::clock::Clock;
-use crate::journal::Journal;
 use crate::log::chain;
 use crate::metrics;
 use crate::reconciler::Event;
-use crate::report::View;
+use crate::reconciler::journal::Journal;
+use crate::reconciler::report::View;
 use hub::{Hub, HubInput, HubOutput, TICK_MS};
 use roster::Roster;
 use rules::LinkId;
@@ -159,11 +161,11 @@ impl HubTask {
         match output {
             HubOutput::Send(link, message) => self.send(link, *message),
             HubOutput::Obey {
-                wishes,
+                desired_list,
                 fence_epoch,
             } => {
                 let event = Event::Desired {
-                    wishes,
+                    desired_list,
                     fence_epoch,
                 };
                 self.tell(event).await;

@@ -31,10 +31,13 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::convert;
-use crate::driver::{Console, Driver, DriverError, ImageSpec};
-use crate::image::Shelf;
-use crate::report::shorten;
+use crate::driver::Driver;
+use crate::error::DriverError;
+use crate::guest::ImageSpec;
+use crate::image::CopyStore;
+use crate::reconciler::convert;
+use crate::reconciler::report::shorten;
+use crate::sandbox::console::Console;
 
 /// Between two attempts to connect to a guest that still boots: short at first, for a
 /// container answers within a tenth of a second.
@@ -68,10 +71,10 @@ pub struct Streams<D> {
 
 impl<D: Driver> Streams<D> {
     /// None open yet.
-    pub fn new(driver: Arc<D>, shelf: Arc<dyn Shelf>) -> Self {
+    pub fn new(driver: Arc<D>, copies: Arc<dyn CopyStore>) -> Self {
         Self {
             driver,
-            disks: disk::Copies::new(shelf),
+            disks: disk::Copies::new(copies),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
         }
@@ -194,9 +197,9 @@ impl<D: Driver> Streams<D> {
         }
     }
 
-    async fn attempt(&self, id: InstanceId, port: u16, knock: bool) -> Result<Target, DriverError> {
-        if knock {
-            return self.driver.knock(id, port).await.map(|()| Target::Listens);
+    async fn attempt(&self, id: InstanceId, port: u16, probe: bool) -> Result<Target, DriverError> {
+        if probe {
+            return self.driver.probe(id, port).await.map(|()| Target::Listens);
         }
         let guest = self.driver.connect(id, port).await?;
         // Best effort: only latency suffers.

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
-use nube_agent::fencer::{Deadline, SUBCOMMAND};
+use nube_agent::sandbox::fencer::{Deadline, SUBCOMMAND};
 
 #[test]
 fn the_program_ends_a_guest_whose_deadline_is_over() {

@@ -200,7 +200,7 @@ mod test {
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
-        let listener = load_balancer::parse_listener("tcp:80:8080");
+        let listener = super::load_balancer::parse_listener("tcp:80:8080");
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [
             "tcp",
@@ -211,7 +211,7 @@ mod test {
             "tcp:80:81:82",
             "tcp:",
         ] {
-            assert!(load_balancer::parse_listener(bad).is_err(), "{bad}");
+            assert!(super::load_balancer::parse_listener(bad).is_err(), "{bad}");
         }
         assert!(parse_request_id("00112233445566778899aabbccddeeff").is_ok());
     }

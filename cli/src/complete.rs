@@ -14,7 +14,7 @@ pub fn names(kind: &'static str) -> ArgValueCompleter {
     // Too slow for each start of this program.
     #[cfg(test)]
     assert!(
-        crate::contract::List::of(kind).is_some(),
+        crate::descriptors::List::of(kind).is_some(),
         "no list of {kind}"
     );
     ArgValueCompleter::new(move |typed: &OsStr| live(kind, typed))

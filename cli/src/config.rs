@@ -16,10 +16,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::args::Global;
-use crate::error::{Context, Error, Exit, Result};
+use nube_client::error::{Context, Error, Exit, Result};
 
 pub use contexts::{Contexts, LOCAL, check_name as check_context_name};
-pub use profile::{Credentials, Profile, Secret, check_endpoint, read_token};
+pub use profile::{Credentials, Profile, check_endpoint, read_token};
 
 /// Paths that follow from flags and environment.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::escape;
+
 use crate::args::Confirm;
-use crate::error::{Context, Error, Result};
-use crate::output::text::escape;
 
 /// Asks unless --yes was given. `loss` says what will be gone, as
 /// `project web and its network`.

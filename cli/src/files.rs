@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::error::{Context, Error, Result};
+use nube_client::error::{Context, Error, Result};
 
 /// No text argument of any call is larger; the controllers' own limits are far
 /// below and give the better message.

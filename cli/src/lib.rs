@@ -14,8 +14,7 @@ mod commands;
 mod complete;
 mod config;
 mod confirm;
-mod contract;
-mod error;
+mod descriptors;
 mod files;
 mod names;
 mod output;
@@ -49,7 +48,7 @@ pub fn run() -> u8 {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("error: cannot start: {error}");
-            return error::Exit::Failed.code();
+            return nube_client::error::Exit::Failed.code();
         }
     };
     let code = match runtime.block_on(commands::run(cli)) {
@@ -83,7 +82,7 @@ fn complete_line() -> Option<u8> {
         Ok(false) => None,
         Err(error) => {
             eprint!("{error}");
-            Some(error::Exit::Usage.code())
+            Some(nube_client::error::Exit::Usage.code())
         }
     }
 }

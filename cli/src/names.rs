@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use crate::args::Global;
-use crate::client::Client;
-use crate::contract::List;
+use crate::descriptors::List;
 
 /// Longer and the shell feels stuck; nobody waits for a suggestion.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -20,7 +19,7 @@ pub async fn of(global: &Global, kind: &str) -> Vec<String> {
         project: global.project.clone().filter(|_| kind != "project"),
         ..global.clone()
     };
-    let (Some(list), Ok(client)) = (List::of(kind), Client::open(&global)) else {
+    let (Some(list), Ok(client)) = (List::of(kind), crate::client::open(&global)) else {
         return Vec::new();
     };
     let names = client.call("list", |link| list.names(link, NAMES_MAX));

@@ -33,9 +33,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use craft::Craft;
-use registry::Door;
 use sha2::{Digest, Sha256};
+
+use craft::Craft;
+use registry::Access;
 use web::Fault;
 
 const CANARY: &str = "canary-5d1f0c77-must-not-leave";
@@ -284,7 +285,7 @@ fn an_image_comes_from_a_registry_by_one_command() {
         let image: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
         image
     };
-    let there = registry::serve(Door::Token, registry::Fault::Cut);
+    let there = registry::serve(Access::Token, registry::Fault::Cut);
     let image = from(&format!("docker://{}/team/web:1", there.host), &[]);
     assert_eq!(image["name"], "web");
     assert_eq!(image["version"], "1");
@@ -307,9 +308,9 @@ fn an_image_comes_from_a_registry_by_one_command() {
 
 #[test]
 fn a_token_is_taken_under_either_name_or_both() {
-    for door in [Door::AccessToken, Door::BothTokens] {
+    for access in [Access::AccessToken, Access::BothTokens] {
         let dir = tempfile::tempdir().expect("a directory");
-        let there = registry::serve(door, registry::Fault::None);
+        let there = registry::serve(access, registry::Fault::None);
         let source = format!("docker://{}/team/web:1", there.host);
         let output = import(dir.path(), Path::new(&source), &[]);
         assert!(output.status.success(), "{}", text(&output));
@@ -319,7 +320,7 @@ fn a_token_is_taken_under_either_name_or_both() {
 #[test]
 fn a_registry_is_told_who_asks() {
     let dir = tempfile::tempdir().expect("a directory");
-    let there = registry::serve(Door::Password, registry::Fault::None);
+    let there = registry::serve(Access::Password, registry::Fault::None);
     let source = format!("docker://{}/team/web:1", there.host);
     let source = Path::new(&source);
     let refused = import(dir.path(), source, &[]);
@@ -362,7 +363,7 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
         (Fault::HugeManifest, 1, "has more than 4194304 bytes"),
         (Fault::NoToken, 7, "to anybody without a login"),
     ] {
-        let there = registry::serve(Door::Token, fault);
+        let there = registry::serve(Access::Token, fault);
         let source = format!("docker://{}/team/web:1", there.host);
         let output = import(dir.path(), Path::new(&source), &[]);
         let said = text(&output);
@@ -372,7 +373,7 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
         assert_eq!(left.count(), 0, "{expected} leaves something");
     }
     // A name that no image of that registry has.
-    let there = registry::serve(Door::Token, Fault::None);
+    let there = registry::serve(Access::Token, Fault::None);
     let source = format!("docker://{}/team/web:2", there.host);
     let output = import(dir.path(), Path::new(&source), &[]);
     assert_eq!(output.status.code(), Some(3), "{}", text(&output));

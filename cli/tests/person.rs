@@ -105,7 +105,7 @@ fn a_secret_is_saved_for_its_owner_and_not_printed() {
 }
 
 #[test]
-fn the_story_of_an_instance_is_told() {
+fn the_scenario_of_an_instance_is_told() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["why", "web"]);
     assert_eq!((code, err.as_str()), (0, ""));

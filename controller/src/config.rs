@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::blob::bucket::Bucket;
+use crate::images::blob::bucket::Bucket;
 
 /// A few seconds of a busy cell.
 pub const SNAPSHOT_EVERY_ENTRIES_DEFAULT: u64 = 20_000;

@@ -281,7 +281,7 @@ impl Town {
         id
     }
 
-    pub fn judged(&mut self, balancer: LoadBalancerId, instance: InstanceId, healthy: bool) {
+    pub fn checked(&mut self, balancer: LoadBalancerId, instance: InstanceId, healthy: bool) {
         let node = self.instance(instance).node;
         self.done(Command::ReportTargetHealth(ReportTargetHealth {
             node,

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use nube_controller::{backup, bootstrap, certify, config, migrate, restore, server};
+use nube_controller::setup::{backup, bootstrap, certify, migrate, restore};
+use nube_controller::{config, server};
 use nube_telemetry::log;
 use nube_telemetry::trace::Exporter;
 

@@ -3,7 +3,7 @@
 //! One process is one controller, so the counters belong to the process, like
 //! its log: whoever has something to count needs no handle for it.
 
-pub mod figures;
+pub mod collector;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,10 +1,13 @@
 //! The composition root: recovers the state, starts consensus, and serves
 //! clients, agents and peers on the same ports, each behind its gate.
 
+pub mod listener;
+pub mod observe;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::Context as _;
 use nube_proto::agent::v1::agent_service_server::AgentServiceServer;
 use nube_proto::peer::v1::peer_service_server::PeerServiceServer;
 use nube_proto::v1::join_service_server::JoinServiceServer;
@@ -15,25 +18,27 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tonic::transport::Server;
 
+use self::listener::Limits;
+use self::observe::Observe;
 use crate::agents::Agents;
-use crate::api::billing::proof::Proofs;
-use crate::authorise::{Authorise, Rates};
-use crate::blob::Blobs;
-use crate::cell::{Cell, SharedCell};
-use crate::clock::Clock;
+use crate::auth::identity::Role;
+use crate::auth::pki::Issuer;
+use crate::auth::secret::Secret;
+use crate::auth::tls::Tls;
+use crate::auth::{Authorise, Rates, renew};
 use crate::config::Config;
-use crate::copies::{self, Copying};
-use crate::fleet::Hosts;
-use crate::identity::Role;
-use crate::listener::{self, Limits};
-use crate::machine::Machine;
-use crate::observe::Observe;
-use crate::peer::transport::Peers;
-use crate::pki::Issuer;
-use crate::propose::Proposer;
-use crate::secret::Secret;
-use crate::tls::Tls;
-use crate::{agents, api, clock, collect, metrics, peer, reconcile, renew, store, view, watch};
+use crate::context::{Context, SharedContext};
+use crate::images::blob::Blobs;
+use crate::images::replication::Copying;
+use crate::images::{gc, replication};
+use crate::placement::fleet::Hosts;
+use crate::replica::clock::Clock;
+use crate::replica::peer::transport::Peers;
+use crate::replica::propose::Proposer;
+use crate::replica::replay::Proofs;
+use crate::replica::state_machine::Machine;
+use crate::replica::{clock, peer, store, view, watch};
+use crate::{agents, api, metrics, reconcile};
 
 /// Lies beside `data_dir` until the log exists: only then may a controller form
 /// a cluster. Without both it has lost its disk, and an empty log under an old
@@ -66,50 +71,50 @@ const TRANSFER: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
 pub async fn run(config: Config) -> anyhow::Result<()> {
-    crate::migrate::run(&config).await?;
+    crate::setup::migrate::run(&config).await?;
     let listeners = listen(&config).await?;
     let (tls, issuer, secret) = own_files(&config)?;
-    let cell = start(config, &tls, issuer, secret).await?;
+    let context = start(config, &tls, issuer, secret).await?;
     // From here on a panic anywhere must not leave half a controller running.
     abort_on_panic();
     let mut loops = JoinSet::new();
-    loops.spawn(clock::sample::run(Arc::clone(&cell)));
-    loops.spawn(reconcile::run(Arc::clone(&cell)));
-    loops.spawn(peer::versions::run(Arc::clone(&cell)));
-    loops.spawn(collect::run(Arc::clone(&cell)));
-    loops.spawn(copies::run(Arc::clone(&cell)));
-    loops.spawn(reconcile::member::run(Arc::clone(&cell)));
-    loops.spawn(renew::run(Arc::clone(&cell), Arc::clone(tls.identity())));
-    let server = serve(Arc::clone(&cell), &tls, listeners)?;
-    metrics::figures::start(&cell);
-    tracing::info!(id = cell.config.id, listen = ?cell.config.listen, "controller is serving");
+    loops.spawn(clock::sample::run(Arc::clone(&context)));
+    loops.spawn(reconcile::run(Arc::clone(&context)));
+    loops.spawn(peer::versions::run(Arc::clone(&context)));
+    loops.spawn(gc::run(Arc::clone(&context)));
+    loops.spawn(replication::run(Arc::clone(&context)));
+    loops.spawn(reconcile::member::run(Arc::clone(&context)));
+    loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
+    let server = serve(Arc::clone(&context), &tls, listeners)?;
+    metrics::collector::start(&context);
+    tracing::info!(id = context.config.id, listen = ?context.config.listen, "controller is serving");
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         result = server => result.context("serving")?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        () = cell.peers.removed() => {
+        () = context.peers.removed() => {
             loops.abort_all();
-            return leave(&cell).await;
+            return leave(&context).await;
         }
     }
     tracing::info!("controller is stopping");
     loops.abort_all();
-    stop(&cell).await;
+    stop(&context).await;
     Ok(())
 }
 
 /// Hands leadership over first: that costs a round trip where a silent stop
 /// costs everyone an election timeout.
-async fn stop(cell: &Cell) {
-    if cell.raft.status().is_leader() {
-        let transfer = tokio::time::timeout(TRANSFER, cell.raft.transfer_leader(None)).await;
+async fn stop(context: &Context) {
+    if context.raft.status().is_leader() {
+        let transfer = tokio::time::timeout(TRANSFER, context.raft.transfer_leader(None)).await;
         if !matches!(transfer, Ok(Ok(_))) {
             tracing::warn!("leadership was not handed over before the stop");
         }
     }
-    if tokio::time::timeout(SHUTDOWN, cell.raft.shutdown())
+    if tokio::time::timeout(SHUTDOWN, context.raft.shutdown())
         .await
         .is_err()
     {
@@ -119,16 +124,16 @@ async fn stop(cell: &Cell) {
 
 /// The end of a controller that was removed: what it holds must never vote again,
 /// so it says so beside its data before it ends.
-async fn leave(cell: &Cell) -> anyhow::Result<()> {
-    let id = cell.config.id;
-    let mark = cell.config.data_dir.with_file_name(REMOVED);
+async fn leave(context: &Context) -> anyhow::Result<()> {
+    let id = context.config.id;
+    let mark = context.config.data_dir.with_file_name(REMOVED);
     std::fs::write(&mark, format!("member {id}\n"))
         .with_context(|| format!("writing {}", mark.display()))?;
     // Those who still wait for an answer go on to another controller.
-    let _ = tokio::time::timeout(SHUTDOWN, cell.raft.shutdown()).await;
+    let _ = tokio::time::timeout(SHUTDOWN, context.raft.shutdown()).await;
     anyhow::bail!(
         "this controller (member {id}) was removed from its cluster; {} may be deleted",
-        cell.config.data_dir.display()
+        context.config.data_dir.display()
     )
 }
 
@@ -205,7 +210,7 @@ async fn start(
     tls: &Tls,
     issuer: Issuer,
     secret: Secret,
-) -> anyhow::Result<SharedCell> {
+) -> anyhow::Result<SharedContext> {
     std::fs::create_dir_all(&config.data_dir)?;
     check_memory(&config)?;
     let diverged = config.data_dir.with_file_name(DIVERGED);
@@ -244,7 +249,7 @@ async fn start(
         std::fs::remove_file(&first_start).context("removing the first-start mark")?;
     }
     peers.attach(raft.clone(), views.clone());
-    let cell = Cell {
+    let context = Context {
         proposer: Proposer::new(
             raft.clone(),
             views.clone(),
@@ -268,16 +273,16 @@ async fn start(
         issuer,
         config,
     };
-    Ok(cell.share())
+    Ok(context.share())
 }
 
 /// A service with bounded messages.
 macro_rules! bounded {
-    ($cell:ident, $server:ident, $service:path) => {
-        bounded!($cell, $server, $service, MESSAGE_BYTES_MAX)
+    ($context:ident, $server:ident, $service:path) => {
+        bounded!($context, $server, $service, MESSAGE_BYTES_MAX)
     };
-    ($cell:ident, $server:ident, $service:path, $bytes_max:expr) => {
-        $server::new($service(Arc::clone(&$cell))).max_decoding_message_size($bytes_max)
+    ($context:ident, $server:ident, $service:path, $bytes_max:expr) => {
+        $server::new($service(Arc::clone(&$context))).max_decoding_message_size($bytes_max)
     };
 }
 
@@ -299,7 +304,11 @@ fn builder() -> Server {
         .http2_keepalive_timeout(keepalive)
 }
 
-fn serve(cell: SharedCell, tls: &Tls, listeners: Vec<TcpListener>) -> anyhow::Result<Serving> {
+fn serve(
+    context: SharedContext,
+    tls: &Tls,
+    listeners: Vec<TcpListener>,
+) -> anyhow::Result<Serving> {
     use api::join;
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(async move {
@@ -312,19 +321,23 @@ fn serve(cell: SharedCell, tls: &Tls, listeners: Vec<TcpListener>) -> anyhow::Re
     let router = builder()
         // The first layer is the outermost.
         .layer(Observe)
-        .layer(Authorise(Arc::clone(&cell)))
-        .add_routes(api::routes(&cell))
+        .layer(Authorise(Arc::clone(&context)))
+        .add_routes(api::routes(&context))
         .add_service(health_service)
         .add_service(reflection)
-        .add_service(api::watch::Service(Arc::clone(&cell)))
+        .add_service(api::watch::Service(Arc::clone(&context)))
         .add_service(bounded!(
-            cell,
+            context,
             JoinServiceServer,
             join::Service,
             join::MESSAGE_BYTES_MAX
         ))
-        .add_service(bounded!(cell, AgentServiceServer, agents::service::Service))
-        .add_service(bounded!(cell, PeerServiceServer, peer::service::Service));
+        .add_service(bounded!(
+            context,
+            AgentServiceServer,
+            agents::service::Service
+        ))
+        .add_service(bounded!(context, PeerServiceServer, peer::service::Service));
     let limits = Limits::default().fit_files();
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
     Ok(Box::pin(router.serve_with_incoming(incoming)))

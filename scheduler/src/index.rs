@@ -15,7 +15,7 @@ use nube_types::NodeId;
 use crate::balance::{Lean, Ratio};
 use crate::filter::suits;
 use crate::model::{Accelerator, DriverSet, Host, Isolation, Request, Strategy};
-use crate::order::{Entry, Order, Room};
+use crate::order::{Capacity, Entry, Order};
 use crate::score::{BALANCE, Census, in_use_part, levels};
 
 /// What all hosts of one class have in common.
@@ -109,7 +109,7 @@ impl Class {
     }
 
     fn best(&self, request: &Request, opening: bool, mut best: Best) -> Best {
-        let needed = Room::needed_by(request);
+        let needed = Capacity::needed_by(request);
         if request.strategy == Strategy::Spread {
             return better(best, &self.spread, &needed, 0);
         }
@@ -132,7 +132,7 @@ impl Class {
 
 /// Compares the best host so far with the first host in a list that has enough
 /// capacity. The score of a listed host is `base` and its level.
-fn better(best: Best, list: &Order, needed: &Room, base: i64) -> Best {
+fn better(best: Best, list: &Order, needed: &Capacity, base: i64) -> Best {
     let floor = best.map_or(i64::MIN, |(total, _)| total - base);
     if list.top().is_none_or(|top| i64::from(top) < floor) {
         return best;
@@ -212,10 +212,10 @@ impl Index {
         };
         class.census = class.census.plus(spot.census);
         if spot.listed {
-            let room = Room::free_on(host, class.kind.ratio.slack(host));
+            let capacity = Capacity::free_on(host, class.kind.ratio.slack(host));
             let entry = |level| Entry {
                 key: (Reverse(level), host.id),
-                room,
+                capacity,
             };
             class.spread.insert(entry(spread));
             class.pack_list(spot).insert(entry(pack));

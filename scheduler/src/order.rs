@@ -25,12 +25,12 @@ pub(crate) type Key = (Reverse<i32>, NodeId);
 /// What a host has free, or what a request needs: vCPUs, memory, disk, slack of memory
 /// and slack of vCPUs. The numbers are only ever compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room([i64; 5]);
+pub(crate) struct Capacity([i64; 5]);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Entry {
     pub key: Key,
-    pub room: Room,
+    pub capacity: Capacity,
 }
 
 /// A summary of a block, to decide whether to search it.
@@ -39,7 +39,7 @@ struct Head {
     /// The smallest key in the block. All keys in earlier blocks are smaller.
     first: Key,
     /// The largest free amount of each resource. They may belong to different hosts.
-    room: Room,
+    capacity: Capacity,
 }
 
 /// The sorted hosts in their blocks.
@@ -54,7 +54,7 @@ fn sortable(amount: u64) -> i64 {
     (amount ^ (1 << 63)).cast_signed()
 }
 
-impl Room {
+impl Capacity {
     pub fn free_on(host: &Host, slack: Slack) -> Self {
         Self([
             sortable(host.vcpus_free()),
@@ -99,9 +99,14 @@ impl Room {
 
 impl Head {
     fn of(block: &[Entry]) -> Self {
-        let Entry { key: first, room } = *block.first().expect("blocks are never empty");
-        let room = block.iter().fold(room, |room, entry| room.max(entry.room));
-        Self { first, room }
+        let Entry {
+            key: first,
+            capacity,
+        } = *block.first().expect("blocks are never empty");
+        let capacity = block
+            .iter()
+            .fold(capacity, |capacity, entry| capacity.max(entry.capacity));
+        Self { first, capacity }
     }
 }
 
@@ -109,15 +114,15 @@ impl Order {
     /// Level and id of the first host with enough capacity. The search ends at the
     /// first block whose levels are all below `floor`, so the result may be below
     /// `floor` too.
-    pub fn first_fitting(&self, needed: &Room, floor: i64) -> Option<(i32, NodeId)> {
+    pub fn first_fitting(&self, needed: &Capacity, floor: i64) -> Option<(i32, NodeId)> {
         for (head, block) in self.heads.iter().zip(&self.blocks) {
             if i64::from(head.first.0.0) < floor {
                 return None;
             }
-            if !head.room.holds(needed) {
+            if !head.capacity.holds(needed) {
                 continue;
             }
-            if let Some(found) = block.iter().find(|entry| entry.room.holds(needed)) {
+            if let Some(found) = block.iter().find(|entry| entry.capacity.holds(needed)) {
                 let (Reverse(level), id) = found.key;
                 return Some((level, id));
             }
@@ -142,7 +147,7 @@ impl Order {
         let within = block.partition_point(|other| other.key < entry.key);
         block.insert(within, entry);
         head.first = head.first.min(entry.key);
-        head.room = head.room.max(entry.room);
+        head.capacity = head.capacity.max(entry.capacity);
         if block.len() > BLOCK_MAX {
             let second = block.split_off(BLOCK_MAX / 2);
             *head = Head::of(block);
@@ -167,8 +172,8 @@ impl Order {
             self.heads.remove(at);
         } else if block.len() < BLOCK_MIN && self.join(at) {
             // The joined block has a new summary already.
-        } else if removed.room.reaches_any(&self.heads[at].room) {
-            self.heads[at].room = Head::of(&self.blocks[at]).room;
+        } else if removed.capacity.reaches_any(&self.heads[at].capacity) {
+            self.heads[at].capacity = Head::of(&self.blocks[at]).capacity;
         }
     }
 

@@ -180,13 +180,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(6))]
     #[test]
     fn long_lists_choose_as_a_scan_does(
-        wishes in prop::collection::vec(sizes(), 700..1_000),
+        requests in prop::collection::vec(sizes(), 700..1_000),
         deletions in prop::collection::vec((any::<prop::sample::Index>(), 0..3u8), 1_000),
     ) {
         let mut fleet = Fleet::new(uniform(200));
         let mut plain = Plain(uniform(200));
         let mut placed = Vec::new();
-        for (request, (victim, random)) in wishes.into_iter().zip(deletions) {
+        for (request, (victim, random)) in requests.into_iter().zip(deletions) {
             let chosen = fleet.place(&request);
             prop_assert_eq!(chosen, plain.choose(&request), "{:?}", request);
             if let Some((id, _)) = chosen {

@@ -19,9 +19,9 @@ fn within_capacity(host: &Host) -> bool {
 proptest! {
     #[test]
     fn placement_never_oversubscribes(
-        mut hosts in fleets(), wishes in prop::collection::vec(requests(), 0..30),
+        mut hosts in fleets(), requests in prop::collection::vec(requests(), 0..30),
     ) {
-        for request in wishes {
+        for request in requests {
             let Some((ordinal, _)) = choose(&hosts, &request) else {
                 continue;
             };

@@ -14,9 +14,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use super::{
-    Console, Driver, DriverError, GuestEnded, GuestExit, GuestSpec, ImageFiles, Recovered, Run,
-};
+use super::{Driver, Recovered};
+use crate::error::DriverError;
+use crate::guest::{GuestSpec, ImageFiles};
+use crate::host::process::Run;
+use crate::sandbox::console::Console;
+use crate::sandbox::watch::{GuestEnded, GuestExit};
 
 /// Ends that wait for the reconciler.
 const ENDED_QUEUED: usize = 1024;
@@ -125,7 +128,7 @@ impl Driver for SimulatedDriver {
             host_boot_id: self.boot_id.clone(),
             pid: self.next_pid.fetch_add(1, Ordering::Relaxed),
             start_ticks: 1,
-            continued: false,
+            resumed: false,
         };
         Ok(guest.run.get_or_insert_with(fresh).clone())
     }

@@ -11,11 +11,11 @@ use nube_os::problem::{Effect, Problem};
 use rtnetlink::LinkVxlan;
 use rustix::thread::UnshareFlags;
 
-use crate::driver::qemu::MACHINE_TYPE;
 use crate::host::cgroup::{Cgroups, Limits};
-use crate::host::firewall::{HostWish, OVERLAY_PORT, host_rules};
 use crate::host::link::{Links, fault};
 use crate::host::{namespace, nft, tap};
+use crate::network::firewall::{HostPolicy, OVERLAY_PORT, host_rules};
+use crate::runtime::qemu::MACHINE_TYPE;
 
 /// QEMU loads slowly on a host that is booting.
 const QEMU_DEADLINE: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ async fn devices() -> io::Result<Option<Problem>> {
     let links = Links::open()?;
     let own = std::fs::File::open("/proc/thread-self/ns/net")?;
     let veth = links.add_veth("near", "far", own.as_fd()).await;
-    let rules = host_rules("check", &[], &HostWish::default());
+    let rules = host_rules("check", &[], &HostPolicy::default());
     let rules = nft::replace(&nft::Standing::default(), &[rules]).map(drop);
     let vxlan = LinkVxlan::new("vxlan", 1)
         .local(Ipv4Addr::LOCALHOST)

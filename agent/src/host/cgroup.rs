@@ -167,7 +167,7 @@ impl Cgroups {
     /// Opens the files through which a process joins the cgroup by writing `0`. The
     /// agent opens them beforehand, because after the fork the new process must not
     /// open files any more.
-    pub fn open_doors(&self, instance: &str) -> io::Result<Vec<OwnedFd>> {
+    pub fn open_procs(&self, instance: &str) -> io::Result<Vec<OwnedFd>> {
         let open = |(_, tree): (&str, &Path)| {
             let path = self.directory(tree, instance).join("cgroup.procs");
             OpenOptions::new().write(true).open(path).map(OwnedFd::from)

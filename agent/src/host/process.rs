@@ -10,7 +10,38 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::unix::AsyncFd;
 
-use crate::driver::Run;
+/// Identifies one run of a QEMU process. Equal values mean the same process.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Run {
+    pub host_boot_id: String,
+    /// Of the machine process.
+    pub pid: u32,
+    /// Field 22 of /proc/PID/stat: with boot id and pid it names one process.
+    pub start_ticks: u64,
+    /// It did not boot, but continued from a kept moment. Older records know none.
+    #[serde(default, rename = "continued")]
+    pub resumed: bool,
+}
+
+impl Run {
+    /// How long ago the process started. Only for a run of this boot of the host.
+    #[must_use]
+    pub fn age(&self) -> std::time::Duration {
+        let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        // /proc counts 100 ticks per second.
+        let seconds = uptime
+            .tv_sec
+            .unsigned_abs()
+            .saturating_sub(self.start_ticks / 100);
+        std::time::Duration::from_secs(seconds)
+    }
+
+    /// The run as one text, for reports to the controllers.
+    #[must_use]
+    pub fn id(&self) -> String {
+        format!("{}/{}/{}", self.host_boot_id, self.pid, self.start_ticks)
+    }
+}
 
 /// Changes with each boot of the host; pids mean nothing across it.
 pub fn boot_id() -> io::Result<String> {
@@ -26,7 +57,7 @@ pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
         host_boot_id: host_boot_id.to_owned(),
         pid,
         start_ticks,
-        continued: is_continued(pid),
+        resumed: is_continued(pid),
     })
 }
 

@@ -22,7 +22,7 @@ pub fn range(base: u32) -> Option<Range<u32>> {
 /// The last one of the range is no guest's: machines in which kept moments are made
 /// have it, one after the other.
 #[must_use]
-pub fn of_moments(base: u32) -> u32 {
+pub fn of_snapshot_builder(base: u32) -> u32 {
     base + UIDS_PER_HOST - 1
 }
 

@@ -23,7 +23,7 @@ impl<S: BlobSource> Cache<S> {
     /// Fetches a file. The caller holds the file's turn.
     pub(super) async fn fetch(&self, wanted: &Wanted<'_>) -> Result<(), Error> {
         let part = self.part(wanted.sha256);
-        self.make_room(wanted.sha256, wanted.size_bytes)?;
+        self.allocate(wanted.sha256, wanted.size_bytes)?;
         let mut last = String::new();
         let (mut attempt, mut length) = (0, 0);
         while attempt < ATTEMPTS_MAX {
@@ -169,7 +169,7 @@ mod test {
 
     use super::super::{BlobStream, Images};
     use super::*;
-    use crate::driver::{DiskFormat, ImageSpec};
+    use crate::guest::{DiskFormat, ImageSpec};
 
     /// Serves one file; the first streams break off after some bytes.
     #[derive(Clone)]

@@ -5,7 +5,7 @@
 
 use nube_disk::{Format, Refused, qcow2};
 
-use crate::driver::DiskFormat;
+use crate::guest::DiskFormat;
 
 /// As much of the file as is looked at: the header of version 3 and all header
 /// extensions lie within the first cluster, and QEMU's default is 64 KiB.

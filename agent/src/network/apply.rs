@@ -18,13 +18,13 @@ use super::kernel::{self, Changes};
 use super::plan::plan;
 use super::rules::{self, OVERLAY, Policy, overlay};
 use super::spec::NetworkSpec;
-use crate::driver::PortSpec;
-use crate::host::firewall::{Closed, HostWish, OVERLAY_PORT, guard_rules};
+use crate::guest::PortSpec;
 use crate::host::link::{Links, fault};
-use crate::host::network::tap_name;
 use crate::host::nft::{self, Standing, Table};
-use crate::host::port::Networks;
-use crate::host::wireguard::key::{PrivateKey, PublicKeys};
+use crate::network::firewall::{Closed, HostPolicy, OVERLAY_PORT, guard_rules};
+use crate::network::port::Networks;
+use crate::network::tenant::tap_name;
+use crate::network::wireguard::key::{PrivateKey, PublicKeys};
 
 /// What a host is told about its own namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -166,11 +166,11 @@ impl Networks {
         let announced = self.announced(host).await?;
         let link =
             |(address, (link, _)): (&Ipv4Addr, &(String, Ipv4Addr))| (*address, link.clone());
-        let wish = HostWish {
+        let policy = HostPolicy {
             elastic: announced.iter().map(link).collect(),
         };
-        let mut changes = counted("rules", self.host_rules(Some(wish.clone())).await?);
-        *turn = Some(wish);
+        let mut changes = counted("rules", self.host_rules(Some(policy.clone())).await?);
+        *turn = Some(policy);
         let made = self
             .host()
             .run_async(move || async move { elastic::announce(&announced).await })
@@ -185,7 +185,7 @@ impl Networks {
             // A network that has left took its link along.
             if let Some(near) = self.uplink(*number).await? {
                 let inside = Ipv4Addr::from_bits(near.to_bits() + 1);
-                let link = crate::host::network::uplink_name(*number);
+                let link = crate::network::tenant::uplink_name(*number);
                 announced.insert(*address, (link, inside));
             }
         }

@@ -18,8 +18,8 @@ use rtnetlink::packet_route::neighbour::{
 };
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 
-use crate::host::firewall::{UPLINK_PATTERN, UPLINK_PREFIX};
 use crate::host::link::{Links, fault, set_sysctl};
+use crate::network::firewall::{UPLINK_PATTERN, UPLINK_PREFIX};
 
 /// Says that a proxy entry is ours (RTPROT numbers from 64 up are free).
 const OWNER: u8 = 0x4e;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use nube_types::InstanceId;
 use tokio::sync::watch;
 
-use crate::driver::{GuestSpec, Run};
+use crate::guest::GuestSpec;
 use crate::host::process;
+use crate::host::process::Run;
 
 /// By instance.
 pub type Present = BTreeMap<InstanceId, Guest>;

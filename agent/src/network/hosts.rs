@@ -11,15 +11,15 @@ use tokio::sync::watch;
 use super::kernel::Changes;
 use super::keys::OwnKeys;
 use super::spec;
-use crate::host::port::Networks;
-use crate::host::wireguard::key::{PublicKey, PublicKeys};
+use crate::network::port::Networks;
+use crate::network::wireguard::key::{PublicKey, PublicKeys};
 
 /// This host among the others.
 #[derive(Debug)]
 pub struct Hosts {
     own: Option<Ipv4Addr>,
     keys: OwnKeys,
-    greeting: watch::Sender<Option<PublicKeys>>,
+    handshake: watch::Sender<Option<PublicKeys>>,
     /// As the newest list says, this one too.
     known: BTreeMap<Ipv4Addr, PublicKeys>,
     /// This host's key and the other hosts that the way to them was last made of.
@@ -33,16 +33,16 @@ impl Hosts {
     pub fn new(
         own: Option<Ipv4Addr>,
         keys: OwnKeys,
-        greeting: watch::Sender<Option<PublicKeys>>,
+        handshake: watch::Sender<Option<PublicKeys>>,
     ) -> Self {
         let hosts = Self {
             own,
             keys,
-            greeting,
+            handshake,
             known: BTreeMap::new(),
             connected: None,
         };
-        hosts.greet();
+        hosts.handshake();
         hosts
     }
 
@@ -67,7 +67,7 @@ impl Hosts {
     /// this host's keys: who hears of a key may expect it at once.
     pub async fn connect(&mut self, networks: &Networks) -> io::Result<Changes> {
         let changes = self.make(networks).await?;
-        self.greet();
+        self.handshake();
         Ok(changes)
     }
 
@@ -89,7 +89,7 @@ impl Hosts {
 
     /// The next [`Hosts::connect`] looks at what is there: somebody may have changed it, and
     /// other hosts may have changed their keys.
-    pub fn look_again(&mut self) {
+    pub fn check_again(&mut self) {
         self.connected = None;
     }
 
@@ -121,9 +121,9 @@ impl Hosts {
         }
     }
 
-    fn greet(&self) {
+    fn handshake(&self) {
         let keys = Some(self.keys.public());
         let replace = |told: &mut Option<PublicKeys>| std::mem::replace(told, keys) != keys;
-        self.greeting.send_if_modified(replace);
+        self.handshake.send_if_modified(replace);
     }
 }

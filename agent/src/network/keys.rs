@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::host::durable;
-use crate::host::wireguard::key::{PrivateKey, PublicKeys};
+use crate::network::wireguard::key::{PrivateKey, PublicKeys};
 
 /// How long a key is used. WireGuard encrypts with keys of its own that last two minutes;
 /// this one only proves who is who. Longer: who has stolen it pretends longer.
@@ -23,13 +23,13 @@ const LIFE_S: u64 = 24 * 60 * 60;
 #[derive(Debug)]
 pub struct OwnKeys {
     path: PathBuf,
-    kept: Kept,
+    kept: Stored,
     /// A leader's list has shown the next key at the last look.
     told: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Kept {
+struct Stored {
     current: PrivateKey,
     next: Option<PrivateKey>,
     /// Since when the current one is used, in seconds since 1970.
@@ -50,7 +50,7 @@ impl OwnKeys {
             return Ok(Self { path, kept, told });
         }
         // The first start, or a damaged file: other hosts hear of it with the greeting.
-        let first = Kept {
+        let first = Stored {
             current: PrivateKey::draw()?,
             next: None,
             since_s: now_s,
@@ -98,7 +98,7 @@ impl OwnKeys {
         Ok(true)
     }
 
-    fn keep(&mut self, kept: Kept) -> io::Result<()> {
+    fn keep(&mut self, kept: Stored) -> io::Result<()> {
         durable::replace(&self.path, &serde_json::to_vec(&kept)?, 0o600)?;
         self.kept = kept;
         Ok(())

@@ -20,8 +20,8 @@ use nube_types::net::{
 
 use super::rules::{OVERLAY, UPLINK};
 use super::spec::NetworkSpec;
-use crate::driver::PortSpec;
-use crate::host::network::tap_name;
+use crate::guest::PortSpec;
+use crate::network::tenant::tap_name;
 
 /// Of a network's own range of IPv6.
 const NETWORK_V6_LENGTH: u8 = 48;

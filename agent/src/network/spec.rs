@@ -18,8 +18,7 @@ use nube_types::{
     InstanceId, LoadBalancerId, Name, NetworkId, PlacementEpoch, SecurityGroupId, SecurityRuleId,
 };
 
-use crate::convert::mac;
-use crate::host::wireguard::key::PublicKeys;
+use crate::network::wireguard::key::PublicKeys;
 
 /// VXLAN has 24 bits.
 const NUMBER_MAX: u32 = (1 << 24) - 1;
@@ -428,4 +427,18 @@ fn elastic(
     let target = target.ok_or_else(|| format!("addresses: {public} points at nothing here"))?;
     let announced = wire.announced;
     Ok((public, ElasticSpec { target, announced }))
+}
+
+pub(crate) fn mac(text: &str) -> Option<[u8; 6]> {
+    let mut bytes = [0; 6];
+    let mut parts = text.split(':');
+    for byte in &mut bytes {
+        let part = parts.next().filter(|part| part.len() == 2)?;
+        if !part.bytes().all(|b| b.is_ascii_hexdigit()) {
+            return None;
+        }
+        *byte = u8::from_str_radix(part, 16).ok()?;
+    }
+    // The lowest bit marks multicast addresses, from which nobody may send.
+    (parts.next().is_none() && bytes[0] & 1 == 0).then_some(bytes)
 }

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_proto::agent::v1::{DesiredNetworks, agent_message::Message};
+use nube_proto::agent::v1::DesiredNetworks;
+use nube_proto::agent::v1::agent_message::Message;
 use nube_types::InstanceId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -22,13 +23,13 @@ use super::kernel::Changes;
 use super::meter::Owners;
 use super::spec::{self, NetworkSpec};
 use super::store::Store;
-use crate::driver::PortSpec;
-use crate::host::firewall::Closed;
-use crate::host::network::tap_name;
-use crate::host::port::Networks;
+use crate::guest::PortSpec;
 use crate::host::{self, clock};
 use crate::metrics;
-use crate::service::{LocalPort, Services, Site};
+use crate::network::firewall::Closed;
+use crate::network::port::Networks;
+use crate::network::service::{LocalPort, Services, Site};
+use crate::network::tenant::tap_name;
 
 const ANSWERS_QUEUED: usize = 64;
 /// What could not be made is tried again.
@@ -194,7 +195,7 @@ impl Task {
             return self.settle().await;
         }
         if self.parts.hosts.change_keys() {
-            self.parts.hosts.look_again();
+            self.parts.hosts.check_again();
             return self.settle().await;
         }
         true
@@ -204,7 +205,7 @@ impl Task {
     fn forget_made(&mut self) {
         self.made.clear();
         self.host = None;
-        self.parts.hosts.look_again();
+        self.parts.hosts.check_again();
     }
 
     /// Puts back what somebody else has changed, and changes keys.

@@ -22,11 +22,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nube_types::InstanceId;
 
-use crate::driver::{GuestEnded, GuestExit, Recovered};
-use crate::instance::record::{Found, Record};
-use crate::instance::{Desire, Done, Verb, Wish};
-use crate::plan::{Action, Leave, Plan, plan};
-use crate::report::{self, Change, View};
+use crate::driver::Recovered;
+use crate::reconciler::instance::record::{Found, Record};
+use crate::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
+use crate::reconciler::plan::{Action, LeasePermit, Plan, plan};
+use crate::reconciler::report;
+use crate::reconciler::report::{Change, View};
+use crate::sandbox::watch::{GuestEnded, GuestExit};
 pub use exchange::{Input, Output};
 use slot::{Next, Slot, Writing};
 use terms::Terms;
@@ -60,7 +62,7 @@ enum Turn {
     /// Nothing more to do now.
     Rest,
     /// A record is on its way to the disk.
-    Waits,
+    Capture,
 }
 
 impl Core {
@@ -137,9 +139,9 @@ impl Core {
                 self.settle_all();
             }
             Input::Desired {
-                wishes,
+                desired_list,
                 fence_epoch,
-            } => self.desired(wishes, fence_epoch),
+            } => self.desired(desired_list, fence_epoch),
             Input::Lease(held) => {
                 self.terms.granted(held);
                 self.prolong();
@@ -168,25 +170,28 @@ impl Core {
         std::mem::take(&mut self.outputs)
     }
 
-    fn desired(&mut self, wishes: Vec<Wish>, fence_epoch: u64) {
+    fn desired(&mut self, desired_list: Vec<DesiredInstance>, fence_epoch: u64) {
         self.listed = true;
         self.terms.listed(fence_epoch);
-        let listed: BTreeSet<_> = wishes.iter().map(|wish| wish.instance).collect();
-        for wish in wishes {
-            let id = wish.instance;
+        let listed: BTreeSet<_> = desired_list
+            .iter()
+            .map(|desired| desired.instance)
+            .collect();
+        for desired in desired_list {
+            let id = desired.instance;
             let slot = self.slots.entry(id).or_insert_with(|| Slot::new(id));
-            if slot.machine.take(&wish) {
-                if let Desire::Running(spec) = &wish.desire {
+            if slot.machine.take(&desired) {
+                if let Desire::Running(spec) = &desired.desire {
                     slot.leased |= spec.leased;
                 }
-                slot.wish = Some(wish);
+                slot.desired = Some(desired);
             } else {
-                tracing::warn!(instance = %id, wish = ?wish.version, "refused an older wish");
+                tracing::warn!(instance = %id, desired = ?desired.version, "refused an older wish");
             }
         }
         for (id, slot) in &mut self.slots {
             if !listed.contains(id) {
-                slot.wish = None;
+                slot.desired = None;
             }
         }
         self.pin_images();
@@ -223,7 +228,7 @@ impl Core {
         };
         slot.fetch.take_if(|fetch| *fetch == token);
         slot.machine
-            .finished(token, done, slot.wish.as_ref(), now_ms);
+            .finished(token, done, slot.desired.as_ref(), now_ms);
         self.settle(id);
     }
 
@@ -259,10 +264,10 @@ impl Core {
     }
 
     /// What an instance may do now.
-    fn leave(&self, slot: &Slot) -> Leave {
+    fn permit(&self, slot: &Slot) -> LeasePermit {
         match slot.leased {
-            true => self.terms.leave(self.now_ms),
-            false => Leave::Start,
+            true => self.terms.permit(self.now_ms),
+            false => LeasePermit::Start,
         }
     }
 
@@ -271,7 +276,7 @@ impl Core {
         loop {
             match self.take_step(id) {
                 Turn::Again => {}
-                Turn::Waits => return,
+                Turn::Capture => return,
                 Turn::Rest => return self.show(id),
             }
         }
@@ -280,16 +285,16 @@ impl Core {
     /// One turn of plan and note; the record and the act follow.
     fn take_step(&mut self, id: InstanceId) -> Turn {
         let (now_ms, listed) = (self.now_ms, self.listed);
-        let leave = self.slots.get(&id).map(|slot| self.leave(slot));
-        let (Some(slot), Some(leave)) = (self.slots.get_mut(&id), leave) else {
+        let permit = self.slots.get(&id).map(|slot| self.permit(slot));
+        let (Some(slot), Some(permit)) = (self.slots.get_mut(&id), permit) else {
             return Turn::Rest;
         };
         slot.wake_at_ms = None;
         if slot.writing.is_some() {
             slot.changed_since = true;
-            return Turn::Waits;
+            return Turn::Capture;
         }
-        let mut planned = plan(slot.wish.as_ref(), &slot.machine, leave, now_ms);
+        let mut planned = plan(slot.desired.as_ref(), &slot.machine, permit, now_ms);
         if !listed && planned.action != Some(Action::Fence) {
             // Nobody has said yet what is wanted; a lease ends all the same.
             planned = Plan::default();
@@ -304,22 +309,26 @@ impl Core {
                 next: Next::Drop,
             });
             self.outputs.push(Output::Forget(id));
-            return Turn::Waits;
+            return Turn::Capture;
         }
-        let wish = match (&slot.wish, &action) {
-            (_, Action::Fence) => slot.nobodys_wish(),
-            (Some(wish), _) => wish.clone(),
+        let desired = match (&slot.desired, &action) {
+            (_, Action::Fence) => slot.nobodys_desired(),
+            (Some(desired), _) => desired.clone(),
             (None, _) => return Turn::Rest,
         };
         self.next_token += 1;
         let token = self.next_token;
-        slot.machine.begin(&action, &wish, token, now_ms);
+        slot.machine.begin(&action, &desired, token, now_ms);
         let verb = match action {
             Action::Do(verb) => Some(verb),
             Action::Fence => Some(Verb::PowerCut),
             _ => None,
         };
-        let next = verb.map_or(Next::Look, |verb| Next::Begin { verb, wish, token });
+        let next = verb.map_or(Next::Look, |verb| Next::Begin {
+            verb,
+            desired,
+            token,
+        });
         self.write_record(id, next)
     }
 
@@ -337,7 +346,7 @@ impl Core {
             None => Output::Forget(id),
         });
         slot.writing = Some(Writing { record, next });
-        Turn::Waits
+        Turn::Capture
     }
 
     fn recorded(&mut self, id: InstanceId, durable: bool) {
@@ -358,7 +367,7 @@ impl Core {
             Turn::Again => self.settle(id),
             Turn::Rest if changed => self.settle(id),
             Turn::Rest => self.show(id),
-            Turn::Waits => {}
+            Turn::Capture => {}
         }
     }
 
@@ -366,7 +375,7 @@ impl Core {
     /// or removes goes on, or a full disk could never be emptied.
     fn go_on(&mut self, id: InstanceId, next: Next, durable: bool) -> Turn {
         let now_ms = self.now_ms;
-        let leave = self.slots.get(&id).map(|slot| self.leave(slot));
+        let permit = self.slots.get(&id).map(|slot| self.permit(slot));
         let Some(slot) = self.slots.get_mut(&id) else {
             return Turn::Rest;
         };
@@ -374,24 +383,33 @@ impl Core {
             Next::Rest => Turn::Rest,
             Next::Look if durable => Turn::Again,
             Next::Look => Turn::Rest,
-            Next::Begin { verb, wish, token } => {
+            Next::Begin {
+                verb,
+                desired,
+                token,
+            } => {
                 if !durable && matches!(verb, Verb::Prepare | Verb::Start) {
                     let reason = "the agent cannot write its journal (is the host's disk full?)";
                     let done = Done::Failed(reason.to_owned());
-                    slot.machine.finished(token, done, Some(&wish), now_ms);
+                    slot.machine.finished(token, done, Some(&desired), now_ms);
                     return Turn::Again;
                 }
-                if verb == Verb::Start && leave != Some(Leave::Start) {
+                if verb == Verb::Start && permit != Some(LeasePermit::Start) {
                     // The lease ended while the record was written.
                     slot.machine.put_off_start(token);
                     return Turn::Again;
                 }
-                self.begin(id, verb, wish, token);
+                self.begin(id, verb, desired, token);
                 Turn::Rest
             }
             Next::Drop if durable => {
                 // It may have been listed again meanwhile.
-                let planned = plan(slot.wish.as_ref(), &slot.machine, Leave::Start, now_ms);
+                let planned = plan(
+                    slot.desired.as_ref(),
+                    &slot.machine,
+                    LeasePermit::Start,
+                    now_ms,
+                );
                 if planned.action != Some(Action::Forget) {
                     return Turn::Again;
                 }
@@ -405,7 +423,7 @@ impl Core {
         }
     }
 
-    fn begin(&mut self, id: InstanceId, verb: Verb, wish: Wish, token: u64) {
+    fn begin(&mut self, id: InstanceId, verb: Verb, desired: DesiredInstance, token: u64) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -413,7 +431,7 @@ impl Core {
             self.outputs.push(Output::AbortFetch(id));
         }
         slot.fetch = (verb == Verb::Fetch).then_some(token);
-        if let Desire::Running(spec) = &wish.desire {
+        if let Desire::Running(spec) = &desired.desire {
             slot.image = Some(spec.image.clone());
             if verb == Verb::Start {
                 slot.leased = spec.leased;
@@ -423,7 +441,7 @@ impl Core {
             instance: id,
             token,
             verb,
-            wish: Box::new(wish),
+            desired: Box::new(desired),
         });
     }
 }

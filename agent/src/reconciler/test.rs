@@ -18,17 +18,19 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::{Event, Reconciler};
-use crate::driver::{
-    Console, Driver, DriverError, GuestEnded, GuestExit, GuestSpec, ImageFiles, ImageSpec,
-    Recovered, Run,
-};
-use crate::fencer::Deadline;
+use crate::driver::{Driver, Recovered};
+use crate::error::DriverError;
+use crate::guest::{GuestSpec, ImageFiles, ImageSpec};
 use crate::host::clock::Clock;
+use crate::host::process::Run;
 use crate::image::{self, Images};
-use crate::instance::{Desire, START_ATTEMPTS_MAX, Version, Wish};
-use crate::journal::Journal;
-use crate::plan::test::{run, spec};
-use crate::report::View;
+use crate::reconciler::instance::{Desire, DesiredInstance, START_ATTEMPTS_MAX, Version};
+use crate::reconciler::journal::Journal;
+use crate::reconciler::plan::test::{run, spec};
+use crate::reconciler::report::View;
+use crate::sandbox::console::Console;
+use crate::sandbox::fencer::Deadline;
+use crate::sandbox::watch::{GuestEnded, GuestExit};
 
 const ID: InstanceId = InstanceId(1);
 
@@ -236,14 +238,14 @@ impl Agent {
         let _ = self.task.await;
     }
 
-    async fn wish(&self, wish: &Wish) {
-        self.list(vec![wish.clone()]).await;
+    async fn desired(&self, desired: &DesiredInstance) {
+        self.list(vec![desired.clone()]).await;
     }
 
-    async fn list(&self, wishes: Vec<Wish>) {
+    async fn list(&self, desired_list: Vec<DesiredInstance>) {
         self.events
             .send(Event::Desired {
-                wishes,
+                desired_list,
                 fence_epoch: 0,
             })
             .await
@@ -276,12 +278,12 @@ impl Agent {
     }
 }
 
-fn wish(desire: Desire, generation: u64) -> Wish {
+fn desired(desire: Desire, generation: u64) -> DesiredInstance {
     let version = Version {
         epoch: PlacementEpoch(1),
         generation,
     };
-    Wish {
+    DesiredInstance {
         instance: ID,
         version,
         desire,
@@ -298,7 +300,7 @@ async fn launched() -> (tempfile::TempDir, Host, Agent) {
     let dir = tempfile::tempdir().expect("dir");
     let host = Host::default();
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.reports(State::Running, 1).await;
     (dir, host, agent)
 }
@@ -307,16 +309,16 @@ async fn launched() -> (tempfile::TempDir, Host, Agent) {
 async fn start_stop_start_delete() {
     let (_dir, host, mut agent) = launched().await;
     assert_eq!(agent.sees().run_id, run(1).id());
-    agent.wish(&wish(Desire::Stopped, 2)).await;
+    agent.desired(&desired(Desire::Stopped, 2)).await;
     agent.reports(State::Stopped, 2).await;
     assert!(
         host.pid().is_none() && host.inside().disks.contains_key(&ID),
         "the disk stays"
     );
     assert!(!host.inside().pinned.is_empty(), "so does its base image");
-    agent.wish(&wish(running(), 3)).await;
+    agent.desired(&desired(running(), 3)).await;
     agent.reports(State::Running, 3).await;
-    agent.wish(&wish(Desire::Deleted, 4)).await;
+    agent.desired(&desired(Desire::Deleted, 4)).await;
     agent.reports(State::Deleted, 4).await;
     assert!(host.inside().disks.is_empty());
     agent.list(vec![]).await;
@@ -330,7 +332,7 @@ async fn a_steady_host_is_left_alone() {
     let (_dir, host, agent) = launched().await;
     let before = host.inside().log.len();
     for _ in 0..20 {
-        agent.wish(&wish(running(), 1)).await;
+        agent.desired(&desired(running(), 1)).await;
         agent.rest().await;
     }
     assert_eq!(host.inside().log.len(), before);
@@ -341,17 +343,17 @@ async fn a_deaf_guest_is_cut_after_the_grace() {
     let (_dir, host, mut agent) = launched().await;
     host.inside().deaf = true;
     let begun = tokio::time::Instant::now();
-    agent.wish(&wish(Desire::Stopped, 2)).await;
+    agent.desired(&desired(Desire::Stopped, 2)).await;
     agent.reports(State::Stopping, 1).await;
     agent.reports(State::Stopped, 2).await;
     assert!(begun.elapsed() >= Duration::from_secs(30));
     assert_eq!((host.count("button"), host.count("cut")), (1, 1));
-    agent.wish(&wish(running(), 3)).await;
+    agent.desired(&desired(running(), 3)).await;
     agent.reports(State::Running, 3).await;
     agent
-        .wish(&Wish {
+        .desired(&DesiredInstance {
             force: true,
-            ..wish(Desire::Stopped, 4)
+            ..desired(Desire::Stopped, 4)
         })
         .await;
     agent.reports(State::Stopped, 4).await;
@@ -369,9 +371,9 @@ async fn a_guest_that_switches_itself_off_stays_off() {
     agent.reports(State::Stopped, 1).await;
     agent.rest().await;
     assert_eq!(host.count("start"), 1);
-    agent.wish(&wish(Desire::Stopped, 2)).await;
+    agent.desired(&desired(Desire::Stopped, 2)).await;
     agent.reports(State::Stopped, 2).await;
-    agent.wish(&wish(running(), 3)).await;
+    agent.desired(&desired(running(), 3)).await;
     agent.reports(State::Running, 3).await;
 }
 
@@ -388,13 +390,13 @@ async fn a_crash_fails_with_the_next_step_named() {
     // The verdict outlives the agent.
     agent.kill().await;
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.rest().await;
     assert_eq!(
         (agent.sees().state(), host.count("start")),
         (State::Failed, 1)
     );
-    agent.wish(&wish(running(), 2)).await;
+    agent.desired(&desired(running(), 2)).await;
     agent.reports(State::Running, 2).await;
 }
 
@@ -405,7 +407,7 @@ async fn found_dead_is_told_once_and_then_started() {
     host.inside().ended = None;
     host.end(ID, GuestExit::PoweredOff);
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.rest().await;
     let seen = agent.sees();
     assert!(seen.state() == State::Stopped && seen.found_dead && seen.applied_generation == 1);
@@ -432,7 +434,7 @@ async fn an_agent_restart_does_not_touch_guests() {
         "known before any leader speaks"
     );
     agent.rest().await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.rest().await;
     assert_eq!(host.inside().log.len(), before);
     // The end of an adopted guest is seen.
@@ -450,7 +452,7 @@ async fn what_the_leader_does_not_list_is_left_alone() {
         (Some(1), State::Running)
     );
     assert!(agent.view.borrow().unknown[0].contains(&ID.to_string()));
-    agent.wish(&wish(Desire::Deleted, 2)).await;
+    agent.desired(&desired(Desire::Deleted, 2)).await;
     agent.rest().await;
     assert!(agent.view.borrow().unknown.is_empty() && host.inside().disks.is_empty());
 }
@@ -462,12 +464,12 @@ async fn a_newer_placement_cuts_the_old_life_and_keeps_the_disk() {
         epoch: PlacementEpoch(2),
         generation: 1,
     };
-    let newer = Wish {
+    let newer = DesiredInstance {
         version,
         desire: Desire::Running(Arc::new(spec(ID, 2))),
-        ..wish(running(), 1)
+        ..desired(running(), 1)
     };
-    agent.wish(&newer).await;
+    agent.desired(&newer).await;
     agent.rest().await;
     agent.reports(State::Running, 1).await;
     assert_eq!((agent.sees().placement_epoch, host.pid()), (2, Some(2)));
@@ -479,7 +481,7 @@ async fn a_newer_placement_cuts_the_old_life_and_keeps_the_disk() {
         ),
         (0, 1, 0)
     );
-    agent.wish(&wish(Desire::Deleted, 99)).await;
+    agent.desired(&desired(Desire::Deleted, 99)).await;
     agent.rest().await;
     assert_eq!(
         host.pid(),
@@ -494,16 +496,16 @@ async fn a_start_that_fails_is_tried_a_few_times_and_leaves_no_process() {
     let host = Host::default();
     host.inside().faults = vec!["start", "prepare", "start"];
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.reports(State::Running, 1).await;
     host.inside().faults = vec!["start"; START_ATTEMPTS_MAX as usize];
-    agent.wish(&wish(Desire::Stopped, 2)).await;
+    agent.desired(&desired(Desire::Stopped, 2)).await;
     agent.reports(State::Stopped, 2).await;
-    agent.wish(&wish(running(), 3)).await;
+    agent.desired(&desired(running(), 3)).await;
     agent.reports(State::Failed, 2).await;
     assert_eq!(host.pid(), None);
     assert!(agent.sees().reason.contains("scripted"));
-    agent.wish(&wish(running(), 4)).await;
+    agent.desired(&desired(running(), 4)).await;
     agent.reports(State::Running, 4).await;
 }
 
@@ -511,17 +513,17 @@ async fn a_start_that_fails_is_tried_a_few_times_and_leaves_no_process() {
 async fn a_delete_is_tried_until_it_works_and_overtakes_a_fetch() {
     let (_dir, host, mut agent) = launched().await;
     host.inside().faults = vec!["remove"; 12];
-    agent.wish(&wish(Desire::Deleted, 2)).await;
+    agent.desired(&desired(Desire::Deleted, 2)).await;
     agent.reports(State::Deleting, 1).await;
     agent.reports(State::Deleted, 2).await;
     let dir = tempfile::tempdir().expect("dir");
     let host = Host::default();
     host.inside().faults = vec!["hang image"];
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(running(), 1)).await;
+    agent.desired(&desired(running(), 1)).await;
     agent.reports(State::Starting, 0).await;
     let begun = tokio::time::Instant::now();
-    agent.wish(&wish(Desire::Deleted, 2)).await;
+    agent.desired(&desired(Desire::Deleted, 2)).await;
     agent.reports(State::Deleted, 2).await;
     // On the paused clock: an end that is noticed by chance costs a minute.
     assert!(
@@ -539,13 +541,13 @@ async fn a_full_disk_stops_starts_but_not_deletes() {
     let blocked = InstanceId(2);
     std::fs::create_dir_all(journal.join(format!("{blocked}.unfinished"))).expect("dir");
     std::fs::create_dir_all(journal.join(format!("{ID}.unfinished"))).expect("dir");
-    let other = Wish {
+    let other = DesiredInstance {
         instance: blocked,
         desire: Desire::Running(Arc::new(spec(blocked, 1))),
-        ..wish(running(), 1)
+        ..desired(running(), 1)
     };
     agent
-        .list(vec![wish(Desire::Deleted, 2), other.clone()])
+        .list(vec![desired(Desire::Deleted, 2), other.clone()])
         .await;
     agent.reports(State::Deleted, 2).await;
     agent.rest().await;
@@ -566,22 +568,22 @@ async fn killed_in_every_verb_it_still_does_each_thing_once() {
             let host = Host::default();
             let mut agent = Agent::start(&host, dir.path()).await;
             host.inside().verbs_left = Some(verbs);
-            let reboot = Wish {
+            let reboot = DesiredInstance {
                 reboot_count: 1,
-                ..wish(running(), 2)
+                ..desired(running(), 2)
             };
-            let stop = Wish {
+            let stop = DesiredInstance {
                 reboot_count: 1,
-                ..wish(Desire::Stopped, 3)
+                ..desired(Desire::Stopped, 3)
             };
-            for wished in [wish(running(), 1), reboot, stop] {
-                agent.wish(&wished).await;
+            for requested in [desired(running(), 1), reboot, stop] {
+                agent.desired(&requested).await;
                 agent.rest().await;
                 if host.inside().verbs_left == Some(0) {
                     agent.kill().await;
                     finish_last_verb(&host, done).await;
                     agent = Agent::start(&host, dir.path()).await;
-                    agent.wish(&wished).await;
+                    agent.desired(&requested).await;
                     agent.rest().await;
                     if agent.sees().found_dead {
                         agent
@@ -592,14 +594,14 @@ async fn killed_in_every_verb_it_still_does_each_thing_once() {
                         agent.rest().await;
                     }
                 }
-                let expected = match wished.desire {
+                let expected = match requested.desire {
                     Desire::Stopped => State::Stopped,
                     _ => State::Running,
                 };
-                agent.reports(expected, wished.version.generation).await;
+                agent.reports(expected, requested.version.generation).await;
                 assert_eq!(
                     agent.sees().reboot_count,
-                    wished.reboot_count.min(wished.version.generation - 1)
+                    requested.reboot_count.min(requested.version.generation - 1)
                 );
             }
             // One lock after the other: both look inside.
@@ -607,7 +609,7 @@ async fn killed_in_every_verb_it_still_does_each_thing_once() {
             assert_eq!((started, host.pid()), (2, None), "killed in verb {verbs}");
             // Kills in the middle of a removal are a story of their own.
             host.inside().verbs_left = None;
-            agent.wish(&wish(Desire::Deleted, 9)).await;
+            agent.desired(&desired(Desire::Deleted, 9)).await;
             agent.reports(State::Deleted, 9).await;
         }
     }

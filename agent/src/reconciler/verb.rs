@@ -11,10 +11,11 @@ use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tracing::Instrument;
 
-use crate::driver::{Driver, DriverError};
+use crate::driver::Driver;
+use crate::error::DriverError;
 use crate::image::Images;
-use crate::instance::{Desire, Done, Verb, Wish};
 use crate::metrics;
+use crate::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
 
 /// Starts at once on one host: each costs a core for a while, so more make all
 /// of them late; fewer leave cores idle.
@@ -44,13 +45,13 @@ pub async fn run<D: Driver, I: Images>(
     images: Arc<I>,
     lanes: Lanes,
     verb: Verb,
-    wish: Wish,
+    desired: DesiredInstance,
 ) -> Done {
-    let (word, instance) = (metrics::word(verb), wish.instance);
+    let (word, instance) = (label(verb), desired.instance);
     let span = tracing::info_span!("verb", verb = word, %instance, result = tracing::field::Empty);
     let begun = Instant::now();
     nube_failpoint::reach("verb-begin");
-    let done = perform_in_lane(driver, images, lanes, verb, wish);
+    let done = perform_in_lane(driver, images, lanes, verb, desired);
     let done = done.instrument(span.clone()).await;
     nube_failpoint::reach("verb-end");
     let result = match &done {
@@ -68,7 +69,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
     images: Arc<I>,
     lanes: Lanes,
     verb: Verb,
-    wish: Wish,
+    desired: DesiredInstance,
 ) -> Done {
     let lane = match verb {
         Verb::Fetch => None,
@@ -80,7 +81,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
         Some(lane) => lane.acquire_owned().await.ok(),
         None => None,
     };
-    let work = AssertUnwindSafe(perform(&*driver, &*images, verb, &wish)).catch_unwind();
+    let work = AssertUnwindSafe(perform(&*driver, &*images, verb, &desired)).catch_unwind();
     let done = match tokio::time::timeout(deadline(verb), work).await {
         Ok(Ok(Ok(done))) => return done,
         Ok(Ok(Err(reason))) => reason,
@@ -93,7 +94,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
     if verb == Verb::Start {
         // A half-started process must not live on beside a state that says it
         // does not run.
-        let cut = within(deadline(Verb::PowerCut), driver.power_cut(wish.instance)).await;
+        let cut = within(deadline(Verb::PowerCut), driver.power_cut(desired.instance)).await;
         if let Err(reason) = cut {
             return Done::Failed(format!("{done}; then {reason}"));
         }
@@ -105,13 +106,13 @@ async fn perform<D: Driver, I: Images>(
     driver: &D,
     images: &I,
     verb: Verb,
-    wish: &Wish,
+    desired: &DesiredInstance,
 ) -> Result<Done, String> {
-    let id = wish.instance;
+    let id = desired.instance;
     let no_spec = || "the wish changed before its step began".to_owned();
     match verb {
         Verb::Fetch | Verb::Prepare => {
-            let Desire::Running(spec) = &wish.desire else {
+            let Desire::Running(spec) = &desired.desire else {
                 return Err(no_spec());
             };
             // Also before Prepare: at once when the files are still here.
@@ -159,4 +160,15 @@ fn deadline(verb: Verb) -> Duration {
         Verb::PowerButton => 10,
         Verb::Remove => 300,
     })
+}
+
+fn label(verb: Verb) -> &'static str {
+    match verb {
+        Verb::Fetch => "fetch",
+        Verb::Prepare => "prepare",
+        Verb::Start => "start",
+        Verb::PowerButton => "power_button",
+        Verb::PowerCut => "power_cut",
+        Verb::Remove => "remove",
+    }
 }

@@ -7,18 +7,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nube_proto::agent::v1::{
-    AgentMessage, Desired, DesiredNetworks, Heartbeat, agent_message, controller_message::Message,
-};
+use nube_proto::agent::v1::controller_message::Message;
+use nube_proto::agent::v1::{AgentMessage, Desired, DesiredNetworks, Heartbeat, agent_message};
 use nube_types::InstanceId;
 use nube_types::limits::HEARTBEAT_MS;
 
 use super::roster::Roster;
 use super::rules::{Leadership, LinkId, RevisionGate};
-use crate::convert;
-use crate::instance::Wish;
-use crate::lease::{Held, Lease};
-use crate::report::{Outbox, View};
+use crate::reconciler::convert;
+use crate::reconciler::instance::DesiredInstance;
+use crate::reconciler::lease::{Held, Lease};
+use crate::reconciler::report::{Outbox, View};
 
 /// How often [`HubInput::Tick`] must come: claims grow steady, reports and
 /// proofs of life fall due without any other news.
@@ -49,7 +48,7 @@ pub enum HubOutput {
     /// The obeyed leader's list, for the reconciler.
     Obey {
         /// One for each instance of this node.
-        wishes: Vec<Wish>,
+        desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
@@ -263,15 +262,15 @@ impl Hub {
             tracing::warn!(revision = desired.revision, "ignored an older list");
             return;
         }
-        let mut wishes = Vec::with_capacity(desired.instances.len());
+        let mut desired_list = Vec::with_capacity(desired.instances.len());
         for instance in desired.instances {
-            match convert::wish(instance) {
-                Ok(wish) => wishes.push(wish),
+            match convert::desired_instance(instance) {
+                Ok(desired) => desired_list.push(desired),
                 Err(reason) => tracing::error!(reason, "ignored a wish without a valid id"),
             }
         }
         self.outputs.push(HubOutput::Obey {
-            wishes,
+            desired_list,
             fence_epoch: desired.fence_epoch,
         });
     }

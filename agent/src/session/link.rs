@@ -17,12 +17,13 @@ use super::LinkEvent;
 use super::blobs::Controllers;
 use super::rules::LinkId;
 use crate::driver::Driver;
-use crate::host::wireguard::key::{PublicKey, PublicKeys};
 use crate::log::chain;
-use crate::report::View;
+use crate::metrics;
+use crate::network::wireguard::key::{PublicKey, PublicKeys};
+use crate::reconciler::report::View;
+use crate::session::renew;
+use crate::session::tls::Tls;
 use crate::stream::Streams;
-use crate::tls::Tls;
-use crate::{metrics, renew};
 
 /// First and longest pause between attempts, each drawn from the upper half:
 /// agents of a whole cell do not come back in step.
@@ -79,22 +80,22 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: St
     let mut failures = 0_u32;
     let mut last = String::new();
     loop {
-        let mut greeted = false;
-        let ended = session(&shared, link, &controller, &mut greeted).await;
+        let mut connection = false;
+        let ended = session(&shared, link, &controller, &mut connection).await;
         shared.controllers.remove(link);
         if matches!(ended, Ended::Over)
             || shared.events.send((link, LinkEvent::Down)).await.is_err()
         {
             return;
         }
-        failures = if greeted {
+        failures = if connection {
             0
         } else {
             failures.saturating_add(1)
         };
         let cause = chain(&ended);
         // The same trouble once: an hour without controllers is one line each.
-        if greeted || cause != last {
+        if connection || cause != last {
             tracing::warn!(%controller, %cause, "no session; trying again");
         }
         last = cause;
@@ -112,19 +113,19 @@ async fn session<D: Driver>(
     shared: &Arc<Shared<D>>,
     link: LinkId,
     controller: &str,
-    greeted: &mut bool,
+    connection: &mut bool,
 ) -> Ended {
-    match talk(shared, link, controller, greeted).await {
+    match exchange(shared, link, controller, connection).await {
         Ok(never) => match never {},
         Err(ended) => ended,
     }
 }
 
-async fn talk<D: Driver>(
+async fn exchange<D: Driver>(
     shared: &Arc<Shared<D>>,
     link: LinkId,
     controller: &str,
-    greeted: &mut bool,
+    connection: &mut bool,
 ) -> Result<std::convert::Infallible, Ended> {
     let renewed = renew::if_expired(&shared.tls, controller).await;
     renewed.map_err(Ended::Expired)?;
@@ -134,7 +135,7 @@ async fn talk<D: Driver>(
     let transfers = transfers.map_err(Ended::Connect)?;
     let (up, queue) = mpsc::channel(QUEUE_MAX);
     let (mut keys, mut hello) = (shared.keys.clone(), shared.hello.clone());
-    greet(shared, &up, &mut keys).await?;
+    handshake(shared, &up, &mut keys).await?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(ReceiverStream::new(queue)));
     let mut down = opened.await.map_err(|_| Ended::Timeout)??.into_inner();
     shared.controllers.insert(link, transfers.clone());
@@ -144,17 +145,17 @@ async fn talk<D: Driver>(
         let message = tokio::select! {
             message = down.next() => message.ok_or(Ended::Closed)??,
             Ok(()) = keys.changed() => {
-                greet(shared, &up, &mut keys).await?;
+                handshake(shared, &up, &mut keys).await?;
                 continue;
             }
             Ok(()) = hello.changed() => {
-                greet(shared, &up, &mut keys).await?;
+                handshake(shared, &up, &mut keys).await?;
                 continue;
             }
         };
-        if !*greeted {
+        if !*connection {
             tracing::info!(%controller, "session is open");
-            *greeted = true;
+            *connection = true;
         }
         match message.message {
             Some(controller_message::Message::OpenStream(open)) => {
@@ -179,7 +180,7 @@ pub fn client(channel: Channel) -> AgentServiceClient<Channel> {
 }
 
 /// Says who this is, as it is now.
-async fn greet<D>(
+async fn handshake<D>(
     shared: &Shared<D>,
     up: &mpsc::Sender<AgentMessage>,
     keys: &mut watch::Receiver<Option<PublicKeys>>,

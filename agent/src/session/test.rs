@@ -156,7 +156,7 @@ impl Rig {
 
     async fn generation(&mut self) -> u64 {
         match self.events.recv().await {
-            Some(Event::Desired { wishes, .. }) => wishes[0].version.generation,
+            Some(Event::Desired { desired_list, .. }) => desired_list[0].version.generation,
             other => panic!("not a list: {other:?}"),
         }
     }

@@ -18,9 +18,11 @@ use tonic::Status;
 
 use super::serial::{last, left};
 use super::{CHUNK_BYTES, send};
-use crate::driver::{DiskCopy, Driver, ImageSpec};
-use crate::image::Shelf;
-use crate::report::shorten;
+use crate::driver::Driver;
+use crate::guest::ImageSpec;
+use crate::image::CopyStore;
+use crate::reconciler::report::shorten;
+use crate::runtime::DiskCopy;
 
 /// Copies at once: more of them only take the disk from each other and from guests.
 const COPIES_MAX: usize = 1;
@@ -29,15 +31,15 @@ const COPYING_MAX: Duration = Duration::from_secs(3600);
 
 /// Makes copies, one after the other.
 pub struct Copies {
-    pub(super) shelf: Arc<dyn Shelf>,
+    pub(super) copies: Arc<dyn CopyStore>,
     turns: Semaphore,
 }
 
 impl Copies {
     /// Copies that are kept there.
-    pub fn new(shelf: Arc<dyn Shelf>) -> Self {
+    pub fn new(copies: Arc<dyn CopyStore>) -> Self {
         let turns = Semaphore::new(COPIES_MAX);
-        Self { shelf, turns }
+        Self { copies, turns }
     }
 
     /// Copies the disk and sends the copy, or why there is none.
@@ -74,7 +76,7 @@ impl Copies {
 
     /// Brings the files of an image here.
     pub async fn fetch(&self, image: ImageSpec) -> Result<(), String> {
-        let fetched = self.shelf.fetch(image).await;
+        let fetched = self.copies.fetch(image).await;
         fetched.map_err(|error| error.to_string())
     }
 
@@ -82,13 +84,13 @@ impl Copies {
         &self,
         driver: &D,
         (id, epoch): (InstanceId, PlacementEpoch),
-    ) -> Result<(File, DiskCopied, Kept), String> {
+    ) -> Result<(File, DiskCopied, Stored), String> {
         let turn = self.turns.acquire().await.map_err(|e| e.to_string())?;
-        let room = |bytes| self.shelf.scratch(bytes).map_err(|e| e.to_string());
-        let copy = driver.copy_disk(id, epoch, &room).await;
+        let space = |bytes| self.copies.scratch(bytes).map_err(|e| e.to_string());
+        let copy = driver.copy_disk(id, epoch, &space).await;
         drop(turn);
-        let shelf = Arc::clone(&self.shelf);
-        let finish = move || finish(copy.map_err(|e| e.to_string())?, shelf);
+        let copies = Arc::clone(&self.copies);
+        let finish = move || finish(copy.map_err(|e| e.to_string())?, copies);
         let finished = tokio::task::spawn_blocking(finish).await;
         finished.map_err(|e| e.to_string())?
     }
@@ -113,31 +115,34 @@ pub async fn answer(
 
 /// A copy among the images of this host, where its clones find it. A controller that has no room
 /// for it leaves before all of it was sent, and then it is gone again.
-struct Kept {
-    shelf: Arc<dyn Shelf>,
+struct Stored {
+    copies: Arc<dyn CopyStore>,
     sha256: String,
     is_wanted: bool,
 }
 
-impl Drop for Kept {
+impl Drop for Stored {
     fn drop(&mut self) {
         if !self.is_wanted {
-            self.shelf.discard(&self.sha256);
+            self.copies.discard(&self.sha256);
         }
     }
 }
 
-fn finish(copy: DiskCopy, shelf: Arc<dyn Shelf>) -> Result<(File, DiskCopied, Kept), String> {
+fn finish(
+    copy: DiskCopy,
+    copies: Arc<dyn CopyStore>,
+) -> Result<(File, DiskCopied, Stored), String> {
     let mut file = copy.file;
     let mut hasher = Sha256::new();
     let size_bytes = io::copy(&mut file, &mut hasher).map_err(|e| e.to_string())?;
     let sha256 = hex::encode(hasher.finalize());
-    let is_new = shelf.keep(&file, &sha256, copy.format);
-    let kept = Kept {
+    let is_new = copies.keep(&file, &sha256, copy.format);
+    let kept = Stored {
         // Others may use one that was here before.
         is_wanted: !is_new.map_err(|e| e.to_string())?,
         sha256: sha256.clone(),
-        shelf,
+        copies,
     };
     file.rewind().map_err(|e| e.to_string())?;
     let copied = DiskCopied {

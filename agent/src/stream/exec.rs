@@ -15,8 +15,8 @@ use tonic::Status;
 
 use super::serial::last;
 use crate::driver::Driver;
-use crate::driver::exec::{Failed, Running};
-use crate::report::shorten;
+use crate::reconciler::report::shorten;
+use crate::runtime::exec::{Failed, Running};
 
 /// A silent command holds two buffers of this size.
 const READ_BYTES: usize = 16 * 1024;

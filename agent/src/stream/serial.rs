@@ -15,7 +15,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use super::{CHUNK_BYTES, IDLE_MAX, send};
-use crate::driver::{Console, ConsoleEnd};
+use crate::sandbox::console::{Console, ConsoleEnd};
 
 /// For a client that reads slowly to hear why its stream is over.
 const LAST_WORD: Duration = Duration::from_secs(10);

@@ -6,7 +6,11 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
-use crate::driver::{DiskFormat, DriverError, GuestEnded, GuestSpec, ImageFiles, Recovered, Run};
+use crate::driver::Recovered;
+use crate::error::DriverError;
+use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
+use crate::host::process::Run;
+use crate::sandbox::watch::GuestEnded;
 
 /// Guests whose only port is this address.
 struct Loopback {
@@ -16,9 +20,9 @@ struct Loopback {
 
 /// Keeps copies of disks in memory: their digests are what is looked at.
 #[derive(Default)]
-struct Kept(std::sync::Mutex<Vec<String>>);
+struct Stored(std::sync::Mutex<Vec<String>>);
 
-impl Shelf for Kept {
+impl CopyStore for Stored {
     fn scratch(&self, _: u64) -> Result<std::fs::File, crate::image::Error> {
         Ok(tempfile::tempfile()?)
     }
@@ -97,16 +101,16 @@ impl Driver for Loopback {
         &self,
         id: InstanceId,
         epoch: PlacementEpoch,
-        room: crate::driver::MakeRoom<'_>,
-    ) -> Result<crate::driver::DiskCopy, DriverError> {
+        space: crate::runtime::Allocate<'_>,
+    ) -> Result<crate::runtime::DiskCopy, DriverError> {
         use std::io::{Seek, Write};
         if (id.0, epoch.0) != (1, 1) {
             return Err(DriverError::Absent(id));
         }
-        let mut file = room(7).map_err(|e| DriverError::host("copy disk", e))?;
+        let mut file = space(7).map_err(|e| DriverError::host("copy disk", e))?;
         file.write_all(&vec![7; CHUNK_BYTES + 7]).expect("written");
         file.rewind().expect("rewound");
-        Ok(crate::driver::DiskCopy {
+        Ok(crate::runtime::DiskCopy {
             file,
             format: DiskFormat::Qcow2,
             virtual_size_bytes: 1 << 30,
@@ -128,7 +132,7 @@ async fn rig(refusals: u32) -> (TcpListener, Streams<Loopback>) {
                 port,
                 refusals: refusals.into(),
             }),
-            Arc::new(Kept::default()),
+            Arc::new(Stored::default()),
         ),
     )
 }
@@ -377,8 +381,8 @@ async fn files(streams: &Streams<Loopback>, sha256: &str) -> Option<stream_up::M
 async fn files_are_here_or_there_is_a_reason() {
     let (_listener, streams) = rig(0).await;
     let kept = "ab".repeat(32);
-    let shelf = &streams.disks.shelf;
-    shelf
+    let copies = &streams.disks.copies;
+    copies
         .keep(
             &tempfile::tempfile().expect("a file"),
             &kept,

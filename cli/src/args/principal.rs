@@ -47,8 +47,8 @@ pub enum Principal {
         #[arg(value_enum)]
         role: Role,
         /// In the cell, not in a project.
-        #[arg(long)]
-        cell: bool,
+        #[arg(long = "cell", visible_alias = "cluster")]
+        cluster: bool,
     },
     /// Delete a principal; its access keys end with it.
     #[command(visible_alias = "rm")]
@@ -114,8 +114,8 @@ pub struct CreateAccessKey {
     pub role: KeyRole,
 
     /// For the cell, not for a project.
-    #[arg(long)]
-    pub cell: bool,
+    #[arg(long = "cell", visible_alias = "cluster")]
+    pub cluster: bool,
 
     /// How long it is accepted, as 3600s, 30m, 12h or 90d; a minute to a year,
     /// or `never`: until it is deleted.

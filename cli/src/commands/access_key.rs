@@ -3,6 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::text::{escape, role, time};
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
@@ -11,12 +14,10 @@ use nube_proto::v1::{
 
 use super::{App, principal};
 use crate::args::principal::{AccessKey as Verb, CreateAccessKey, KeyRole};
-use crate::client::Client;
 use crate::config::Profile;
-use crate::error::{Error, Result};
 use crate::files::Reserved;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{escape, now_ms, role, time};
+use crate::output::now_ms;
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `access-key …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -27,7 +28,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List => {
             let request = ListAccessKeysRequest::default();
             let all = pages!(client, "list access keys", AccessKeyServiceClient.list_access_keys(request) -> access_keys);
-            let table = |look| table(look, &all.access_keys, now_ms());
+            let table = |style| table(style, &all.access_keys, now_ms());
             app.output.message(&all, table)
         }
         Verb::Confirm { access_keys } => {
@@ -43,7 +44,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                     AccessKeyServiceClient.confirm_access_key(request)
                 )?);
             }
-            let table = |look| table(look, &confirmed.access_keys, now_ms());
+            let table = |style| table(style, &confirmed.access_keys, now_ms());
             app.output.message(&confirmed, table)
         }
         Verb::Delete { access_key } => {
@@ -76,7 +77,7 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
     let request = CreateAccessKeyRequest {
         request_id: client.request_id(),
         principal: args.principal.unwrap_or_default(),
-        project: principal::place(app, client, args.cell).await?,
+        project: principal::place(app, client, args.cluster).await?,
         role: role as i32,
         ttl_seconds: args.ttl.as_secs(),
     };
@@ -144,9 +145,9 @@ fn expires(key: &AccessKey, now_ms: u64) -> Value {
     }
 }
 
-fn table(look: Look, keys: &[AccessKey], now_ms: u64) -> String {
+fn table(style: Style, keys: &[AccessKey], now_ms: u64) -> String {
     let header = ["KEY", "PRINCIPAL", "PROJECT", "ROLE", "EXPIRES", "+CREATED"];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for key in keys {
         table.row([
             key.id.as_str().into(),
@@ -210,7 +211,7 @@ mod test {
             ca: "/var/lib/nube/pki/ca.pem".into(),
             ..Profile::default()
         };
-        let text = table(Look::default(), &keys, 1_790_000_000_000)
+        let text = table(Style::default(), &keys, 1_790_000_000_000)
             + "\n"
             + &details(&keys[0])
             + "\n"

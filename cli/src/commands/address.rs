@@ -1,6 +1,9 @@
 //! `address allocate`, `list`, `show`, `associate`, `disassociate`, `release`,
 //! `pool`.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{escape, money, or_dash, time};
 use nube_proto::v1::address_service_client::AddressServiceClient;
 use nube_proto::v1::{
     AddAddressPoolRequest, Address, AddressPool, AllocateAddressRequest, AssociateAddressRequest,
@@ -10,10 +13,7 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::address::{Address as Verb, Pool};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{escape, money, or_dash, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `address …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -33,7 +33,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List => {
             let request = ListAddressesRequest::default();
             let all = pages!(client, "list addresses", AddressServiceClient.list_addresses(request) -> addresses);
-            return app.output.message(&all, |look| table(look, &all.addresses));
+            return app
+                .output
+                .message(&all, |style| table(style, &all.addresses));
         }
         Verb::Show { address } => {
             let request = GetAddressRequest { address };
@@ -96,7 +98,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
         Pool::Add { cidr } => {
             let added = add_pool(client, cidr).await?;
             let pools = std::slice::from_ref(&added);
-            app.output.message(&added, |look| pool_table(look, pools))
+            app.output.message(&added, |style| pool_table(style, pools))
         }
         Pool::List => {
             let request = ListAddressPoolsRequest {};
@@ -106,7 +108,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
                 AddressServiceClient.list_address_pools(request)
             )?;
             app.output
-                .message(&all, |look| pool_table(look, &all.pools))
+                .message(&all, |style| pool_table(style, &all.pools))
         }
         Pool::Remove { cidr } => {
             let say = format!("removed address pool {}\n", escape(&cidr));
@@ -137,9 +139,9 @@ pub async fn add_pool(client: &Client, cidr: String) -> Result<AddressPool> {
     )
 }
 
-fn table(look: Look, addresses: &[Address]) -> String {
+fn table(style: Style, addresses: &[Address]) -> String {
     let header = ["NAME", "ADDRESS", "TARGET", ">PRICE/H", "ID", "+CREATED"];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for held in addresses {
         table.row([
             held.name.as_str().into(),
@@ -176,8 +178,8 @@ fn details(held: &Address) -> String {
     fields.render()
 }
 
-fn pool_table(look: Look, pools: &[AddressPool]) -> String {
-    let mut table = Table::new(look, &["RANGE", ">ADDRESSES", ">HELD"]);
+fn pool_table(style: Style, pools: &[AddressPool]) -> String {
+    let mut table = Table::new(style, &["RANGE", ">ADDRESSES", ">HELD"]);
     for pool in pools {
         table.row([
             pool.cidr.as_str().into(),
@@ -211,11 +213,11 @@ mod test {
             addresses_held: 1,
             revision: 1,
         };
-        let look = Look::default();
+        let style = Style::default();
         let text = [
-            table(look, std::slice::from_ref(&held)),
+            table(style, std::slice::from_ref(&held)),
             details(&held),
-            pool_table(look, &[pool]),
+            pool_table(style, &[pool]),
         ];
         crate::golden::check_narrow("address", &text.join("\n"));
     }

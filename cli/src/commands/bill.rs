@@ -2,6 +2,8 @@
 
 mod view;
 
+use nube_client::Client;
+use nube_client::error::{Exit, Result};
 use nube_proto::v1::billing_service_client::BillingServiceClient;
 use nube_proto::v1::{
     Bill, ExplainBillLineRequest, GetBillRequest, ListUsageRequest, ListUsageResponse,
@@ -10,8 +12,6 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::bill::{Bill as Args, BillVerb};
-use crate::client::Client;
-use crate::error::{Exit, Result};
 use crate::output;
 
 /// Replaying a long log takes longer than other answers.
@@ -30,7 +30,7 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
             };
             let bill = get(&client, request).await?;
             let csv = || view::bill_csv(&bill, query.by);
-            let table = |look| view::bill(look, &bill, query.by);
+            let table = |style| view::bill(style, &bill, query.by);
             app.output.spreadsheet(&bill, csv, table)?;
         }
         Some(BillVerb::Explain { line }) => explain(app, &client, line).await?,
@@ -38,7 +38,7 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
         Some(BillVerb::Usage) => {
             let usage = usage_all(&client).await?;
             let csv = || view::usage_csv(&usage);
-            let table = |look| view::usage(look, &usage);
+            let table = |style| view::usage(style, &usage);
             app.output.spreadsheet(&usage, csv, table)?;
         }
     }
@@ -66,7 +66,7 @@ async fn explain(app: &App, client: &Client, line_id: String) -> Result<()> {
     };
     let explanation = client.call("bill explain", explain).await?;
     app.output
-        .message(&explanation, |look| view::explanation(look, &explanation))
+        .message(&explanation, |style| view::explanation(style, &explanation))
 }
 
 async fn verify(app: &App, client: &Client) -> Result<u8> {

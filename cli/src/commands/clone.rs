@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::escape;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 
 use super::{App, identity, image, launch};
 use crate::args::instance::{Clone, Wait};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::text::escape;
 
 /// The disk is copied before there is an answer.
 const CLONE_MAX: Duration = Duration::from_secs(3600);

@@ -4,6 +4,9 @@
 mod backup;
 mod certificate;
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{enum_word, or_dash, time};
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
     Cluster, GetClusterRequest, JoinRole, Member, MemberRole, TransferLeadershipRequest,
@@ -11,10 +14,7 @@ use nube_proto::v1::{
 
 use super::{App, member};
 use crate::args::cluster::Cluster as Verb;
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{enum_word, or_dash, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `cluster …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -26,7 +26,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 true => get(&client, true).await?,
                 false => get_from_all(&client).await?,
             };
-            app.output.message(&cluster, |look| view(look, &cluster))
+            app.output.message(&cluster, |style| view(style, &cluster))
         }
         Verb::RenewCertificate => certificate::renew(app).await,
         Verb::RevokeCertificates { confirm } => certificate::revoke(app, confirm).await,
@@ -34,7 +34,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Restore(args) => super::up::restore(app, args).await,
         Verb::Members => {
             let cluster = get_from_all(&app.client()?).await?;
-            app.output.message(&cluster, |look| members(look, &cluster))
+            app.output
+                .message(&cluster, |style| members(style, &cluster))
         }
         Verb::Add { name } => {
             member::add(app, &app.client()?, JoinRole::Controller, &name, None).await
@@ -106,7 +107,7 @@ pub async fn get_from_all(client: &Client) -> Result<Cluster> {
 }
 
 /// The controllers for people, the leader marked.
-pub fn members(look: Look, cluster: &Cluster) -> String {
+pub fn members(style: Style, cluster: &Cluster) -> String {
     let header = [
         "CONTROLLER",
         "ADDRESS",
@@ -115,7 +116,7 @@ pub fn members(look: Look, cluster: &Cluster) -> String {
         "NAME",
         "+>MATCHED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for member in &cluster.members {
         table.row([
             member.id.to_string().into(),
@@ -148,7 +149,7 @@ fn role(cluster: &Cluster, member: &Member) -> Value {
     Value::new(format!("  {word}"), Tone::Plain)
 }
 
-fn view(look: Look, cluster: &Cluster) -> String {
+fn view(style: Style, cluster: &Cluster) -> String {
     let mut fields = Fields::default();
     fields.add("cluster", &cluster.id);
     fields.add(
@@ -173,7 +174,7 @@ fn view(look: Look, cluster: &Cluster) -> String {
     );
     fields.add("answered by", cluster.answered_by.to_string());
     fields.add("version", &cluster.version);
-    format!("{}\n{}", fields.render(), members(look, cluster))
+    format!("{}\n{}", fields.render(), members(style, cluster))
 }
 
 #[cfg(test)]
@@ -230,7 +231,7 @@ pub mod test {
             .members
             .push(newcomer(4, MemberRole::Learner, false));
         cluster.members.push(newcomer(5, MemberRole::Learner, true));
-        let text = members(Look::default(), &cluster);
+        let text = members(Style::default(), &cluster);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"
@@ -240,7 +241,7 @@ pub mod test {
 
     #[test]
     fn the_leader_is_marked() {
-        let text = view(Look::default(), &sample());
+        let text = view(Style::default(), &sample());
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"

@@ -4,9 +4,13 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nube_client::Client;
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::escape;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{ConsoleOpen, ConsoleRequest, ConsoleResponse};
-use nube_proto::v1::{console_request, console_response};
+use nube_proto::v1::{
+    ConsoleOpen, ConsoleRequest, ConsoleResponse, console_request, console_response,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -17,9 +21,6 @@ use super::App;
 use super::logs::plain::Plain;
 use super::terminal::{Raw, Signals};
 use crate::args::instance::Console;
-use crate::client::Client;
-use crate::error::{Context, Error, Result};
-use crate::output::text::escape;
 
 /// Ctrl-]: no shell and no editor needs it.
 const LEAVE: u8 = 0x1d;
@@ -65,7 +66,7 @@ async fn open(client: &Client, instance: &str) -> Result<Open> {
 }
 
 async fn open_once(
-    mut client: InstanceServiceClient<crate::client::Link>,
+    mut client: InstanceServiceClient<nube_client::Link>,
     first: ConsoleRequest,
 ) -> std::result::Result<tonic::Response<Open>, Status> {
     let (to_guest, queue) = mpsc::channel(QUEUE);

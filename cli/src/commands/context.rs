@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_present::text::{escape, or_dash};
 use serde_json::{Value as Json, json};
 
 use super::App;
@@ -11,9 +13,7 @@ use crate::args::context::{Add, Context as Verb};
 use crate::config::{
     Contexts, LOCAL, Locations, Profile, check_context_name, check_endpoint, named, read_token,
 };
-use crate::error::{Context, Error, Exit, Result};
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{escape, or_dash};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `context …`.
 pub fn run(app: &App, verb: Verb) -> Result<()> {
@@ -87,7 +87,8 @@ fn list(app: &App, contexts: &Contexts) -> Result<()> {
         "current": meant,
         "contexts": rows.iter().map(Row::json).collect::<Vec<_>>(),
     });
-    app.output.value(&answer, |look| table(look, &rows, &meant))
+    app.output
+        .value(&answer, |style| table(style, &rows, &meant))
 }
 
 /// The client.toml that `local` stands for.
@@ -123,8 +124,8 @@ impl Row {
     }
 }
 
-fn table(look: Look, rows: &[Row], meant: &str) -> String {
-    let mut table = Table::new(look, &["CONTEXT", "CONTROLLERS", "PROJECT", "PROOF"]);
+fn table(style: Style, rows: &[Row], meant: &str) -> String {
+    let mut table = Table::new(style, &["CONTEXT", "CONTROLLERS", "PROJECT", "PROOF"]);
     for row in rows {
         let name = match row.name == meant {
             true => Value::new(format!("* {}", row.name), Tone::Good),
@@ -372,7 +373,7 @@ mod test {
                 proof: profile.proof(),
             },
         ];
-        let text = table(Look::default(), &rows, "work")
+        let text = table(Style::default(), &rows, "work")
             + "\n"
             + &details("work", "/etc/nube/config.toml", &profile);
         crate::golden::check("context", &text);

@@ -12,6 +12,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::escape;
 use nube_proto::files::split;
 use nube_proto::v1::exec_request::Message as Asked;
 use nube_proto::v1::exec_response::Message as Answer;
@@ -22,8 +24,6 @@ use tonic::Streaming;
 use super::App;
 use super::exec::{self, Open, QUEUE, request};
 use crate::args::cp::Cp;
-use crate::error::{Context, Error, Result};
-use crate::output::text::escape;
 
 /// Of what the instance complains about.
 const COMPLAINTS_BYTES_MAX: usize = 4096;
@@ -158,8 +158,8 @@ async fn end(from_guest: &mut Streaming<ExecResponse>) -> Result<()> {
 }
 
 fn keep(complaints: &mut Vec<u8>, data: &[u8]) {
-    let room = COMPLAINTS_BYTES_MAX - complaints.len();
-    complaints.extend_from_slice(&data[..data.len().min(room)]);
+    let capacity = COMPLAINTS_BYTES_MAX - complaints.len();
+    complaints.extend_from_slice(&data[..data.len().min(capacity)]);
 }
 
 fn failed(exit: &ExecExit, complaints: &[u8]) -> Error {

@@ -1,5 +1,9 @@
 //! `events`: the audit, newest last, and what comes after.
 
+use nube_client::error::Result;
+use nube_client::{Changes, Client, News};
+use nube_present::json::{json_line, yaml};
+use nube_present::text::{escape, or_dash, time};
 use nube_proto::v1::change::Object;
 use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest};
@@ -7,12 +11,8 @@ use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest}
 use super::App;
 use crate::args::Format;
 use crate::args::event::Events;
-use crate::client::{Changes, Client, News};
-use crate::error::Result;
-use crate::output::json::{json_line, yaml};
 use crate::output::progress::warn;
-use crate::output::table::{Look, Table};
-use crate::output::text::{escape, or_dash, time};
+use crate::output::table::{Style, Table};
 use crate::output::{Output, print};
 
 /// `events`.
@@ -28,7 +28,7 @@ pub async fn run(app: &App, args: Events) -> Result<()> {
     let mut known = newest(&client, query, args.last as usize).await?;
     known.events.reverse();
     if !args.follow {
-        return app.output.message(&known, |look| table(look, &known));
+        return app.output.message(&known, |style| table(style, &known));
     }
     for event in &known.events {
         show(&app.output, event)?;
@@ -132,11 +132,11 @@ fn name(event: &Event) -> &str {
     }
 }
 
-fn table(look: Look, known: &ListEventsResponse) -> String {
+fn table(style: Style, known: &ListEventsResponse) -> String {
     let header = [
         "TIME", "ACTOR", "ACTION", "ABOUT", "DETAIL", "+ID", "+SOURCE", "+PROJECT", "+REQUEST",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for event in &known.events {
         table.row([
             time(event.time_ms).into(),
@@ -160,6 +160,8 @@ fn table(look: Look, known: &ListEventsResponse) -> String {
 
 #[cfg(test)]
 pub mod test {
+    use nube_proto::v1::ReasonCode;
+
     use super::*;
 
     /// An event about `web`, `seconds` after its launch.
@@ -177,6 +179,12 @@ pub mod test {
             resource_id: "i-00c0ffee00c0ffee".into(),
             resource_name: "web".into(),
             detail: detail.into(),
+            reason_code: match detail {
+                "placed on node-2" => ReasonCode::Placed,
+                "placed anew on node-2: node-1 was lost" => ReasonCode::Replaced,
+                _ => ReasonCode::Unspecified,
+            }
+            .into(),
         }
     }
 
@@ -192,7 +200,7 @@ pub mod test {
             events,
             ..ListEventsResponse::default()
         };
-        let mut text = table(Look::default(), &known) + "\n";
+        let mut text = table(Style::default(), &known) + "\n";
         text.extend(known.events.iter().map(|event| line(event) + "\n"));
         crate::golden::check("events", &text);
     }

@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
+use nube_client::error::{Context, Error, Result};
+use nube_client::{Client, Link, is_lost};
 use nube_proto::v1::exec_request::Message as Asked;
 use nube_proto::v1::exec_response::Message as Answer;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
@@ -26,8 +28,6 @@ use tonic::{Response, Status, Streaming};
 use super::App;
 use super::terminal::{Raw, Signals};
 use crate::args::exec::Exec;
-use crate::client::{Client, Link, is_lost};
-use crate::error::{Context, Error, Result};
 
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;

@@ -1,22 +1,23 @@
 //! `explain`: the hosts that were judged at an instance's launch. The same
 //! table stands in `launch --dry-run`.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::placement::{chosen, fitting, host_name};
+use nube_present::text::{escape, or_dash};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{GetInstanceRequest, HostVerdict, PlacementExplanation, PlacementStrategy};
+use nube_proto::v1::{GetInstanceRequest, PlacementExplanation};
 
 use super::App;
 use crate::args::event::Explain;
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Look, Table, Tone, Value};
-use crate::output::text::{escape, or_dash, plural};
+use crate::output::table::{Style, Table, Tone, Value};
 
 /// `explain`.
 pub async fn run(app: &App, args: Explain) -> Result<()> {
     app.output.refuse_csv()?;
     let placement = get(&app.client()?, args.instance).await?;
     app.output
-        .message(&placement, |look| view(look, &placement))
+        .message(&placement, |style| view(style, &placement))
 }
 
 /// The answer kept from the launch.
@@ -33,7 +34,7 @@ pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanati
 }
 
 /// Heading and table.
-pub fn view(look: Look, placement: &PlacementExplanation) -> String {
+pub fn view(style: Style, placement: &PlacementExplanation) -> String {
     let name = match placement.instance_name.as_str() {
         "" => placement.instance_id.as_str(),
         name => name,
@@ -47,39 +48,11 @@ pub fn view(look: Look, placement: &PlacementExplanation) -> String {
         fitting(placement),
         placement.revision
     );
-    format!("{}\n{}", escape(&heading), hosts(look, placement))
+    format!("{}\n{}", escape(&heading), hosts(style, placement))
 }
 
-/// As `2 of 3 hosts fit, the emptiest wins`.
-pub fn fitting(placement: &PlacementExplanation) -> String {
-    let (fit, total) = (placement.hosts_fitting, placement.hosts_total);
-    if fit == 0 {
-        return format!("none of {} fits", plural(total as usize, "host"));
-    }
-    let verb = if fit == 1 { "fits" } else { "fit" };
-    let wins = match placement.strategy() {
-        PlacementStrategy::Pack => "the fullest wins",
-        PlacementStrategy::Spread | PlacementStrategy::Unspecified => "the emptiest wins",
-    };
-    let hosts = plural(total as usize, "host");
-    format!("{fit} of {hosts} {verb}, {wins}")
-}
-
-/// The host that won, if one did.
-pub fn chosen(placement: &PlacementExplanation) -> Option<&HostVerdict> {
-    placement.hosts.iter().find(|host| host.chosen)
-}
-
-/// Its name; tenants see one that says nothing about the cell.
-pub fn host_name(host: &HostVerdict) -> &str {
-    match host.node_name.as_str() {
-        "" => &host.node_id,
-        name => name,
-    }
-}
-
-fn hosts(look: Look, placement: &PlacementExplanation) -> String {
-    let mut table = Table::new(look, &["HOST", "ZONE", ">SCORE", "WHY", "+ID"]);
+fn hosts(style: Style, placement: &PlacementExplanation) -> String {
+    let mut table = Table::new(style, &["HOST", "ZONE", ">SCORE", "WHY", "+ID"]);
     for host in &placement.hosts {
         let refused = !host.refused_for.is_empty();
         let score = match refused {
@@ -114,6 +87,8 @@ fn hosts(look: Look, placement: &PlacementExplanation) -> String {
 
 #[cfg(test)]
 pub mod test {
+    use nube_proto::v1::{HostVerdict, PlacementStrategy};
+
     use super::*;
 
     fn host(number: u8, chosen: bool, score: i64, refused: (&str, &str)) -> HostVerdict {
@@ -164,12 +139,12 @@ pub mod test {
         let mut nowhere = redacted("db");
         nowhere.hosts.drain(..2);
         (nowhere.hosts_total, nowhere.hosts_fitting) = (2, 0);
-        let look = Look::default();
-        let text = view(look, &sample("web"))
+        let style = Style::default();
+        let text = view(style, &sample("web"))
             + "\n"
-            + &view(look, &redacted("web"))
+            + &view(style, &redacted("web"))
             + "\n"
-            + &view(look, &nowhere);
+            + &view(style, &nowhere);
         crate::golden::check_narrow("explain", &text);
     }
 }

@@ -1,13 +1,13 @@
 //! `identity`: what makes an instance itself, and whether the instance sees it so.
 
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::text::escape;
 use nube_proto::v1::{Datasource, Image, Instance, InstanceKind};
 
 use super::{App, exec, image, instance};
 use crate::args::instance::Identity;
-use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::output::table::Fields;
-use crate::output::text::escape;
 
 /// Says what a guest knows of itself, one `name=value` a line. A container has the host's
 /// firmware before its eyes, and is not asked for it.

@@ -8,6 +8,9 @@ mod offer;
 
 use std::time::Duration;
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{amount_mib, enum_word, escape, mib, money, or_dash, time};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, Firmware, GetImageRequest,
@@ -16,10 +19,7 @@ use nube_proto::v1::{
 
 use super::{App, snapshot};
 use crate::args::image::{Image as Verb, ImportOptions};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{amount_mib, enum_word, escape, mib, money, or_dash, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `image …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -56,7 +56,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         } => export::run(&client, get(&client, image).await?, file, format).await,
         Verb::List => {
             let all = list_all(&client).await?;
-            app.output.message(&all, |look| table(look, &all.images))
+            app.output.message(&all, |style| table(style, &all.images))
         }
         Verb::Show { image } => {
             let image = get(&client, image).await?;
@@ -151,7 +151,7 @@ async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -
     app.output.message(&done, say)
 }
 
-fn table(look: Look, images: &[Image]) -> String {
+fn table(style: Style, images: &[Image]) -> String {
     let header = [
         "NAME",
         "VERSION",
@@ -166,7 +166,7 @@ fn table(look: Look, images: &[Image]) -> String {
         "+ID",
         "+CREATED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for image in images {
         table.row([
             image.name.as_str().into(),
@@ -333,7 +333,7 @@ mod test {
             ..image.clone()
         };
         let list = table(
-            Look::default(),
+            Style::default(),
             &[image, own.clone(), public.clone(), shared],
         );
         assert!(

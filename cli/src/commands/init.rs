@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use nube_client::Client;
+use nube_client::error::{Context, Error, Exit, Result};
 use nube_os::process::quietly;
 use nube_proto::v1::{JoinRole, Node, NodeCeiling, NodeState};
 use nube_types::Name;
@@ -22,8 +24,6 @@ use super::{App, cluster, member, node};
 use crate::args::Global;
 use crate::args::init::Init;
 use crate::args::join::Join;
-use crate::client::Client;
-use crate::error::{Context, Error, Exit, Result};
 use crate::output::progress::{Progress, warn};
 
 /// Holds a new cluster's files until they are in place. It appears by one rename, so either
@@ -65,7 +65,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     track.doing("checking this host");
     let warnings = create_cluster(&args)?;
     Service::Controller.start()?;
-    let client = Client::open(&Global {
+    let client = crate::client::open(&Global {
         config: Some(home("client.toml")),
         context: None,
         project: None,
@@ -248,10 +248,10 @@ async fn own_node(client: &Client) -> Result<Option<Node>> {
     Ok(node::list_all(client).await?.nodes.into_iter().find(is_own))
 }
 
-async fn wait<T>(service: Service, look: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+async fn wait<T>(service: Service, style: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let begun = Instant::now();
     loop {
-        let error = match look().await {
+        let error = match style().await {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => {
                 let text = format!(

@@ -2,29 +2,31 @@
 
 use std::time::Duration;
 
+use nube_client::error::Result;
+use nube_client::{Client, wait};
+use nube_present::instance::is_paused;
+use nube_present::text::{age, enum_word, kind_word, mib, money, or_dash, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     ChangeInstanceRequest, DesiredState, GetInstanceRequest, HostFailurePolicy, Instance,
     InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse,
 };
 
-use super::{App, wait};
+use super::App;
 use crate::args::instance::{Change, List, Order, Show};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{age, enum_word, kind_word, mib, money, now_ms, or_dash, time};
+use crate::output::now_ms;
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// Which change is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
+pub enum PowerAction {
     Start,
     Stop,
     Reboot,
     Delete,
 }
 
-impl Wish {
+impl PowerAction {
     fn verb(self) -> &'static str {
         match self {
             Self::Start => "start",
@@ -54,7 +56,7 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     )
     .await?;
     sort(&mut all.instances, args.sort);
-    let table = |look| list_table(look, &all.instances, now_ms());
+    let table = |style| list_table(style, &all.instances, now_ms());
     app.output.message(&all, table)
 }
 
@@ -131,7 +133,7 @@ pub async fn get(client: &Client, name: &str) -> Result<Instance> {
 }
 
 /// `start`, `stop`, `reboot`, `delete`: one mutation per name.
-pub async fn change(app: &App, wish: Wish, args: Change, force: bool) -> Result<()> {
+pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     client.allow_mutations(args.instances.len())?;
@@ -142,44 +144,48 @@ pub async fn change(app: &App, wish: Wish, args: Change, force: bool) -> Result<
             instance: name.clone(),
             force,
         };
-        let instance = ask(&client, wish, request).await?;
+        let instance = ask(&client, action, request).await?;
         changed.revision = changed.revision.max(instance.revision);
         changed.instances.push(instance);
     }
     if args.wait {
-        settle(&client, wish, &mut changed.instances, args.wait_timeout).await?;
+        settle(&client, action, &mut changed.instances, args.wait_timeout).await?;
     }
-    let table = |look| list_table(look, &changed.instances, now_ms());
+    let table = |style| list_table(style, &changed.instances, now_ms());
     match changed.instances.as_slice() {
         [one] => app.output.message(one, table),
         _ => app.output.message(&changed, table),
     }
 }
 
-pub async fn ask(client: &Client, wish: Wish, request: ChangeInstanceRequest) -> Result<Instance> {
+pub async fn ask(
+    client: &Client,
+    action: PowerAction,
+    request: ChangeInstanceRequest,
+) -> Result<Instance> {
     let change = |channel| {
         let request = request.clone();
         async move {
             let mut client = InstanceServiceClient::new(channel);
-            match wish {
-                Wish::Start => client.start_instance(request).await,
-                Wish::Stop => client.stop_instance(request).await,
-                Wish::Reboot => client.reboot_instance(request).await,
-                Wish::Delete => client.delete_instance(request).await,
+            match action {
+                PowerAction::Start => client.start_instance(request).await,
+                PowerAction::Stop => client.stop_instance(request).await,
+                PowerAction::Reboot => client.reboot_instance(request).await,
+                PowerAction::Delete => client.delete_instance(request).await,
             }
         }
     };
-    client.call(wish.verb(), change).await
+    client.call(action.verb(), change).await
 }
 
 async fn settle(
     client: &Client,
-    wish: Wish,
+    action: PowerAction,
     instances: &mut [Instance],
     timeout: Duration,
 ) -> Result<()> {
     for instance in instances {
-        let reached = wait::until(client, instance, wish.goal(), |_| {});
+        let reached = wait::until(client, instance, action.goal(), |_| {});
         *instance = wait::limited(timeout, instance.name.clone(), reached).await?;
     }
     Ok(())
@@ -207,18 +213,13 @@ pub fn state_value(instance: &Instance) -> Value {
     Value::new(if doubt { format!("{word}?") } else { word }, tone)
 }
 
-/// The API reports a paused VM as running, with a stage of its own.
-pub fn is_paused(instance: &Instance) -> bool {
-    instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
-}
-
 /// The list for people.
-pub fn list_table(look: Look, instances: &[Instance], now_ms: u64) -> String {
+pub fn list_table(style: Style, instances: &[Instance], now_ms: u64) -> String {
     let header = [
         "NAME", "TYPE", "STATE", "ADDRESS", "NODE", "IMAGE", ">PRICE/H", ">AGE", "+ID", "+>VCPUS",
         "+>MEMORY", "+>DISK", "+LABELS", "+NETWORK", "+ELASTIC", "+KIND",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for instance in instances {
         table.row([
             instance.name.as_str().into(),
@@ -242,7 +243,7 @@ pub fn list_table(look: Look, instances: &[Instance], now_ms: u64) -> String {
     let mut text = table.render_or("no instances; `cloudctl launch IMAGE` makes one");
     for instance in instances.iter().filter(|i| !i.reason.is_empty()) {
         let line = format!("{}: {}", instance.name, instance.reason);
-        text.push_str(&format!("{}\n", crate::output::text::escape(&line)));
+        text.push_str(&format!("{}\n", nube_present::text::escape(&line)));
     }
     text
 }
@@ -434,14 +435,14 @@ pub mod test {
     #[test]
     fn lists_are_golden() {
         let now = 1_790_000_060_000;
-        let text = list_table(Look::default(), &samples(), now);
+        let text = list_table(Style::default(), &samples(), now);
         crate::golden::check("instance_list", &text);
-        let wide = Look {
+        let wide = Style {
             wide: true,
-            ..Look::default()
+            ..Style::default()
         };
         crate::golden::check("instance_list_wide", &list_table(wide, &samples(), now));
-        let usual = list_table(Look::default(), &samples()[..1], now);
+        let usual = list_table(Style::default(), &samples()[..1], now);
         assert!(
             usual.lines().all(|line| line.chars().count() <= 80),
             "{usual}"

@@ -1,12 +1,12 @@
 //! `type list`: sizes with their prices beside them.
 
+use nube_client::error::Result;
+use nube_present::text::{kind_word, mib, money};
 use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
 use nube_proto::v1::{InstanceType, ListInstanceTypesRequest};
 
 use super::App;
-use crate::error::Result;
-use crate::output::table::{Look, Table};
-use crate::output::text::{kind_word, mib, money};
+use crate::output::table::{Style, Table};
 
 /// `type list`.
 pub async fn list(app: &App) -> Result<()> {
@@ -18,10 +18,10 @@ pub async fn list(app: &App) -> Result<()> {
     };
     let answer = client.call("list types", list).await?;
     app.output
-        .message(&answer, |look| table(look, &answer.instance_types))
+        .message(&answer, |style| table(style, &answer.instance_types))
 }
 
-fn table(look: Look, types: &[InstanceType]) -> String {
+fn table(style: Style, types: &[InstanceType]) -> String {
     let header = [
         "NAME",
         "FOR",
@@ -32,7 +32,7 @@ fn table(look: Look, types: &[InstanceType]) -> String {
         ">PRICE/MONTH",
         "CURRENCY",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for size in types {
         table.row([
             size.name.as_str().into(),
@@ -71,6 +71,6 @@ mod test {
             size("n1.micro", InstanceKind::Machine, 1, 2_000_000),
             size("n1.large", InstanceKind::Machine, 8, 61_500_000),
         ];
-        crate::golden::check("type_list", &table(Look::default(), &types));
+        crate::golden::check("type_list", &table(Style::default(), &types));
     }
 }

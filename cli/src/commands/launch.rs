@@ -9,22 +9,22 @@ mod user_data;
 
 use std::time::Duration;
 
+use nube_client::error::{Error, Result};
+use nube_client::{Client, wait};
+use nube_present::text::{money, plural};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     DiskFormat, HostFailurePolicy, Instance, InstanceKind, InstanceStage, InstanceState,
     IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse, PlacementStrategy,
 };
-
 use serde_json::json;
 
-use super::{App, image, instance, tunnel, wait};
+use super::{App, image, instance, tunnel};
 use crate::args::instance::{
     Accelerator, Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Wait,
 };
-use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::output::now_ms;
 use crate::output::progress::{Progress, Track, warn};
-use crate::output::text::{money, now_ms, plural};
 
 /// Placing a hundred instances takes one log entry, but a new leader may have
 /// to be elected first.
@@ -77,8 +77,8 @@ pub async fn follow_all(
         return Err(error);
     }
     let ports = exposed_ports(client, &answer).await;
-    app.output.message(&answer, |look| {
-        let table = instance::list_table(look, &answer.instances, now_ms());
+    app.output.message(&answer, |style| {
+        let table = instance::list_table(style, &answer.instances, now_ms());
         table + &epilogue(&answer, &ports)
     })
 }
@@ -277,7 +277,7 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
     let text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
     // Line by line: a name of the server's must not drive the terminal.
-    let lines = text.lines().map(crate::output::text::escape);
+    let lines = text.lines().map(nube_present::text::escape);
     lines.fold(String::new(), |all, line| all + &line + "\n")
 }
 

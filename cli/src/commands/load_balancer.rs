@@ -1,5 +1,8 @@
 //! `load-balancer create`, `list`, `show`, `drain`, `undrain`, `delete`.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{escape, or_dash, time};
 use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
@@ -8,10 +11,7 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::load_balancer::{Create, LoadBalancer as Verb, Target};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{escape, or_dash, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `load-balancer …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -30,7 +30,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = ListLoadBalancersRequest::default();
             let all = pages!(client, "list load balancers", LoadBalancerServiceClient.list_load_balancers(request) -> load_balancers);
             let balancers = &all.load_balancers;
-            return app.output.message(&all, |look| table(look, balancers));
+            return app.output.message(&all, |style| table(style, balancers));
         }
         Verb::Show { load_balancer } => {
             let request = GetLoadBalancerRequest { load_balancer };
@@ -57,7 +57,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
     };
     app.output
-        .message(&balancer, |look| details(look, &balancer))
+        .message(&balancer, |style| details(style, &balancer))
 }
 
 fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
@@ -109,7 +109,7 @@ fn listeners(balancer: &LoadBalancer) -> String {
     listeners.collect::<Vec<_>>().join(",")
 }
 
-fn table(look: Look, balancers: &[LoadBalancer]) -> String {
+fn table(style: Style, balancers: &[LoadBalancer]) -> String {
     let header = [
         "NAME",
         "ADDRESS",
@@ -119,7 +119,7 @@ fn table(look: Look, balancers: &[LoadBalancer]) -> String {
         "+ID",
         "+CREATED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for one in balancers {
         table.row([
             one.name.as_str().into(),
@@ -134,7 +134,7 @@ fn table(look: Look, balancers: &[LoadBalancer]) -> String {
     table.render_or("no load balancers")
 }
 
-fn details(look: Look, one: &LoadBalancer) -> String {
+fn details(style: Style, one: &LoadBalancer) -> String {
     let mut fields = Fields::default();
     fields.add("name", &one.name);
     fields.add("id", &one.id);
@@ -153,7 +153,7 @@ fn details(look: Look, one: &LoadBalancer) -> String {
         ),
     );
     fields.add("created", time(one.created_at_ms));
-    let mut table = Table::new(look, &["TARGET", "ADDRESS", "STATE", "REASON", "+ID"]);
+    let mut table = Table::new(style, &["TARGET", "ADDRESS", "STATE", "REASON", "+ID"]);
     for target in &one.targets {
         let tone = match target.state.as_str() {
             "healthy" => Tone::Good,
@@ -209,7 +209,7 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..LoadBalancer::default()
         };
-        let text = table(Look::default(), std::slice::from_ref(&one)) + "\n";
-        crate::golden::check_narrow("load_balancer", &(text + &details(Look::default(), &one)));
+        let text = table(Style::default(), std::slice::from_ref(&one)) + "\n";
+        crate::golden::check_narrow("load_balancer", &(text + &details(Style::default(), &one)));
     }
 }

@@ -3,12 +3,12 @@
 mod follow;
 pub mod plain;
 
+use nube_client::error::Result;
 use nube_proto::v1::ReadSerialLogRequest;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
 use super::App;
 use crate::args::instance::Logs;
-use crate::error::Result;
 use crate::output;
 
 /// `logs`.

@@ -1,14 +1,14 @@
 //! `cluster add|remove|promote` and `node add`: who may join, and who goes.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{shell_word, time};
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
     ChangeMemberRequest, CreateJoinTokenRequest, CreateJoinTokenResponse, JoinRole, NodeCeiling,
 };
 
 use super::App;
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::text::{shell_word, time};
 
 /// Makes a token and says how to use it.
 pub async fn add(

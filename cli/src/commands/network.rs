@@ -1,11 +1,11 @@
 //! `network create`, `list`, `show`, `attach-gateway`, `detach-gateway`, `map`,
 //! `delete`.
 
-mod picture;
-mod tree;
-
 use std::path::{Path, PathBuf};
 
+use nube_client::Client;
+use nube_client::error::{Context, Result};
+use nube_present::text::{escape, time};
 use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
     CreateNetworkRequest, DeleteNetworkRequest, GetNetworkMapRequest, GetNetworkRequest,
@@ -14,11 +14,8 @@ use nube_proto::v1::{
 
 use super::{App, subnet};
 use crate::args::network::Network as Verb;
-use crate::client::Client;
-use crate::error::{Context, Result};
 use crate::output::print;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{escape, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `network …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -41,12 +38,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 "create network",
                 NetworkServiceClient.create_network(request)
             )?;
-            app.output.message(&made, |look| details(look, &made))
+            app.output.message(&made, |style| details(style, &made))
         }
         Verb::List => {
             let request = ListNetworksRequest::default();
             let all = pages!(client, "list networks", NetworkServiceClient.list_networks(request) -> networks);
-            app.output.message(&all, |look| table(look, &all.networks))
+            app.output
+                .message(&all, |style| table(style, &all.networks))
         }
         Verb::Show { network } => {
             let request = GetNetworkRequest { network };
@@ -55,7 +53,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 "show network",
                 NetworkServiceClient.get_network(request)
             )?;
-            app.output.message(&one, |look| details(look, &one))
+            app.output.message(&one, |style| details(style, &one))
         }
         Verb::AttachGateway { network } => gateway(app, &client, network, true).await,
         Verb::DetachGateway { network } => gateway(app, &client, network, false).await,
@@ -87,7 +85,7 @@ async fn gateway(app: &App, client: &Client, network: String, attached: bool) ->
         "change the gateway",
         NetworkServiceClient.set_internet_gateway(request)
     )?;
-    app.output.message(&now, |look| details(look, &now))
+    app.output.message(&now, |style| details(style, &now))
 }
 
 async fn map(
@@ -105,11 +103,16 @@ async fn map(
         NetworkServiceClient.get_network_map(request)
     )?;
     match svg {
-        None => app.output.message(&map, |_| tree::text(&map)),
-        Some(file) if file == Path::new("-") => print(&picture::svg(&map)),
+        None => app
+            .output
+            .message(&map, |_| nube_present::network_map::tree::text(&map)),
+        Some(file) if file == Path::new("-") => {
+            print(&nube_present::network_map::picture::svg(&map))
+        }
         Some(file) => {
             let shown = escape(&file.display().to_string());
-            std::fs::write(&file, picture::svg(&map)).context(format!("`{shown}`"))?;
+            std::fs::write(&file, nube_present::network_map::picture::svg(&map))
+                .context(format!("`{shown}`"))?;
             app.output.message(&map, |_| format!("drawn in {shown}\n"))
         }
     }
@@ -122,7 +125,7 @@ fn way_out(network: &Network) -> &'static str {
     }
 }
 
-fn table(look: Look, networks: &[Network]) -> String {
+fn table(style: Style, networks: &[Network]) -> String {
     let header = [
         "NAME",
         "RANGES",
@@ -133,7 +136,7 @@ fn table(look: Look, networks: &[Network]) -> String {
         "+IPV6",
         "+CREATED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for network in networks {
         let ranges = network.subnets.iter().map(|one| one.cidr.as_str());
         table.row([
@@ -150,7 +153,7 @@ fn table(look: Look, networks: &[Network]) -> String {
     table.render_or("no networks")
 }
 
-fn details(look: Look, network: &Network) -> String {
+fn details(style: Style, network: &Network) -> String {
     let mut fields = Fields::default();
     fields.add("name", &network.name);
     fields.add("id", &network.id);
@@ -163,7 +166,7 @@ fn details(look: Look, network: &Network) -> String {
     format!(
         "{}\n{}",
         fields.render(),
-        subnet::table(look, &network.subnets)
+        subnet::table(style, &network.subnets)
     )
 }
 

@@ -1,5 +1,8 @@
 //! `node list`, `show`, `add`, `remove`, `drain`, `uncordon`, `label`.
 
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::text::{enum_word, escape, gib_of, or_dash, plural, time};
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
@@ -9,11 +12,8 @@ use nube_proto::v1::{
 use super::{App, member};
 use crate::args::Confirm;
 use crate::args::node::{LabelEdit, Node as Verb};
-use crate::client::Client;
 use crate::confirm;
-use crate::error::{Error, Result};
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{enum_word, escape, gib_of, or_dash, plural, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `node …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -22,7 +22,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let node = match verb {
         Verb::List => {
             let all = list_all(&client).await?;
-            return app.output.message(&all, |look| table(look, &all.nodes));
+            return app.output.message(&all, |style| table(style, &all.nodes));
         }
         Verb::Add { name, ceiling } => {
             let ceiling = NodeCeiling {
@@ -168,7 +168,7 @@ fn vcpus(node: &Node) -> String {
 }
 
 /// The list for people.
-pub fn table(look: Look, nodes: &[Node]) -> String {
+pub fn table(style: Style, nodes: &[Node]) -> String {
     let header = [
         "NODE",
         "STATE",
@@ -184,7 +184,7 @@ pub fn table(look: Look, nodes: &[Node]) -> String {
         "+HYPERVISOR",
         "+KERNEL",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for node in nodes {
         let isolation = node.isolation();
         table.row([
@@ -302,7 +302,7 @@ pub mod test {
             drained,
             sample("node-3", NodeState::Unreachable),
         ];
-        let text = table(Look::default(), &nodes);
+        let text = table(Style::default(), &nodes);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"
@@ -316,7 +316,7 @@ pub mod test {
         let nodes = [lost, back];
         let text = format!(
             "{}\n{}\n{}",
-            table(Look::default(), &nodes),
+            table(Style::default(), &nodes),
             details(&nodes[0]),
             details(&nodes[1])
         );

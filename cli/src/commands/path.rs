@@ -1,13 +1,13 @@
 //! `explain-path`: the stages of a path, up to the first no.
 
+use nube_client::error::Result;
+use nube_present::text::escape;
 use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{ExplainPathRequest, PathExplanation};
 
 use super::App;
 use crate::args::network::ExplainPath;
-use crate::error::Result;
-use crate::output::table::{Look, Tone, paint};
-use crate::output::text::escape;
+use crate::output::table::{Style, Tone, paint};
 
 const WIDTH: usize = 80;
 
@@ -29,22 +29,22 @@ pub async fn run(app: &App, args: ExplainPath) -> Result<()> {
         "explain path",
         NetworkServiceClient.explain_path(request)
     )?;
-    app.output.message(&answer, |look| view(look, &answer))
+    app.output.message(&answer, |style| view(style, &answer))
 }
 
-fn view(look: Look, answer: &PathExplanation) -> String {
+fn view(style: Style, answer: &PathExplanation) -> String {
     let (word, tone) = match answer.passes {
         true => ("passes", Tone::Good),
         false => ("no", Tone::Bad),
     };
     let summary = wrap(&escape(&answer.summary), 0);
-    let mut out = format!("{}:\n{summary}\n", paint(look, word, tone));
+    let mut out = format!("{}:\n{summary}\n", paint(style, word, tone));
     for step in &answer.steps {
         let (word, tone) = match step.passes {
             true => ("yes", Tone::Good),
             false => ("no ", Tone::Bad),
         };
-        let (word, stage) = (paint(look, word, tone), escape(&step.stage));
+        let (word, stage) = (paint(style, word, tone), escape(&step.stage));
         out.push_str(&format!("{word}  {stage}\n"));
         out.push_str(&wrap(&escape(&step.detail), 5));
     }
@@ -102,6 +102,6 @@ mod test {
             ],
             revision: 7,
         };
-        crate::golden::check_narrow("explain_path", &view(Look::default(), &answer));
+        crate::golden::check_narrow("explain_path", &view(Style::default(), &answer));
     }
 }

@@ -1,15 +1,15 @@
 //! `launch --dry-run`: price, what is left of the quota, the hosts and why not
 //! the others, and the command that launches exactly so.
 
+use nube_client::error::{Exit, Result};
+use nube_present::text::{amount_mib, escape, money, plural, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{HostFailurePolicy, LaunchPreview, QuotaLeft};
 
 use super::{App, explain, launch};
 use crate::args::instance::Launch;
 use crate::args::project::UNLIMITED;
-use crate::error::{Exit, Result};
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{amount_mib, escape, money, plural, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// More explanations than this say nothing new on a screen.
 const PLACEMENTS_SHOWN_MAX: usize = 3;
@@ -27,7 +27,7 @@ pub async fn run(app: &App, args: Launch) -> Result<u8> {
     )?;
     let again = again(std::env::args(), preview.revision);
     app.output
-        .message(&preview, |look| view(look, &preview, policy, &again))?;
+        .message(&preview, |style| view(style, &preview, policy, &again))?;
     Ok(match preview.refusal.is_empty() {
         true => 0,
         false => Exit::NoCapacity.code(),
@@ -70,7 +70,7 @@ fn quoted(word: &str) -> String {
     }
 }
 
-fn view(look: Look, preview: &LaunchPreview, policy: HostFailurePolicy, again: &str) -> String {
+fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again: &str) -> String {
     let mut fields = Fields::default();
     let hour = money(preview.price_nanos_per_hour, 4);
     let month = money(preview.price_nanos_per_month, 2);
@@ -89,10 +89,10 @@ fn view(look: Look, preview: &LaunchPreview, policy: HostFailurePolicy, again: &
     }
     let mut text = fields.render();
     if !preview.quota.is_empty() {
-        text.push_str(&format!("\n{}", quota(look, &preview.quota)));
+        text.push_str(&format!("\n{}", quota(style, &preview.quota)));
     }
     for placement in preview.placements.iter().take(PLACEMENTS_SHOWN_MAX) {
-        text.push_str(&format!("\n{}", explain::view(look, placement)));
+        text.push_str(&format!("\n{}", explain::view(style, placement)));
     }
     let rest = preview
         .placements
@@ -101,7 +101,8 @@ fn view(look: Look, preview: &LaunchPreview, policy: HostFailurePolicy, again: &
     if !rest.is_empty() {
         text.push_str(&format!("\nand {} more:\n", plural(rest.len(), "instance")));
         for placement in rest {
-            let host = explain::chosen(placement).map_or("no host", explain::host_name);
+            let host = nube_present::placement::chosen(placement)
+                .map_or("no host", nube_present::placement::host_name);
             let line = format!("{} on {host}", placement.instance_name);
             text.push_str(&format!("  {}\n", escape(&line)));
         }
@@ -118,8 +119,8 @@ fn view(look: Look, preview: &LaunchPreview, policy: HostFailurePolicy, again: &
     text
 }
 
-fn quota(look: Look, quota: &[QuotaLeft]) -> String {
-    let mut table = Table::new(look, &["QUOTA", ">USED", ">ASKED", ">LEFT", ">LIMIT"]);
+fn quota(style: Style, quota: &[QuotaLeft]) -> String {
+    let mut table = Table::new(style, &["QUOTA", ">USED", ">ASKED", ">LEFT", ">LIMIT"]);
     for part in quota {
         let (name, size) = match part.resource.strip_suffix("_mib") {
             Some(name) => (name, true),
@@ -182,14 +183,14 @@ mod test {
     fn previews_are_golden() {
         let again = "cloudctl launch micro --name web --if-revision 1042";
         let replace = HostFailurePolicy::Replace;
-        let text = view(Look::default(), &preview(), replace, again);
+        let text = view(Style::default(), &preview(), replace, again);
         crate::golden::check_narrow("preview", &text);
         let mut many = preview();
         many.placements = (1..=5).map(|n| redacted(&format!("web-{n}"))).collect();
         many.placements[4].hosts.remove(0);
         (many.quota[0].asked, many.quota[0].left) = (8, 0);
         many.refusal = "quota: instances: 8 asked, 7 left of 10\nask less".into();
-        let text = view(Look::default(), &many, HostFailurePolicy::Keep, again);
+        let text = view(Style::default(), &many, HostFailurePolicy::Keep, again);
         assert!(!text.contains("--if-revision"), "{text}");
         crate::golden::check_narrow("preview_refused", &text);
     }

@@ -1,6 +1,9 @@
 //! `principal create`, `list`, `show`, `role`, `delete`; and the place that a
 //! role is for.
 
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::text::{enum_word, escape, or_dash, role, time};
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::principal_service_client::PrincipalServiceClient;
 use nube_proto::v1::{
@@ -10,11 +13,8 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::principal::{Principal as Verb, Role};
-use crate::client::Client;
 use crate::config::named;
-use crate::error::{Error, Result};
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{enum_word, escape, or_dash, role, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `principal …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -42,7 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let all = pages!(client, "list principals", PrincipalServiceClient.list_principals(request) -> principals);
             return app
                 .output
-                .message(&all, |look| table(look, &all.principals));
+                .message(&all, |style| table(style, &all.principals));
         }
         Verb::Show { name } => {
             let request = GetPrincipalRequest { principal: name };
@@ -52,11 +52,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 PrincipalServiceClient.get_principal(request)
             )?
         }
-        Verb::Role { name, role, cell } => {
+        Verb::Role {
+            name,
+            role,
+            cluster,
+        } => {
             let request = SetRoleRequest {
                 request_id: client.request_id(),
                 principal: name,
-                project: place(app, &client, cell).await?,
+                project: place(app, &client, cluster).await?,
                 role: access_role(role) as i32,
             };
             call!(client, "set role", PrincipalServiceClient.set_role(request))?
@@ -81,8 +85,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 
 /// The project that a role or a key is for: --project, else the context's, else
 /// the caller's own. Empty stands for the cell, and only --cell means it.
-pub async fn place(app: &App, client: &Client, cell: bool) -> Result<String> {
-    if cell {
+pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> {
+    if cluster {
         return Ok(String::new());
     }
     let configured = app.locations()?.read()?.project;
@@ -127,8 +131,8 @@ fn bindings(roles: &[RoleBinding]) -> Vec<String> {
     sorted.into_iter().map(text).collect()
 }
 
-fn table(look: Look, principals: &[Principal]) -> String {
-    let mut table = Table::new(look, &["NAME", "KIND", "ROLES", "+ID", "+CREATED"]);
+fn table(style: Style, principals: &[Principal]) -> String {
+    let mut table = Table::new(style, &["NAME", "KIND", "ROLES", "+ID", "+CREATED"]);
     for principal in principals {
         table.row([
             principal.name.as_str().into(),
@@ -186,7 +190,7 @@ mod test {
         robot.kind = PrincipalKind::Service as i32;
         let all = [sample("alice", &alice), robot, sample("new", &[])];
         let text =
-            table(Look::default(), &all) + "\n" + &details(&all[0]) + "\n" + &details(&all[2]);
+            table(Style::default(), &all) + "\n" + &details(&all[0]) + "\n" + &details(&all[2]);
         crate::golden::check_narrow("principal", &text);
     }
 }

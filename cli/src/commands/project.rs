@@ -1,5 +1,8 @@
 //! `project create`, `list`, `show`, `quota`, `isolation`, `delete`.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{amount_mib, escape, gib_of, time};
 use nube_proto::v1::project_service_client::ProjectServiceClient;
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
@@ -8,11 +11,8 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::project::{Isolation, Project as Verb, Quota as Flags, UNLIMITED};
-use crate::client::Client;
 use crate::confirm;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{amount_mib, escape, gib_of, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// `project …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -21,16 +21,19 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
         Verb::Create { name, quota } => {
             let project = create(&client, name, &quota).await?;
-            app.output.message(&project, |look| details(look, &project))
+            app.output
+                .message(&project, |style| details(style, &project))
         }
         Verb::List => {
             let request = ListProjectsRequest::default();
             let all = pages!(client, "list projects", ProjectServiceClient.list_projects(request) -> projects);
-            app.output.message(&all, |look| table(look, &all.projects))
+            app.output
+                .message(&all, |style| table(style, &all.projects))
         }
         Verb::Show { name } => {
             let project = get(&client, name.unwrap_or_default()).await?;
-            app.output.message(&project, |look| details(look, &project))
+            app.output
+                .message(&project, |style| details(style, &project))
         }
         Verb::Quota { name, quota } => {
             let project = get(&client, name.unwrap_or_default()).await?;
@@ -39,7 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 false => set(&client, &project, &quota).await?,
             };
             app.output
-                .message(&project, |look| quota_table(look, &project))
+                .message(&project, |style| quota_table(style, &project))
         }
         Verb::Isolation { name, min, binding } => {
             let project = get(&client, name.unwrap_or_default()).await?;
@@ -47,7 +50,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 None => project,
                 Some(min) => set_isolation(&client, &project, min, binding).await?,
             };
-            app.output.message(&project, |look| details(look, &project))
+            app.output
+                .message(&project, |style| details(style, &project))
         }
         Verb::Delete { name, confirm } => {
             // The name as the cloud knows it, also when an id was typed.
@@ -179,7 +183,7 @@ fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
     }
 }
 
-fn table(look: Look, projects: &[Project]) -> String {
+fn table(style: Style, projects: &[Project]) -> String {
     let header = [
         "NAME",
         ">INSTANCES",
@@ -192,7 +196,7 @@ fn table(look: Look, projects: &[Project]) -> String {
         "+CREATED",
     ];
     let count = |used: u64, limit: u64| format!("{used}/{limit}");
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for project in projects {
         let limit = project.quota.unwrap_or_default();
         let used = project.used.unwrap_or_default();
@@ -212,10 +216,10 @@ fn table(look: Look, projects: &[Project]) -> String {
 }
 
 /// What is used, of how much, and what is left.
-fn quota_table(look: Look, project: &Project) -> String {
+fn quota_table(style: Style, project: &Project) -> String {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
-    let mut table = Table::new(look, &["QUOTA", ">USED", ">LIMIT", ">LEFT"]);
+    let mut table = Table::new(style, &["QUOTA", ">USED", ">LIMIT", ">LEFT"]);
     let mut row = |name: &str, used: u64, limit: u64, text: fn(u64) -> String| {
         let left = limit.saturating_sub(used);
         let tone = match left {
@@ -261,14 +265,14 @@ fn isolation(project: &Project) -> String {
     }
 }
 
-fn details(look: Look, project: &Project) -> String {
+fn details(style: Style, project: &Project) -> String {
     let mut fields = Fields::default();
     fields.add("name", &project.name);
     fields.add("id", &project.id);
     fields.add("isolation", isolation(project));
     fields.add("created", time(project.created_at_ms));
     fields.add("revision", project.revision.to_string());
-    format!("{}\n{}", fields.render(), quota_table(look, project))
+    format!("{}\n{}", fields.render(), quota_table(style, project))
 }
 
 #[cfg(test)]
@@ -320,9 +324,9 @@ mod test {
             image_mib: UNLIMITED,
         });
         let all = [free.clone(), sample("web")];
-        let text = table(Look::default(), &all) + "\n" + &details(Look::default(), &all[1]);
+        let text = table(Style::default(), &all) + "\n" + &details(Style::default(), &all[1]);
         crate::golden::check_narrow("project", &text);
-        let text = quota_table(Look::default(), &free);
+        let text = quota_table(Style::default(), &free);
         assert_eq!(text.matches("unlimited").count(), 14, "{text}");
         assert!(!text.contains("18446744073709551615"), "{text}");
     }

@@ -1,12 +1,12 @@
 //! `resize`: another type, a larger disk.
 
+use nube_client::error::Result;
+use nube_present::text::{escape, mib, money};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse};
 
 use super::App;
 use crate::args::instance::Resize;
-use crate::error::Result;
-use crate::output::text::{escape, mib, money};
 
 /// `resize`.
 pub async fn run(app: &App, args: Resize) -> Result<()> {

@@ -1,8 +1,10 @@
 //! `scp`: copying over the same strict connection as `ssh`.
 
-use super::{App, instance, ssh::Session};
+use nube_client::error::{Error, Result};
+
+use super::ssh::Session;
+use super::{App, instance};
 use crate::args::ssh::Scp;
-use crate::error::{Error, Result};
 
 /// `scp`.
 pub async fn run(app: &App, args: Scp) -> Result<u8> {
@@ -127,7 +129,7 @@ mod test {
         ];
         for paths in table {
             let error = planned(paths).expect_err("no plan");
-            assert_eq!(error.exit(), crate::error::Exit::Usage, "{paths:?}");
+            assert_eq!(error.exit(), nube_client::error::Exit::Usage, "{paths:?}");
         }
     }
 }

@@ -3,6 +3,9 @@
 
 use std::ops::RangeInclusive;
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{enum_word, escape, time};
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     AddSecurityRuleRequest, CreateSecurityGroupRequest, DeleteSecurityGroupRequest,
@@ -12,10 +15,7 @@ use nube_proto::v1::{
 
 use super::{App, instance};
 use crate::args::security_group::{AddRule, Members, SecurityGroup as Verb};
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{enum_word, escape, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `security-group …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -37,7 +37,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = ListSecurityGroupsRequest::default();
             let all = pages!(client, "list security groups", SecurityGroupServiceClient.list_security_groups(request) -> security_groups);
             let groups = &all.security_groups;
-            return app.output.message(&all, |look| table(look, groups));
+            return app.output.message(&all, |style| table(style, groups));
         }
         Verb::Show { group } => get(&client, group).await?,
         Verb::AddRule(args) => add(&client, args).await?,
@@ -58,7 +58,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.message(&done, say);
         }
     };
-    app.output.message(&group, |look| details(look, &group))
+    app.output.message(&group, |style| details(style, &group))
 }
 
 async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
@@ -181,9 +181,9 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
     app.output.message(&now, say)
 }
 
-fn table(look: Look, groups: &[SecurityGroup]) -> String {
+fn table(style: Style, groups: &[SecurityGroup]) -> String {
     let header = ["NAME", ">RULES", ">INSTANCES", "ID", "+CREATED"];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for group in groups {
         table.row([
             group.name.as_str().into(),
@@ -204,14 +204,14 @@ fn ports(rule: &SecurityRule) -> String {
     }
 }
 
-fn details(look: Look, group: &SecurityGroup) -> String {
+fn details(style: Style, group: &SecurityGroup) -> String {
     let mut fields = Fields::default();
     fields.add("name", &group.name);
     fields.add("id", &group.id);
     fields.add("instances", group.instances.to_string());
     fields.add("created", time(group.created_at_ms));
     let header = ["RULE", "DIRECTION", "PROTOCOL", "PORTS", "PEER"];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for rule in &group.rules {
         let direction = rule.direction().as_str_name();
         let peer = [rule.cidr.as_str(), rule.group.as_str()].concat();
@@ -253,10 +253,10 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..SecurityGroup::default()
         };
-        let text = table(Look::default(), std::slice::from_ref(&group)) + "\n";
+        let text = table(Style::default(), std::slice::from_ref(&group)) + "\n";
         crate::golden::check_narrow(
             "security_group",
-            &(text + &details(Look::default(), &group)),
+            &(text + &details(Style::default(), &group)),
         );
     }
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use clap::CommandFactory;
+use nube_client::error::{Context, Result};
 
 use crate::args::Cli;
 use crate::args::shell::{Completion, Man, Shell};
-use crate::error::{Context, Result};
 use crate::output::print;
 
 /// The variable by which the script asks this program for candidates.

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use nube_client::error::Result;
+use nube_client::{Client, wait};
+use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
 use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use nube_proto::v1::{
     CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, DiskUse, GetSnapshotRequest,
     Instance, InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
 };
 
-use super::{App, wait};
+use super::App;
 use crate::args::snapshot::Snapshot as Verb;
-use crate::client::Client;
-use crate::error::Result;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{amount_mib, escape, mib, money, or_dash, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// The answer to `create` comes when the disk is copied, and that to `restore` when the
 /// instance's host has the file.
@@ -40,7 +40,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List => {
             let request = ListSnapshotsRequest::default();
             let all = pages!(client, "list snapshots", SnapshotServiceClient.list_snapshots(request) -> snapshots);
-            return app.output.message(&all, |look| table(look, &all.snapshots));
+            return app
+                .output
+                .message(&all, |style| table(style, &all.snapshots));
         }
         Verb::Show { snapshot } => {
             let request = GetSnapshotRequest { snapshot };
@@ -130,11 +132,11 @@ fn file_mib(snapshot: &Snapshot) -> u64 {
     bytes.div_ceil(1 << 20)
 }
 
-fn table(look: Look, snapshots: &[Snapshot]) -> String {
+fn table(style: Style, snapshots: &[Snapshot]) -> String {
     let header = [
         "NAME", "INSTANCE", "COPY", ">DISK", ">STORED", ">A MONTH", "CREATED", "+ID",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for snapshot in snapshots {
         table.row([
             snapshot.name.as_str().into(),
@@ -224,7 +226,7 @@ mod test {
         orphan.instance_name.clear();
         orphan.disk_use = DiskUse::WrittenTo.into();
         let text = [
-            table(Look::default(), &[snapshot.clone(), orphan.clone()]),
+            table(Style::default(), &[snapshot.clone(), orphan.clone()]),
             details(&snapshot),
             details(&orphan),
         ];

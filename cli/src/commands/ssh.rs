@@ -14,6 +14,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::{enum_word, escape};
 use nube_proto::v1::{Instance, InstanceState};
 use nube_types::{InstanceId, SshKeyId};
 use tokio::process::Command;
@@ -21,9 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{App, instance};
 use crate::args::ssh::{Login, Ssh};
-use crate::error::{Context, Error, Result};
 use crate::files;
-use crate::output::text::{enum_word, escape};
 
 /// What OpenSSH says when it failed itself.
 const SSH_FAILED: u8 = 255;
@@ -301,5 +301,4 @@ fn is_plain(path: &Path) -> bool {
 }
 
 #[cfg(test)]
-#[path = "ssh/test.rs"]
 mod test;

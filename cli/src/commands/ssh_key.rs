@@ -4,6 +4,9 @@ pub mod public;
 
 use std::path::{Path, PathBuf};
 
+use nube_client::Client;
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::{escape, time};
 use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{
     DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
@@ -13,12 +16,9 @@ use nube_types::SshKeyId;
 
 use super::App;
 use crate::args::ssh_key::SshKey as Verb;
-use crate::client::Client;
-use crate::error::{Context, Error, Result};
 use crate::files;
 use crate::output::print;
-use crate::output::table::{Fields, Look, Table};
-use crate::output::text::{escape, time};
+use crate::output::table::{Fields, Style, Table};
 
 /// `ssh-key …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -28,7 +28,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Generate { name, out } => generate(app, name, out).await,
         Verb::List => {
             let all = list_all(&app.client()?).await?;
-            app.output.message(&all, |look| table(look, &all.ssh_keys))
+            app.output
+                .message(&all, |style| table(style, &all.ssh_keys))
         }
         Verb::Show { key } => {
             let key = get(&app.client()?, key).await?;
@@ -65,7 +66,7 @@ async fn import_file(app: &App, name: &str, file: &Path) -> Result<()> {
     }
     let next = "with several keys, `launch` needs --ssh-key for each that may log in\n";
     app.output
-        .message(&all, |look| table(look, &all.ssh_keys) + next)
+        .message(&all, |style| table(style, &all.ssh_keys) + next)
 }
 
 async fn import(client: &Client, name: String, public_key: String) -> Result<SshKey> {
@@ -214,9 +215,9 @@ async fn delete(app: &App, ssh_key: String) -> Result<()> {
     app.output.message(&done, say)
 }
 
-fn table(look: Look, keys: &[SshKey]) -> String {
+fn table(style: Style, keys: &[SshKey]) -> String {
     let header = ["NAME", "ALGORITHM", "FINGERPRINT", "+ID", "+CREATED"];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for key in keys {
         table.row([
             key.name.as_str().into(),
@@ -255,7 +256,7 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..SshKey::default()
         };
-        let text = table(Look::default(), std::slice::from_ref(&key)) + "\n" + &details(&key);
+        let text = table(Style::default(), std::slice::from_ref(&key)) + "\n" + &details(&key);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"

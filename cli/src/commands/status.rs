@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use nube_client::error::Result;
 use nube_os::version::release;
+use nube_present::json::value;
+use nube_present::text::{enum_word, escape, money, plural, time};
 use nube_proto::v1::{Bill, Cluster, Instance, Node};
 use serde_json::json;
 
 use super::{App, bill, cluster, instance, node};
-use crate::error::Result;
-use crate::output::json::value;
-use crate::output::table::Look;
-use crate::output::text::{enum_word, escape, money, plural, time};
+use crate::output::table::Style;
 
 /// `status`.
 pub async fn run(app: &App) -> Result<()> {
@@ -21,7 +21,7 @@ pub async fn run(app: &App) -> Result<()> {
     let instances = instance::list_all(&client, BTreeMap::new(), false).await?;
     let bill = bill::get(&client, Default::default()).await?;
     let states = by_state(&instances.instances);
-    let listed: Result<Vec<_>> = nodes.iter().map(value).collect();
+    let listed: Result<Vec<_>, _> = nodes.iter().map(value).collect();
     let answer = json!({
         "cluster": value(&cluster)?,
         "nodes": listed?,
@@ -33,7 +33,7 @@ pub async fn run(app: &App) -> Result<()> {
             "total_nanos": bill.total_nanos.to_string(),
         },
     });
-    let view = |look| view(look, &cluster, &nodes, &states, &bill);
+    let view = |style| view(style, &cluster, &nodes, &states, &bill);
     app.output.value(&answer, view)
 }
 
@@ -47,7 +47,7 @@ fn by_state(instances: &[Instance]) -> BTreeMap<String, usize> {
 }
 
 fn view(
-    look: Look,
+    style: Style,
     cluster: &Cluster,
     nodes: &[Node],
     states: &BTreeMap<String, usize>,
@@ -70,8 +70,8 @@ fn view(
     );
     format!(
         "{}\n{}\n{instances}\n{bill}\n{}",
-        cluster::members(look, cluster),
-        node::table(look, nodes),
+        cluster::members(style, cluster),
+        node::table(style, nodes),
         upgrade(cluster, nodes),
     )
 }
@@ -156,7 +156,7 @@ mod test {
             ..Bill::default()
         };
         let cluster = cluster::test::sample();
-        let text = view(Look::default(), &cluster, &nodes, &states, &bill);
+        let text = view(Style::default(), &cluster, &nodes, &states, &bill);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"

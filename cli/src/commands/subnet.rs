@@ -1,5 +1,7 @@
 //! `subnet create`, `list`, `show`, `delete`.
 
+use nube_client::error::Result;
+use nube_present::text::{escape, time};
 use nube_proto::v1::subnet_service_client::SubnetServiceClient;
 use nube_proto::v1::{
     CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest, Subnet,
@@ -7,9 +9,7 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::network::Subnet as Verb;
-use crate::error::Result;
-use crate::output::table::{Look, Table};
-use crate::output::text::{escape, time};
+use crate::output::table::{Style, Table};
 
 /// `subnet …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -17,7 +17,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let one = |subnet: &Subnet| {
         app.output
-            .message(subnet, |look| table(look, std::slice::from_ref(subnet)))
+            .message(subnet, |style| table(style, std::slice::from_ref(subnet)))
     };
     match verb {
         Verb::Create { name, cidr, place } => {
@@ -42,7 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 "list subnets",
                 SubnetServiceClient.list_subnets(request)
             )?;
-            app.output.message(&all, |look| table(look, &all.subnets))
+            app.output.message(&all, |style| table(style, &all.subnets))
         }
         Verb::Show { subnet, place } => {
             let request = GetSubnetRequest {
@@ -73,11 +73,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 /// Subnets for people.
-pub fn table(look: Look, subnets: &[Subnet]) -> String {
+pub fn table(style: Style, subnets: &[Subnet]) -> String {
     let header = [
         "SUBNET", "RANGE", "GATEWAY", ">FREE", "+ID", "+NETWORK", "+CREATED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for subnet in subnets {
         table.row([
             subnet.name.as_str().into(),

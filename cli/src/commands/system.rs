@@ -6,16 +6,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nube_client::error::{Context, Error, Result};
 use nube_os::firewall::{Firewall, UPLINK_PREFIX, WIREGUARD_PORT};
 use nube_os::needs;
 use nube_os::problem::{Effect, Problem};
 use nube_os::process::{capture, capture_text, quietly};
+use nube_present::text::escape;
 
-use super::up::layout::{Cell, binary};
+use super::up::layout::{LocalCluster, binary};
 use super::up::preflight;
-use crate::error::{Context, Error, Result};
 use crate::output::progress;
-use crate::output::text::escape;
 
 /// The units read their configuration below this directory.
 pub const HOME: &str = "/var/lib/nube";
@@ -96,7 +96,7 @@ pub fn take_turn() -> Result<File> {
         let hint = format!("install Nube's Debian package; {elsewhere}");
         return Err(Error::failed("the systemd units are not installed").hint(hint));
     }
-    if Cell::read(Path::new(HOME))?.is_some() {
+    if LocalCluster::read(Path::new(HOME))?.is_some() {
         let text = format!("`{HOME}` holds a trial cluster that `cloudctl up` made");
         return Err(Error::failed(text).hint("`cloudctl down --purge` deletes it"));
     }

@@ -3,10 +3,9 @@
 
 use std::io;
 
+use nube_client::error::{Context, Result};
 use rustix::termios::{OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::error::{Context, Result};
 
 /// The settings to come back to; restored when dropped, also by a panic.
 #[derive(Debug)]

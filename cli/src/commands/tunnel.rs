@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::{Client, Link};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     Instance, InstanceStage, TunnelOpen, TunnelRequest, TunnelResponse, tunnel_request,
@@ -16,8 +18,6 @@ use tonic::{Status, Streaming};
 
 use super::App;
 use crate::args::ssh::Tunnel;
-use crate::client::{Client, Link};
-use crate::error::{Context, Error, Exit, Result};
 
 /// Bytes per message: small enough to keep a keystroke's way short, large
 /// enough for a fast copy; the API accepts 256 KiB.
@@ -145,15 +145,15 @@ pub async fn wait_for_ssh(client: &Client, instance: &Instance) -> Result<()> {
 async fn ssh_answers(client: &Client, instance: &Instance) -> Result<bool> {
     // A guest that boots may listen long before it can answer, so its banner is waited for. One
     // that has continued has taken its identity already, and a banner would only delay the login.
-    let knock = instance.stage() == InstanceStage::Continued;
+    let probe = instance.stage() == InstanceStage::Continued;
     let target = TunnelOpen {
         instance: instance.id.clone(),
         port: 22,
         wait_ms: SSH_WAIT_MS,
-        knock,
+        knock: probe,
     };
     let mut tunnel = open(client, target).await?;
-    if knock {
+    if probe {
         return Ok(true);
     }
     let banner = async {

@@ -2,18 +2,18 @@
 
 mod difference;
 
+use nube_client::error::{Error, Result};
+use nube_client::{Changes, News};
+use nube_present::json::{json_line, yaml};
+use nube_present::text::{escape, time};
 use nube_proto::v1::{Change, WatchRequest, WatchResponse};
 
 use super::App;
 use crate::args::Format;
 use crate::args::event::Watch;
-use crate::client::{Changes, News};
-use crate::error::{Error, Result};
-use crate::output::json::{json_line, yaml};
 use crate::output::print;
 use crate::output::progress::warn;
-use crate::output::table::{Look, Tone, paint};
-use crate::output::text::{escape, time};
+use crate::output::table::{Style, Tone, paint};
 use difference::Known;
 
 pub async fn run(app: &App, args: Watch) -> Result<()> {
@@ -57,9 +57,9 @@ fn show(app: &App, known: &mut Known, message: &WatchResponse) -> Result<()> {
         Format::Json => print(&json_line(message)?),
         Format::Yaml => print(&format!("---\n{}", yaml(message)?)),
         _ => {
-            let look = app.output.look();
+            let style = app.output.style();
             let lines = message.changes.iter();
-            let text: String = lines.map(|c| line(look, known, message, c)).collect();
+            let text: String = lines.map(|c| line(style, known, message, c)).collect();
             match text.is_empty() {
                 true => Ok(()),
                 false => print(&text),
@@ -69,7 +69,7 @@ fn show(app: &App, known: &mut Known, message: &WatchResponse) -> Result<()> {
 }
 
 /// Describes a change in one line: revision, time, kind, name, what changed.
-fn line(look: Look, known: &mut Known, message: &WatchResponse, change: &Change) -> String {
+fn line(style: Style, known: &mut Known, message: &WatchResponse, change: &Change) -> String {
     let seen = known.see(change, message.initial);
     let clock = time(message.time_ms);
     let name = match seen.name.is_empty() {
@@ -82,7 +82,7 @@ fn line(look: Look, known: &mut Known, message: &WatchResponse, change: &Change)
         message.revision
     ));
     // The colour only repeats what the words say, because not every terminal shows it.
-    let what = paint(look, &escape(&seen.what), seen.tone);
+    let what = paint(style, &escape(&seen.what), seen.tone);
     format!("{head}  {what}\n")
 }
 
@@ -161,32 +161,32 @@ mod test {
         ]
     }
 
-    fn lines(look: Look) -> String {
+    fn lines(style: Style) -> String {
         let mut known = Known::default();
         let mut text = String::new();
         for message in messages() {
             let all = message.changes.iter();
-            text.extend(all.map(|change| line(look, &mut known, &message, change)));
+            text.extend(all.map(|change| line(style, &mut known, &message, change)));
         }
         text
     }
 
     #[test]
     fn lines_are_golden() {
-        crate::golden::check("watch", &lines(Look::default()));
+        crate::golden::check("watch", &lines(Style::default()));
     }
 
     #[test]
     fn states_are_colored_where_wanted() {
-        let color = Look {
+        let color = Style {
             color: true,
-            ..Look::default()
+            ..Style::default()
         };
         let text = lines(color);
         assert!(
             text.contains("\u{1b}[32m") && text.contains("\u{1b}[31m"),
             "{text:?}"
         );
-        assert!(!text.contains("\u{1b}[2J") && !lines(Look::default()).contains('\u{1b}'));
+        assert!(!text.contains("\u{1b}[2J") && !lines(Style::default()).contains('\u{1b}'));
     }
 }

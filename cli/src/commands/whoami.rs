@@ -1,12 +1,12 @@
 //! `whoami`: who the cloud takes the caller for.
 
+use nube_client::error::Result;
+use nube_present::text::role;
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{AccessRole, WhoAmIRequest, WhoAmIResponse};
 
 use super::App;
-use crate::error::Result;
 use crate::output::table::Fields;
-use crate::output::text::role;
 
 /// `whoami`.
 pub async fn run(app: &App) -> Result<()> {
@@ -36,8 +36,8 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
 }
 
 /// The role, and what it means.
-fn words(given: AccessRole, cell: bool) -> String {
-    let meaning = match (given, cell) {
+fn words(given: AccessRole, cluster: bool) -> String {
+    let meaning = match (given, cluster) {
         (AccessRole::Unspecified, _) => return "no role".to_owned(),
         (AccessRole::Viewer, _) => "reads everything",
         (AccessRole::Member, _) => "reads, creates, changes and deletes",

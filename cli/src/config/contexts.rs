@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use nube_client::error::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::Profile;
 use super::profile::refuse_readable_by_others;
-use crate::error::{Context, Error, Result};
 use crate::files;
 
 /// The context that every machine has: `client.toml` in the cloud's directory.

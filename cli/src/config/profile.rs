@@ -4,10 +4,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use nube_client::error::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Format;
-use crate::error::{Context, Error, Result};
 
 /// Far above any real cell; a longer list is a broken file.
 const ENDPOINTS_MAX: usize = 64;

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-
-use super::text::{amount_mib, escape};
+use nube_present::text::{amount_mib, escape};
 
 /// Without a terminal, a long step prints a line this often.
 const LINE_SECONDS: u64 = 10;

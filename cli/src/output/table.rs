@@ -3,12 +3,11 @@
 //! stays on one line.
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table as Comfy};
-
-use super::text::escape;
+use nube_present::text::escape;
 
 /// How tables are drawn on the current output.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Look {
+pub struct Style {
     /// Show every column, even if the table becomes wider than the terminal.
     pub wide: bool,
     /// Whether standard output is a terminal.
@@ -29,9 +28,9 @@ pub enum Tone {
 /// Colours a text by its meaning, if colours are wanted. The text must be escaped
 /// already.
 #[must_use]
-pub fn paint(look: Look, text: &str, tone: Tone) -> String {
+pub fn paint(style: Style, text: &str, tone: Tone) -> String {
     let code = match tone {
-        _ if !look.color => return text.to_owned(),
+        _ if !style.color => return text.to_owned(),
         Tone::Plain => return text.to_owned(),
         Tone::Good => 32,
         Tone::Busy => 33,
@@ -71,7 +70,7 @@ enum Side {
 
 #[derive(Debug)]
 pub struct Table {
-    look: Look,
+    style: Style,
     columns: Vec<(&'static str, Side, bool)>,
     rows: Vec<Vec<Value>>,
 }
@@ -80,7 +79,7 @@ impl Table {
     /// Takes the header, one word per column. A `>` before a word aligns the column to
     /// the right, for numbers; a `+` shows it only with `-o wide`.
     #[must_use]
-    pub fn new(look: Look, header: &[&'static str]) -> Self {
+    pub fn new(style: Style, header: &[&'static str]) -> Self {
         let column = |word: &&'static str| {
             let wide_only = word.starts_with('+');
             let word = word.trim_start_matches('+');
@@ -92,7 +91,7 @@ impl Table {
             (word.trim_start_matches('>'), side, wide_only)
         };
         Self {
-            look,
+            style,
             columns: header.iter().map(column).collect(),
             rows: Vec::new(),
         }
@@ -122,22 +121,22 @@ impl Table {
     /// The table as text. Each line ends with a newline.
     #[must_use]
     pub fn render(&self) -> String {
-        let shown = |column: &(&str, Side, bool)| self.look.wide || !column.2;
+        let shown = |column: &(&str, Side, bool)| self.style.wide || !column.2;
         let keep: Vec<bool> = self.columns.iter().map(shown).collect();
         let mut table = Comfy::new();
         table.load_style(comfy_table::presets::NOTHING);
-        let fold = self.look.terminal && !self.look.wide;
+        let fold = self.style.terminal && !self.style.wide;
         table.set_content_arrangement(match fold {
             true => ContentArrangement::Dynamic,
             false => ContentArrangement::Disabled,
         });
-        if self.look.color {
+        if self.style.color {
             table.enforce_styling();
         } else {
             table.force_no_tty();
         }
         // `force_no_tty` also hides the width of the terminal, so it is set here.
-        if fold && !self.look.color {
+        if fold && !self.style.color {
             table.set_width(Comfy::new().width().unwrap_or(80));
         }
         let header = self.columns.iter().map(|column| column.0);
@@ -159,7 +158,7 @@ impl Table {
     fn cell(&self, value: &Value) -> Cell {
         let cell = Cell::new(escape(&value.text));
         match value.tone {
-            _ if !self.look.color => cell,
+            _ if !self.style.color => cell,
             Tone::Plain => cell,
             Tone::Good => cell.fg(Color::Green),
             Tone::Busy => cell.fg(Color::Yellow),
@@ -203,8 +202,8 @@ fn pick<T>(keep: &[bool], all: impl Iterator<Item = T>) -> Vec<T> {
 mod test {
     use super::*;
 
-    fn sample(look: Look) -> String {
-        let mut table = Table::new(look, &["NAME", ">PRICE", "STATE", "+ID"]);
+    fn sample(style: Style) -> String {
+        let mut table = Table::new(style, &["NAME", ">PRICE", "STATE", "+ID"]);
         table.row([
             "web".into(),
             "0.0020".into(),
@@ -219,7 +218,7 @@ mod test {
     #[test]
     fn columns_align_and_control_characters_are_escaped() {
         assert_eq!(
-            sample(Look::default()),
+            sample(Style::default()),
             "NAME       PRICE  STATE\n\
              web       0.0020  running\n\
              database    12.5  failed\\u{1b}[0m\n"
@@ -228,13 +227,13 @@ mod test {
 
     #[test]
     fn wide_shows_every_column_and_color_only_where_wanted() {
-        let wide = Look {
+        let wide = Style {
             wide: true,
-            ..Look::default()
+            ..Style::default()
         };
         assert!(sample(wide).contains("i-2"));
         assert!(!sample(wide).contains('\u{1b}'));
-        let color = Look {
+        let color = Style {
             terminal: true,
             color: true,
             wide: true,

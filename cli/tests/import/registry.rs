@@ -34,7 +34,7 @@ pub enum Fault {
 
 /// How it wants to know who asks.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum Access {
     /// Everybody may read, with a token.
     Token,
     /// The same, under the name that OAuth 2.0 uses.
@@ -67,7 +67,7 @@ struct Site {
     files: BTreeMap<String, Vec<u8>>,
     layer: String,
     host: String,
-    door: Door,
+    access: Access,
     fault: Fault,
 }
 
@@ -78,7 +78,7 @@ fn digest_of(bytes: &[u8]) -> String {
 }
 
 /// Serves `team/web:1` on a port of its own.
-pub fn serve(door: Door, fault: Fault) -> Registry {
+pub fn serve(access: Access, fault: Fault) -> Registry {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let host = listener.local_addr().expect("an address").to_string();
     let mut files = BTreeMap::new();
@@ -119,7 +119,7 @@ pub fn serve(door: Door, fault: Fault) -> Registry {
         files,
         layer: layer_digest,
         host: host.clone(),
-        door,
+        access,
         fault,
     };
     std::thread::spawn(move || {
@@ -161,9 +161,9 @@ impl Site {
         drop(seen);
         if let Some(question) = request.path.strip_prefix("/token?") {
             let good = "service=us%20%26%20them&scope=repository%3Ateam%2Fweb%3Apull";
-            let body = match self.door {
-                Door::AccessToken => json!({ "access_token": TOKEN }),
-                Door::BothTokens => json!({ "token": TOKEN, "access_token": TOKEN }),
+            let body = match self.access {
+                Access::AccessToken => json!({ "access_token": TOKEN }),
+                Access::BothTokens => json!({ "token": TOKEN, "access_token": TOKEN }),
                 _ => json!({ "token": TOKEN, "expires_in": 300 }),
             };
             let body = body.to_string();
@@ -172,15 +172,15 @@ impl Site {
                 false => send(&mut to, "400 Bad Request", "", question.as_bytes()),
             };
         }
-        let (is_open, question) = match self.door {
-            Door::Token | Door::AccessToken | Door::BothTokens => (
+        let (is_open, question) = match self.access {
+            Access::Token | Access::AccessToken | Access::BothTokens => (
                 proof == Some(&format!("Bearer {TOKEN}")),
                 format!(
                     "Bearer realm=\"http://{}/token\",service=\"us & them\"",
                     self.host
                 ),
             ),
-            Door::Password => (proof == Some(PROOF), "Basic realm=\"us\"".to_owned()),
+            Access::Password => (proof == Some(PROOF), "Basic realm=\"us\"".to_owned()),
         };
         if !is_open {
             let question = format!("WWW-Authenticate: {question}\r\n");

@@ -3,13 +3,13 @@
 //! that does not follow from its own runs and the price book gets an error instead of
 //! an explanation.
 
-use nube_types::{Nanos, TimestampMs};
+use std::fmt;
 
-use crate::interval::UsageInterval;
-use crate::line::{LineId, LinePart, RatedLine};
+use nube_types::{Mib, Nanos, TimestampMs};
+
+use crate::line::{LineId, LinePart, RatedLine, TrafficRow};
 use crate::price::PriceBook;
-use crate::rate::rate;
-use crate::round::{Rounded, Unit, price_of};
+use crate::round::{Rounded, Unit};
 
 /// One step from usage to amount, in reading order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub enum Step {
         /// What that counts.
         unit: Unit,
     },
+    /// Bytes that hosts reported.
+    Traffic(TrafficRow),
     /// The price version that was in force.
     Price {
         version: u32,
@@ -61,6 +63,66 @@ pub enum Step {
     Unpriced,
     /// Quantity × price, with the exact remainder.
     Round(Rounded),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&match self {
+            Self::Run {
+                run,
+                seconds,
+                start_index,
+                end_index,
+                size,
+                ..
+            } => {
+                let end = end_index.map_or("still open".to_owned(), |i| format!("closed by {i}"));
+                let what = match size {
+                    1 => "use".to_owned(),
+                    _ => Mib(*size).to_string(),
+                };
+                format!(
+                    "run {run}: {seconds} s of {what}; opened by log entry {start_index}, {end}"
+                )
+            }
+            Self::Minimum {
+                run,
+                minimum_seconds,
+                added,
+            } => {
+                format!(
+                    "run {run}: shorter than the minimum of {minimum_seconds} s, so {added} s more"
+                )
+            }
+            Self::Charged {
+                seconds,
+                minimum_seconds_added,
+                quantity,
+                unit,
+            } => match unit {
+                Unit::MibSecond => format!("charged: seconds × MiB = {quantity}"),
+                Unit::Second | Unit::Byte => {
+                    format!("charged: {seconds} s + {minimum_seconds_added} s = {quantity} s")
+                }
+            },
+            Self::Price {
+                version,
+                nanos_per_hour,
+                unit,
+                ..
+            } => {
+                let price = Nanos(i64::try_from(*nanos_per_hour).unwrap_or(i64::MAX));
+                let per = unit.priced_per();
+                format!("price version {version}: {price} per {per}")
+            }
+            Self::Traffic(row) => format!(
+                "{} bytes to the internet and {} from it, as reported by log entries {} to {}",
+                row.bytes_out, row.bytes_in, row.first_index, row.last_index
+            ),
+            Self::Unpriced => "the price book has no price for it: nothing is charged".to_owned(),
+            Self::Round(rounded) => rounded.to_string(),
+        })
+    }
 }
 
 /// The way from the use to the amount of one line.
@@ -105,10 +167,12 @@ pub enum ExplainError {
 /// Walks back from a line to what it was made of, and checks every step.
 pub fn explain(line: &RatedLine, book: &PriceBook) -> Result<Explanation, ExplainError> {
     let mut steps = run_steps(line, book);
-    steps.push(charged_step(line)?);
+    steps.push(match &line.traffic {
+        Some(row) => Step::Traffic(row.clone()),
+        None => charged_step(line)?,
+    });
     steps.push(price_step(line, book)?);
-    let unit = line.subject.unit();
-    let rounded = price_of(line.quantity, line.price_nanos_per_hour, unit);
+    let rounded = line.rounded();
     if rounded.amount != line.amount {
         return Err(ExplainError::AmountDiffers {
             line: line.id(),
@@ -122,22 +186,6 @@ pub fn explain(line: &RatedLine, book: &PriceBook) -> Result<Explanation, Explai
         steps,
         amount: rounded.amount,
     })
-}
-
-/// Rates the one line that an id names; `None` when the ledger has no such usage.
-/// Intervals of other instances may be passed in and are ignored.
-#[must_use]
-pub fn find_line<'a>(
-    id: &LineId,
-    intervals: impl IntoIterator<Item = &'a UsageInterval>,
-    book: &PriceBook,
-    as_of: TimestampMs,
-) -> Option<RatedLine> {
-    let own = intervals
-        .into_iter()
-        .filter(|interval| interval.subject == id.subject);
-    let lines = rate(own, book, as_of, id.day.start()..id.day.end());
-    lines.into_iter().find(|line| line.id() == *id)
 }
 
 fn run_steps(line: &RatedLine, book: &PriceBook) -> Vec<Step> {
@@ -187,25 +235,25 @@ fn charged_step(line: &RatedLine) -> Result<Step, ExplainError> {
         seconds,
         minimum_seconds_added: added,
         quantity,
-        unit: line.subject.unit(),
+        unit: line.unit(),
     })
 }
 
 fn price_step(line: &RatedLine, book: &PriceBook) -> Result<Step, ExplainError> {
-    if !line.is_priced() && line.price_nanos_per_hour == 0 {
+    if !line.is_priced() && line.price_nanos == 0 {
         return Ok(Step::Unpriced);
     }
     let version = book.version(line.price_version);
     version
-        .filter(|version| version.entries.get(&line.resource) == Some(&line.price_nanos_per_hour))
+        .filter(|version| version.entries.get(&line.resource) == Some(&line.price_nanos))
         .map(|version| Step::Price {
             version: version.version,
             effective_from: version.effective_from,
-            nanos_per_hour: line.price_nanos_per_hour,
-            unit: line.subject.unit(),
+            nanos_per_hour: line.price_nanos,
+            unit: line.unit(),
         })
         .ok_or_else(|| ExplainError::PriceDiffers {
             line: line.id(),
-            line_price: line.price_nanos_per_hour,
+            line_price: line.price_nanos,
         })
 }

@@ -6,40 +6,33 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::subject::Subject;
-use minicbor::{Decode, Encode};
-use nube_types::{Nanos, ProjectId, TimestampMs};
+use nube_types::{InstanceId, Nanos, ProjectId, TimestampMs};
 
 use crate::day::UtcDay;
+use crate::round::{Rounded, Unit, price_of};
+use crate::subject::Subject;
 
 /// The version number of a line that the price book has no price for. Its amount is
 /// zero, and it is shown, so that a missing price is noticed.
 pub const UNPRICED: u32 = 0;
 
 /// What one run contributed to a line.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinePart {
     /// Number of the run (see `UsageInterval::run`).
-    #[n(0)]
     pub run: u32,
     /// First second of this part.
-    #[n(1)]
     pub from: TimestampMs,
     /// First second after this part.
-    #[n(2)]
     pub to: TimestampMs,
     /// Log index that opened the run.
-    #[n(3)]
     pub start_index: u64,
     /// Log index that closed the run; `None` if it was open at the time of the rating.
-    #[n(4)]
     pub end_index: Option<u64>,
     /// Seconds charged in addition to the use, because the whole run was shorter than
     /// the minimum charge. Only the part that holds the start of the run has them.
-    #[n(5)]
     pub minimum_seconds_added: u64,
     /// See `UsageInterval::size`.
-    #[n(6)]
     pub size: u64,
 }
 
@@ -59,44 +52,68 @@ impl LinePart {
 }
 
 /// One row of a bill: a subject, a resource, a UTC day, a price version.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RatedLine {
     /// The project that pays.
-    #[n(0)]
     pub project: ProjectId,
     /// What ran, or was held.
-    #[n(1)]
     pub subject: Subject,
     /// What is priced: the instance type's name, `address`, `image`…
-    #[n(2)]
     pub resource: String,
-    #[n(3)]
     pub day: UtcDay,
     /// Number of the price version, or `UNPRICED`.
-    #[n(4)]
     pub price_version: u32,
-    /// That version's price: nano-units per hour, of storage per GiB and hour.
-    #[n(5)]
-    pub price_nanos_per_hour: u64,
+    /// That version's price in nano-units; see `Unit::priced_per`.
+    pub price_nanos: u64,
     /// Seconds of use.
-    #[n(6)]
     pub seconds: u64,
     /// Seconds charged in addition to the use, because runs that began on this day were
     /// shorter than the minimum charge.
-    #[n(7)]
     pub minimum_seconds_added: u64,
     /// `quantity × price`, rounded once.
-    #[n(8)]
     pub amount: Nanos,
     /// The runs that the line is made of, ordered by run and time.
-    #[n(9)]
     pub parts: Vec<LinePart>,
-    /// What is charged: seconds, or seconds × MiB of storage. See `Subject::unit`.
-    #[n(10)]
+    /// What is charged, in the line's unit.
     pub quantity: u64,
+    /// Present on lines of traffic, which have no runs.
+    pub traffic: Option<TrafficRow>,
+}
+
+/// What one instance sent and received on one day under one price version. The ledger adds each
+/// report to its row when it is committed, so rating never splits a row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrafficRow {
+    pub instance: InstanceId,
+    pub project: ProjectId,
+    /// The UTC day on which the reports were committed.
+    pub day: UtcDay,
+    /// Number of the price version in force then, or `UNPRICED`.
+    pub price_version: u32,
+    /// To the internet; charged.
+    pub bytes_out: u64,
+    /// From the internet; free.
+    pub bytes_in: u64,
+    /// Log indexes of the first and last report that this row counts.
+    pub first_index: u64,
+    pub last_index: u64,
 }
 
 impl RatedLine {
+    #[must_use]
+    pub fn unit(&self) -> Unit {
+        match self.traffic {
+            Some(_) => Unit::Byte,
+            None => self.subject.unit(),
+        }
+    }
+
+    /// Quantity × price, with the exact remainder.
+    #[must_use]
+    pub fn rounded(&self) -> Rounded {
+        price_of(self.quantity, self.price_nanos, self.unit())
+    }
+
     /// The stable name of this line.
     #[must_use]
     pub fn id(&self) -> LineId {

@@ -15,14 +15,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::subject::Subject;
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
 use crate::day::UtcDay;
 use crate::interval::UsageInterval;
-use crate::line::{LinePart, RatedLine, UNPRICED};
+use crate::line::{LinePart, RatedLine, TrafficRow, UNPRICED};
 use crate::price::PriceBook;
-use crate::round::{Unit, price_of};
+use crate::round::Unit;
+use crate::subject::{INTERNET_OUT, Subject};
 
 /// Pieces of usage with equal keys belong to the same line. The order of the fields is
 /// the order of a bill.
@@ -56,6 +56,35 @@ pub fn rate<'a>(
         }
     }
     lines.into_values().map(finish).collect()
+}
+
+/// Rates the rows whose days start within `range`, and keeps their order.
+#[must_use]
+pub fn rate_traffic(
+    rows: impl IntoIterator<Item = TrafficRow>,
+    book: &PriceBook,
+    range: Range<TimestampMs>,
+) -> Vec<RatedLine> {
+    let line = |row: TrafficRow| {
+        let version = book.version(row.price_version);
+        let price = version.and_then(|version| version.entries.get(INTERNET_OUT));
+        let key = Key {
+            project: row.project,
+            subject: row.instance.into(),
+            day: row.day,
+            resource: INTERNET_OUT.to_owned(),
+            price_version: price.map_or(UNPRICED, |_| row.price_version),
+        };
+        finish(RatedLine {
+            quantity: row.bytes_out,
+            traffic: Some(row),
+            ..empty_line(&key, price.copied().unwrap_or_default())
+        })
+    };
+    let rows = rows.into_iter();
+    rows.filter(|row| range.contains(&row.day.start()))
+        .map(line)
+        .collect()
 }
 
 fn add_interval(
@@ -139,27 +168,27 @@ fn add_piece(
     line.parts.push(part);
 }
 
-fn empty_line(key: &Key, price_nanos_per_hour: u64) -> RatedLine {
+fn empty_line(key: &Key, price_nanos: u64) -> RatedLine {
     RatedLine {
         project: key.project,
         subject: key.subject,
         resource: key.resource.clone(),
         day: key.day,
         price_version: key.price_version,
-        price_nanos_per_hour,
+        price_nanos,
         seconds: 0,
         minimum_seconds_added: 0,
         amount: Nanos(0),
         parts: Vec::new(),
         quantity: 0,
+        traffic: None,
     }
 }
 
 fn finish(mut line: RatedLine) -> RatedLine {
     line.parts
         .sort_by_key(|part| (part.run, part.from, part.start_index));
-    let unit = line.subject.unit();
-    line.amount = price_of(line.quantity, line.price_nanos_per_hour, unit).amount;
+    line.amount = line.rounded().amount;
     line
 }
 

@@ -38,7 +38,7 @@ impl Unit {
         match self {
             Self::Second => "hour",
             Self::MibSecond => "GiB and hour",
-            Self::Byte => "GiB",
+            Self::Byte => "GiB out",
         }
     }
 }

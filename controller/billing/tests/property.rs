@@ -57,8 +57,8 @@ fn books() -> impl Strategy<Value = PriceBook> {
 fn ledgers() -> impl Strategy<Value = Vec<UsageInterval>> {
     let pieces = prop::collection::vec((0..150_000u64, 0..150_000u64, any::<bool>()), 0..8);
     (pieces.clone(), pieces, any::<bool>()).prop_map(|(first, second, open)| {
-        let mut ledger = story(1, &first);
-        ledger.extend(story(2, &second));
+        let mut ledger = scenario(1, &first);
+        ledger.extend(scenario(2, &second));
         if open && let Some(last) = ledger.last_mut() {
             (last.end, last.end_index, last.end_reason) = (None, None, None);
         }
@@ -66,7 +66,7 @@ fn ledgers() -> impl Strategy<Value = Vec<UsageInterval>> {
     })
 }
 
-fn story(subject: u64, pieces: &[(u64, u64, bool)]) -> Vec<UsageInterval> {
+fn scenario(subject: u64, pieces: &[(u64, u64, bool)]) -> Vec<UsageInterval> {
     let mut now = MIDNIGHT_MS - SPAN_MS;
     let mut runs = Vec::new();
     for ((pause, length, large), ordinal) in pieces.iter().zip(1..) {
@@ -134,7 +134,7 @@ proptest! {
         for line in &lines {
             prop_assert!(nube_billing::explain(line, &book).is_ok());
             // The amount is the nearest one: it is off by half a nano-unit at most.
-            let exact = i128::from(line.charged_seconds()) * i128::from(line.price_nanos_per_hour);
+            let exact = i128::from(line.charged_seconds()) * i128::from(line.price_nanos);
             prop_assert!((i128::from(line.amount.0) * 3_600 - exact).abs() <= 1_800);
         }
     }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use nube_billing::{
-    EndReason, ExplainError, LineId, PriceBook, PriceVersion, RatedLine, Rounding, Step, Unit,
-    UsageInterval, explain, find_line, rate, total, totals_by_subject,
+    EndReason, ExplainError, PriceBook, PriceVersion, RatedLine, Rounding, Step, Unit,
+    UsageInterval, explain, rate, total, totals_by_subject,
 };
 use nube_types::{ImageId, InstanceId, Nanos, ProjectId, TimestampMs};
 
@@ -49,10 +49,8 @@ fn rate_all(runs: &[UsageInterval], book: &PriceBook, as_of: u64) -> Vec<RatedLi
             (line.amount, &line.id())
         );
         assert_eq!(line.id().to_string().parse(), Ok(line.id()));
-        assert_eq!(
-            find_line(&line.id(), runs, book, at(as_of)).as_ref(),
-            Some(line)
-        );
+        let day = rate(runs, book, at(as_of), line.day.start()..line.day.end());
+        assert!(day.contains(line), "its day alone gives the same line");
     }
     lines
 }
@@ -323,7 +321,7 @@ fn a_line_that_does_not_add_up_is_not_explained() {
         ExplainError::SecondsDiffer { .. }
     ));
     assert!(matches!(
-        broken(|l| l.price_nanos_per_hour += 1),
+        broken(|l| l.price_nanos += 1),
         ExplainError::PriceDiffers { .. }
     ));
     assert!(matches!(
@@ -334,16 +332,4 @@ fn a_line_that_does_not_add_up_is_not_explained() {
         broken(|l| l.price_version = 0),
         ExplainError::PriceDiffers { .. }
     ));
-}
-
-#[test]
-fn an_id_of_no_line_finds_nothing() {
-    let runs = [run(1, MIDNIGHT, Some(MIDNIGHT + 90))];
-    let id: LineId = "i-0000000000c0ffee/2026-11-23/n1.micro/v1"
-        .parse()
-        .expect("well-formed");
-    assert_eq!(
-        find_line(&id, &runs, &book(&[(0, 1)]), at(MIDNIGHT * 2)),
-        None
-    );
 }

@@ -385,5 +385,4 @@ impl<S: StateMachine> Driver<S> {
 }
 
 #[cfg(test)]
-#[path = "driver/test.rs"]
 mod test;

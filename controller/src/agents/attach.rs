@@ -17,8 +17,8 @@ use nube_types::{NodeId, ProjectId, Share, Shares};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
-use crate::api::status;
 use crate::metrics::{Held, events};
+use crate::wire::status;
 
 /// An agent gets this long on top of what the client wants to wait.
 pub const GRACE: Duration = Duration::from_secs(10);

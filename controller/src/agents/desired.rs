@@ -5,8 +5,9 @@ use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, Port};
 use nube_state::{DesiredState, Eviction, Instance, Snapshot, State};
 use nube_types::{NodeId, net};
 
-use crate::api::convert;
-use crate::secret::{self, Secret};
+use crate::auth::secret;
+use crate::auth::secret::Secret;
+use crate::wire::convert;
 
 /// Of guests' interfaces, in bytes. Between hosts, WireGuard needs 80 of the usual 1500
 /// and VXLAN 50. Larger: packets between hosts travel in two pieces each.

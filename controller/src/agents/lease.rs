@@ -5,7 +5,7 @@
 //! waits longer than that, from its last grant on and from the moment it became
 //! ready to lead. Two rules make the wait enough:
 //! - a grant needs proof that this member still led *after* the heartbeat had
-//!   arrived (see `Talk`), so no lease of an older leader begins after a newer one
+//!   arrived (see `AgentSession`), so no lease of an older leader begins after a newer one
 //!   became ready;
 //! - from the decision to fence a host on, it gets no grant until the fence is
 //!   committed or refused, and none for an older fence ever after.
@@ -207,7 +207,7 @@ mod test {
     }
 
     #[test]
-    fn a_lost_leadership_forgets_fences_and_begins_to_wait_anew() {
+    fn a_lost_leadership_forgets_fences_and_begins_to_wait_again() {
         let mut leases = leading(0);
         assert_eq!(leases.begin_fence(NODE, 3, 0, LEASE_WAIT_MS), Some(1));
         assert!(leases.grant(NODE, 5, 0, LEASE_WAIT_MS).is_some());

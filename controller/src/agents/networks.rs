@@ -17,7 +17,7 @@ use nube_state::{
 use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
 
 use super::desired::MTU;
-use crate::api::convert;
+use crate::wire::convert;
 
 /// Everything that this node must know.
 #[must_use]

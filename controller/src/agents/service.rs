@@ -17,14 +17,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::session::Session;
 use super::{SESSION_QUEUE, desired};
-use crate::api::field;
-use crate::api::image::blob_status;
-use crate::cell::SharedCell;
-use crate::copies;
-use crate::identity;
+use crate::auth::identity;
+use crate::context::SharedContext;
+use crate::images::replication;
+use crate::wire::field;
+use crate::wire::status::blob_status;
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -61,7 +61,7 @@ impl AgentService for Service {
         let (down, said) = mpsc::channel(SESSION_QUEUE);
         let (streams, asked) = mpsc::channel(SESSION_QUEUE);
         let session = Session {
-            cell: Arc::clone(&self.0),
+            context: Arc::clone(&self.0),
             node,
             installation,
             down,
@@ -103,7 +103,7 @@ impl AgentService for Service {
                 return Err(absent());
             }
         }
-        let bytes = copies::read(&self.0, &sha256, message.offset_bytes).await;
+        let bytes = replication::read(&self.0, &sha256, message.offset_bytes).await;
         // Its text reaches the instance's owner.
         let bytes = bytes.map_err(|error| blob_status("image", &error))?;
         let chunks = bytes.map(|chunk| chunk.map(|data| BlobChunk { data }));

@@ -1,4 +1,4 @@
-//! One agent's session on its stream: carries out what [`Talk`] decides.
+//! One agent's session on its stream: carries out what [`AgentSession`] decides.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -12,15 +12,15 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use super::Down;
+use super::protocol::{AgentSession, ControllerView, Input, Output, Proposed};
 use super::service::check_current;
-use super::talk::{Input, Output, Proposed, Sight, Talk};
-use crate::cell::SharedCell;
+use crate::context::SharedContext;
 use crate::metrics;
 
 /// One session, from its first message to its end.
 pub struct Session {
     /// The controller.
-    pub cell: SharedCell,
+    pub context: SharedContext,
     /// From the agent's certificate.
     pub node: NodeId,
     /// From the same.
@@ -43,7 +43,7 @@ struct UnderWay {
 
 /// What wakes a session.
 enum Event {
-    Look,
+    LeaderView,
     Said(Box<AgentMessage>),
     Proposed(Proposed),
     Confirmed(bool),
@@ -61,16 +61,20 @@ async fn ended<T>(work: &mut Work<T>) -> T {
 }
 
 fn or_over(goes_on: bool) -> Event {
-    if goes_on { Event::Look } else { Event::Over }
+    if goes_on {
+        Event::LeaderView
+    } else {
+        Event::Over
+    }
 }
 
 impl Session {
     /// Runs until either side ends.
     pub async fn run(self, mut up: Streaming<AgentMessage>) {
-        let number = self.cell.agents.enter(self.node, self.streams.clone());
+        let number = self.context.agents.enter(self.node, self.streams.clone());
         tracing::info!(node = %self.node, "agent connected");
         let ended = self.serve(&mut up, number).await;
-        self.cell.agents.leave(self.node, number);
+        self.context.agents.leave(self.node, number);
         match ended {
             Ok(()) => tracing::info!(node = %self.node, "agent disconnected"),
             Err(status) => {
@@ -82,22 +86,23 @@ impl Session {
     }
 
     async fn serve(&self, up: &mut Streaming<AgentMessage>, number: u64) -> Result<(), Status> {
-        let cell = &self.cell;
-        let mut views = cell.views.clone();
-        let mut raft = cell.raft.watch_status();
-        let mut talk = Talk::new(self.node, cell.config.id, cell.secret.clone());
+        let context = &self.context;
+        let mut views = context.views.clone();
+        let mut raft = context.raft.watch_status();
+        let mut agent_session =
+            AgentSession::new(self.node, context.config.id, context.secret.clone());
         let mut under_way = UnderWay::default();
-        let mut event = Event::Look;
+        let mut event = Event::LeaderView;
         loop {
-            check_current(&cell.views.now(), self.node, self.installation)?;
+            check_current(&context.views.now(), self.node, self.installation)?;
             if let Event::Said(said) = &event
                 && let Some(nube_proto::agent::v1::agent_message::Message::Hello(hello)) =
                     &said.message
             {
                 let health = super::facts::health_of_host(hello);
-                cell.agents.set_health(self.node, number, health);
+                context.agents.set_health(self.node, number, health);
             }
-            let Some(outputs) = self.handle(&mut talk, event) else {
+            let Some(outputs) = self.handle(&mut agent_session, event) else {
                 return Ok(());
             };
             for output in outputs {
@@ -114,25 +119,27 @@ impl Session {
         }
     }
 
-    fn handle(&self, talk: &mut Talk, event: Event) -> Option<Vec<Output>> {
-        let cell = &self.cell;
-        let (status, state) = (cell.raft.status(), cell.views.now());
-        let sight = Sight {
+    fn handle(&self, agent_session: &mut AgentSession, event: Event) -> Option<Vec<Output>> {
+        let context = &self.context;
+        let (status, state) = (context.raft.status(), context.views.now());
+        let controller_view = ControllerView {
             state: &state,
             leader_ready: status.leader_ready,
             term: status.term,
         };
         Some(match event {
-            Event::Look => talk.handle(sight, Input::Look),
-            Event::Said(message) => talk.handle(sight, Input::Up(message)),
-            Event::Proposed(proposed) => talk.handle(sight, Input::Proposed(proposed)),
-            Event::Confirmed(confirmed) => cell.agents.leases(|leases, now_ms| {
+            Event::LeaderView => agent_session.handle(controller_view, Input::LeaderView),
+            Event::Said(message) => agent_session.handle(controller_view, Input::Up(message)),
+            Event::Proposed(proposed) => {
+                agent_session.handle(controller_view, Input::Proposed(proposed))
+            }
+            Event::Confirmed(confirmed) => context.agents.leases(|leases, now_ms| {
                 let confirmed = Input::Confirmed {
                     confirmed,
                     leases,
                     now_ms,
                 };
-                talk.handle(sight, confirmed)
+                agent_session.handle(controller_view, confirmed)
             }),
             Event::Over => return None,
         })
@@ -146,14 +153,14 @@ impl Session {
                 }
                 self.send(message)?;
             }
-            Output::Heard { is_known } => self.cell.agents.heard(self.node, number, is_known),
+            Output::Heard { is_known } => self.context.agents.heard(self.node, number, is_known),
             Output::Propose(command) => {
-                let proposal = propose(Arc::clone(&self.cell), self.node, *command);
+                let proposal = propose(Arc::clone(&self.context), self.node, *command);
                 under_way.proposal = Some(Box::pin(proposal));
             }
             Output::Confirm => {
                 // Consensus gathers the reads of all sessions into few rounds.
-                let raft = self.cell.raft.clone();
+                let raft = self.context.raft.clone();
                 let confirmation = async move { raft.read_index().await.is_ok() };
                 under_way.confirmation = Some(Box::pin(confirmation));
             }
@@ -173,15 +180,15 @@ impl Session {
     }
 }
 
-async fn propose(cell: SharedCell, node: NodeId, command: Command) -> Proposed {
+async fn propose(context: SharedContext, node: NodeId, command: Command) -> Proposed {
     let envelope = Envelope {
         source: None,
         request: None,
-        at: cell.clock.now(),
+        at: context.clock.now(),
         actor: format!("agent/{node}"),
         command,
     };
-    match cell.proposer.append(envelope).await {
+    match context.proposer.append(envelope).await {
         Ok(committed) => Proposed::Applied(committed.outcome),
         Err(error) => {
             tracing::debug!(%node, "not committed: {error}");

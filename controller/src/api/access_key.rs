@@ -9,12 +9,14 @@ use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
-use super::{convert, page, principal, resolve, status};
-use crate::authorise::{self, Caller, KeyRights, Permit, TOKEN_PREFIX};
-use crate::cell::SharedCell;
+use super::{principal, resolve};
+use crate::auth;
+use crate::auth::{Caller, KeyPermissions, Permit, TOKEN_PREFIX};
+use crate::context::SharedContext;
+use crate::wire::{convert, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
     match seconds {
@@ -56,7 +58,7 @@ fn may_make(
         "" => None,
         text => Some(resolve::project_of(state, caller, text)?.id),
     };
-    let permit = KeyRights::of(caller).makes(principal, project, role)?;
+    let permit = KeyPermissions::of(caller).makes(principal, project, role)?;
     let maker = caller.access_key.and_then(|id| state.access_keys.get(&id));
     let end = maker.and_then(|key| key.expires_at);
     if let (Some(end), Some(ttl_ms)) = (end, ttl_ms)
@@ -79,7 +81,7 @@ fn may_make(
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Option<&'a AccessKey> {
     let id = reference.parse::<AccessKeyId>().ok()?;
     let key = state.access_keys.get(&id)?;
-    KeyRights::of(caller).sees(key).then_some(key)
+    KeyPermissions::of(caller).sees(key).then_some(key)
 }
 
 #[tonic::async_trait]
@@ -99,7 +101,7 @@ impl AccessKeyService for Service {
                 principal: asked.principal,
                 project: asked.project,
                 role: asked.role,
-                secret_hash: authorise::hash(&secret(id)),
+                secret_hash: auth::hash(&secret(id)),
                 ttl_ms: asked.ttl_ms,
                 made_with: permit.access_key,
             }))
@@ -123,10 +125,10 @@ impl AccessKeyService for Service {
         &self,
         request: Request<v1::ListAccessKeysRequest>,
     ) -> Result<Response<v1::ListAccessKeysResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let rights = KeyRights::of(&caller);
-        let keys = state.access_keys.iter().filter(|key| rights.sees(key));
+        let permissions = KeyPermissions::of(&caller);
+        let keys = state.access_keys.iter().filter(|key| permissions.sees(key));
         let (page, next_page_token) =
             page::cut(keys, |key| key.id, message.page_size, &message.page_token)?;
         let access_keys = page.into_iter().map(|key| convert::access_key(&state, key));
@@ -146,11 +148,12 @@ impl AccessKeyService for Service {
         if reference.is_empty() {
             return Err(status::invalid("access_key", "required: an id"));
         }
-        let may_end = |state: &State| KeyRights::of(&caller).ends(find(state, &caller, reference));
+        let may_end =
+            |state: &State| KeyPermissions::of(&caller).ends(find(state, &caller, reference));
         let permit = mutate::look(&self.0, may_end).await?;
         let delete = |state: &State| {
             // Here as well: a key that was not known above may be by now.
-            KeyRights::of(&caller).ends(find(state, &caller, reference))?;
+            KeyPermissions::of(&caller).ends(find(state, &caller, reference))?;
             let key = find(state, &caller, reference);
             let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, reference))?;
             Ok(Command::DeleteAccessKey(key.id))
@@ -180,7 +183,7 @@ impl AccessKeyService for Service {
         &self,
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
-        let (caller, _) = authorise::take(request)?;
+        let (caller, _) = auth::take(request)?;
         let state = self.0.read().await?;
         let project = state.projects.get(&caller.project);
         let number = |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());

@@ -9,12 +9,13 @@ use nube_types::net::Ipv4Prefix;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 const FIELD: &str = "address";
 
@@ -63,7 +64,7 @@ impl AddressService for Service {
         &self,
         request: Request<v1::GetAddressRequest>,
     ) -> Result<Response<v1::Address>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let held = resolve::address(&state, caller.project, FIELD, &message.address)?;
         Ok(Response::new(convert::address(&state, held)))
@@ -73,7 +74,7 @@ impl AddressService for Service {
         &self,
         request: Request<v1::ListAddressesRequest>,
     ) -> Result<Response<v1::ListAddressesResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let held = address::of_project(&state, caller.project);
         let (page, next_page_token) =

@@ -7,9 +7,9 @@ use nube_types::limits::CHUNK_BYTES;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
-use super::status;
-use crate::backup;
-use crate::cell::Cell;
+use crate::context::Context;
+use crate::setup::backup;
+use crate::wire::status;
 
 /// Each holds the whole state's bytes until its client has read them.
 static UNDER_WAY: Semaphore = Semaphore::const_new(2);
@@ -18,12 +18,15 @@ static UNDER_WAY: Semaphore = Semaphore::const_new(2);
 pub type Chunks = futures::stream::BoxStream<'static, Result<BackupChunk, Status>>;
 
 /// Takes a view that holds everything acknowledged before the call.
-pub async fn stream(cell: &Cell) -> Result<Chunks, Status> {
+pub async fn stream(context: &Context) -> Result<Chunks, Status> {
     let permit = UNDER_WAY
         .try_acquire()
         .map_err(|_| Status::unavailable("other backups are being taken here"))?;
-    let state = cell.read().await?;
-    let (cluster_id, term) = (cell.config.cluster_id.clone(), cell.raft.status().term);
+    let state = context.read().await?;
+    let (cluster_id, term) = (
+        context.config.cluster_id.clone(),
+        context.raft.status().term,
+    );
     let taken = tokio::task::spawn_blocking(move || backup::take(&state, &cluster_id, term)).await;
     let (header, data) = taken.map_err(|error| status::fault("taking a backup", &error))?;
     Ok(chunks(header, data.into(), permit))

@@ -1,25 +1,24 @@
 //! The bill: rated lines, how each came about, and the proof that they follow
 //! from the committed history.
 
-use nube_billing::explain::Step;
-use nube_billing::{INTERNET_OUT, LineId, RatedLine, Subject, Unit, UsageInterval, UtcDay};
+use nube_billing::{LineId, RatedLine, Subject, Unit, UsageInterval, UtcDay};
 use nube_proto::v1;
 use nube_proto::v1::billing_service_server::BillingService;
 use nube_state::{self as state, State};
-use nube_types::{InstanceId, Mib, Nanos, ProjectId, TimestampMs};
+use nube_types::{InstanceId, ProjectId, TimestampMs};
 use tonic::{Request, Response, Status};
 
-use super::{convert, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, page, status};
 
-pub mod proof;
 mod traffic;
 
-use proof::Proof;
+use crate::replica::replay::Proof;
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// Findings listed in one answer; one is as bad as a thousand.
 const FINDINGS_MAX: usize = 100;
@@ -41,6 +40,31 @@ fn name(state: &State, subject: Subject) -> String {
     name.map(ToString::to_string).unwrap_or_default()
 }
 
+/// The lines of a project's time, storage and traffic, ordered by id.
+fn rated(
+    state: &State,
+    project: ProjectId,
+    is_wanted: impl Fn(Subject) -> bool,
+    range: std::ops::Range<TimestampMs>,
+) -> Vec<RatedLine> {
+    let intervals = state
+        .usage
+        .iter()
+        .filter(|row| row.project == project && is_wanted(row.subject));
+    let traffic = state
+        .traffic_usage
+        .iter()
+        .filter(|row| row.project == project && is_wanted(row.instance.into()));
+    let mut lines = nube_billing::rate(intervals, &state.prices, state.time, range.clone());
+    lines.extend(nube_billing::rate_traffic(
+        traffic.map(traffic::row),
+        &state.prices,
+        range,
+    ));
+    lines.sort_by_cached_key(|line| line.id().to_string());
+    lines
+}
+
 fn line(state: &State, line: &RatedLine) -> v1::BillLine {
     let subject = line.subject;
     let resource_name = name(state, subject);
@@ -48,7 +72,11 @@ fn line(state: &State, line: &RatedLine) -> v1::BillLine {
         Some(id) => (id.to_string(), resource_name.clone()),
         None => Default::default(),
     };
-    let is_storage = subject.unit() == Unit::MibSecond;
+    let is_storage = line.unit() == Unit::MibSecond;
+    let (price_nanos_per_hour, price_nanos_per_gib, bytes_out, bytes_in) = match &line.traffic {
+        Some(row) => (0, nanos(line.price_nanos), row.bytes_out, row.bytes_in),
+        None => (nanos(line.price_nanos), 0, 0, 0),
+    };
     let ran = state.instance_types.get(&line.resource);
     v1::BillLine {
         id: line.id().to_string(),
@@ -57,7 +85,10 @@ fn line(state: &State, line: &RatedLine) -> v1::BillLine {
         resource: line.resource.clone(),
         day: line.day.to_string(),
         price_version: line.price_version,
-        price_nanos_per_hour: nanos(line.price_nanos_per_hour),
+        price_nanos_per_hour,
+        price_nanos_per_gib,
+        bytes_out,
+        bytes_in,
         seconds: line.seconds,
         minimum_seconds: line.minimum_seconds_added,
         amount_nanos: line.amount.0,
@@ -68,7 +99,6 @@ fn line(state: &State, line: &RatedLine) -> v1::BillLine {
         kind: ran
             .map_or(v1::InstanceKind::Unspecified, convert::kind_of_type)
             .into(),
-        ..v1::BillLine::default()
     }
 }
 
@@ -138,81 +168,24 @@ fn range(
     Ok(first.start()..last.end())
 }
 
-fn sentence(step: &Step) -> String {
-    match step {
-        Step::Run {
-            run,
-            seconds,
-            start_index,
-            end_index,
-            size,
-            ..
-        } => {
-            let end = end_index.map_or("still open".to_owned(), |i| format!("closed by {i}"));
-            let what = match size {
-                1 => "use".to_owned(),
-                _ => Mib(*size).to_string(),
-            };
-            format!("run {run}: {seconds} s of {what}; opened by log entry {start_index}, {end}")
-        }
-        Step::Minimum {
-            run,
-            minimum_seconds,
-            added,
-        } => {
-            format!("run {run}: shorter than the minimum of {minimum_seconds} s, so {added} s more")
-        }
-        Step::Charged {
-            seconds,
-            minimum_seconds_added,
-            quantity,
-            unit,
-        } => match unit {
-            Unit::MibSecond => format!("charged: seconds × MiB = {quantity}"),
-            Unit::Second | Unit::Byte => {
-                format!("charged: {seconds} s + {minimum_seconds_added} s = {quantity} s")
-            }
-        },
-        Step::Price {
-            version,
-            nanos_per_hour,
-            unit,
-            ..
-        } => {
-            let price = Nanos(nanos(*nanos_per_hour));
-            let per = unit.priced_per();
-            format!("price version {version}: {price} per {per}")
-        }
-        Step::Unpriced => "the price book has no price for it: nothing is charged".to_owned(),
-        Step::Round(rounded) => rounded.to_string(),
-    }
-}
-
 #[tonic::async_trait]
 impl BillingService for Service {
     async fn get_bill(
         &self,
         request: Request<v1::GetBillRequest>,
     ) -> Result<Response<v1::Bill>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let range = range(&state, &message)?;
         let only = wanted_instance(&state, project, &message.instance)?;
-        let intervals = state.usage.iter().filter(|interval| {
-            interval.project == project && (only.is_none() || only == interval.subject.instance())
-        });
-        let rated = nube_billing::rate(intervals, &state.prices, state.time, range.clone());
-        let sent = traffic::rated(&state, project, only, range);
-        let mut lines: Vec<_> = rated.iter().map(|rated| line(&state, rated)).collect();
-        lines.extend(sent.iter().map(|sent| traffic::line(&state, sent)));
-        lines.sort_by(|a, b| a.id.cmp(&b.id));
-        let total = nube_billing::total(&rated).saturating_add(traffic::total(&sent));
+        let is_wanted = |subject: Subject| only.is_none() || only == subject.instance();
+        let rated = rated(&state, project, is_wanted, range);
         Ok(Response::new(v1::Bill {
             currency: state.prices.currency.clone(),
             as_of_ms: state.time.0,
-            lines,
-            total_nanos: total.0,
+            lines: rated.iter().map(|rated| line(&state, rated)).collect(),
+            total_nanos: nube_billing::total(&rated).0,
             revision: state.index,
         }))
     }
@@ -221,34 +194,26 @@ impl BillingService for Service {
         &self,
         request: Request<v1::ExplainBillLineRequest>,
     ) -> Result<Response<v1::BillLineExplanation>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let text = message.line_id;
         let rule = "a line id as `cloudctl bill -o wide` shows it";
         let id: LineId = text.parse().map_err(|_| status::invalid("line_id", rule))?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        if id.resource == INTERNET_OUT {
-            let explained = traffic::explanation(&state, project, &id);
-            let absent = || status::not_found("bill line", &text);
-            return explained.map(Response::new).ok_or_else(absent);
-        }
-        let intervals = state
-            .usage
-            .iter()
-            .filter(|interval| interval.project == project);
-        let rated = nube_billing::find_line(&id, intervals, &state.prices, state.time)
-            .ok_or_else(|| status::not_found("bill line", &text))?;
-        explanation(&state, &rated).map(Response::new)
+        let day = id.day.start()..id.day.end();
+        let lines = rated(&state, caller.project, |subject| subject == id.subject, day);
+        let found = lines.iter().find(|line| line.id() == id);
+        let found = found.ok_or_else(|| status::not_found("bill line", &text))?;
+        explanation(&state, found).map(Response::new)
     }
 
     async fn verify_bill(
         &self,
         request: Request<v1::VerifyBillRequest>,
     ) -> Result<Response<v1::BillVerification>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         // The proof is about the whole ledger; its numbers are the caller's.
         let only = (!caller.sees_hosts()).then_some(caller.project);
-        let proof = proof::prove(&self.0).await?;
+        let proof = crate::replica::replay::prove(&self.0).await?;
         let verified = tokio::task::spawn_blocking(move || verify(&proof, only)).await;
         let verified = verified.map_err(|e| status::fault("verifying the bill", &e))?;
         Ok(Response::new(verified))
@@ -258,7 +223,7 @@ impl BillingService for Service {
         &self,
         request: Request<v1::ListUsageRequest>,
     ) -> Result<Response<v1::ListUsageResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let intervals = state
@@ -305,8 +270,7 @@ fn explanation(state: &State, rated: &RatedLine) -> Result<v1::BillLineExplanati
         end_index: part.end_index.unwrap_or_default(),
         size_mib: size_mib(rated.subject, part.size),
     });
-    let (price, unit) = (rated.price_nanos_per_hour, rated.subject.unit());
-    let rounded = nube_billing::round::price_of(rated.quantity, price, unit);
+    let rounded = rated.rounded();
     let version = state.prices.version(rated.price_version);
     Ok(v1::BillLineExplanation {
         line: Some(line(state, rated)),
@@ -314,7 +278,7 @@ fn explanation(state: &State, rated: &RatedLine) -> Result<v1::BillLineExplanati
         price_effective_from_ms: version.map_or(0, |version| version.effective_from.0),
         numerator: rounded.numerator.to_string(),
         denominator: rounded.denominator.to_string(),
-        steps: explained.steps.iter().map(sentence).collect(),
+        steps: explained.steps.iter().map(ToString::to_string).collect(),
     })
 }
 

@@ -12,28 +12,29 @@ use tonic::Status;
 
 use super::image::create;
 use super::mutate::{self, Change, Done, mutate};
-use super::{field, launch, resolve, status, stream};
-use crate::authorise::Permit;
-use crate::cell::{Cell, SharedCell};
+use super::{launch, resolve, stream};
+use crate::auth::Permit;
+use crate::context::{Context, SharedContext};
+use crate::wire::{field, status};
 
 /// Copies the disk, and launches the clones from the copy.
 pub async fn clone(
-    cell: &SharedCell,
+    context: &SharedContext,
     permit: &Permit,
     change: &Change<v1::CloneInstanceRequest>,
 ) -> Result<Done, Status> {
     // Before a disk is copied in vain.
-    if let Some(done) = mutate::remembered(cell, change, permit).await? {
+    if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
-    let (state, project) = (cell.views.now(), permit.project);
-    let source = stream::find(cell, project, &change.instance).await?;
-    let request = request(cell, &state, &source, change)?;
+    let (state, project) = (context.views.now(), permit.project);
+    let source = stream::find(context, project, &change.instance).await?;
+    let request = request(context, &state, &source, change)?;
     // No right to the image is asked for: what is copied is the project's own disk.
     let image = state.images.get(&source.image);
     let image = image.ok_or_else(|| status::fault("cloning", &"the instance's image is gone"))?;
-    let wish = launch::check_all(cell, &state, permit, &request, image)?;
-    for name in wish.names {
+    let validated = launch::check_all(context, &state, permit, &request, image)?;
+    for name in validated.names {
         if resolve::instance(&state, project, name.as_str()).is_ok() {
             let kind = Kind::Instance;
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
@@ -44,22 +45,22 @@ pub async fn clone(
         name: field::host_name("name", &name)?,
         version: format!("of {}", source.name),
         clones_of: Some(source.id),
-        ..create::of_disk(cell, &state, permit.caller(), source).await?
+        ..create::of_disk(context, &state, permit.caller(), source).await?
     };
     drop(state);
     let id = image.id;
     let register = |_: &State| Ok(Command::RegisterImage(image.clone()));
-    mutate(cell, &change.aside(), permit, register).await?;
+    mutate(context, &change.aside(), permit, register).await?;
     nube_failpoint::reach("clone-image");
     let request = v1::LaunchInstancesRequest {
         image: id.to_string(),
         ..request
     };
-    let launch = |state: &State| launch::command(cell, state, permit, &request);
-    let launched = mutate(cell, change, permit, launch).await;
+    let launch = |state: &State| launch::command(context, state, permit, &request);
+    let launched = mutate(context, change, permit, launch).await;
     if launched.is_err() {
         let remove = |_: &State| Ok(Command::DeleteImage(project, id));
-        if let Err(error) = mutate(cell, &change.aside(), permit, remove).await {
+        if let Err(error) = mutate(context, &change.aside(), permit, remove).await {
             tracing::info!(image = %id, %error, "left to the state: an image without clones");
         }
     }
@@ -68,7 +69,7 @@ pub async fn clone(
 
 /// What the source was launched with, as far as it is still there.
 fn request(
-    cell: &Cell,
+    context: &Context,
     state: &State,
     source: &Instance,
     message: &v1::CloneInstanceRequest,
@@ -84,7 +85,9 @@ fn request(
     let image = state.images.get(&source.image);
     let is_application = |image: &Image| image.spec.disk_format == DiskFormat::Application;
     let user_data = match image.is_some_and(is_application) {
-        true => cell.secret.open(source.project, &source.user_data_sealed),
+        true => context
+            .secret
+            .open(source.project, &source.user_data_sealed),
         false => Some(Vec::new()),
     };
     let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");

@@ -15,19 +15,20 @@ use nube_state::{
 use nube_types::Mib;
 use tonic::{Request, Response, Status};
 
+use super::backup;
 use super::join::{redeem, token};
 use super::mutate::{self, mutate};
-use super::{backup, field, status};
-use crate::cell::SharedCell;
 use crate::config::{self, Config};
-use crate::propose::MEMBER_SILENT_MS;
+use crate::context::SharedContext;
+use crate::replica::propose::MEMBER_SILENT_MS;
+use crate::wire::{field, status};
 
 /// How long a removal or a promotion is waited for before the answer says that it
 /// is still under way.
 const CHANGE: Duration = Duration::from_secs(5);
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// Members as the table knows them, with what consensus says of each. In a cell's
 /// first moments the table is empty, and the members are those it begins with.

@@ -6,12 +6,13 @@ use nube_state::{Event, State};
 use nube_types::ProjectId;
 use tonic::{Request, Response, Status};
 
-use super::{convert, field, status};
-use crate::authorise::{self, Caller};
-use crate::cell::SharedCell;
+use crate::auth;
+use crate::auth::Caller;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 const ACTOR_BYTES_MAX: usize = 128;
 
@@ -56,7 +57,7 @@ impl EventService for Service {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let size = field::page_size(message.page_size)?;
         let before = parse_token(&message.page_token)?;
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;

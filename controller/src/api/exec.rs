@@ -28,11 +28,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::serial::deleted;
-use super::stream::{BoxStream, find, open};
-use super::{convert, status};
+use super::stream::{find, open};
 use crate::agents::attach::{Attached, Down, FromGuest, Up};
-use crate::authorise::Caller;
-use crate::cell::SharedCell;
+use crate::auth::Caller;
+use crate::context::SharedContext;
+use crate::wire::stream::BoxStream;
+use crate::wire::{convert, status};
 
 /// Answers under way to a client that reads slowly; then the command waits.
 const ANSWERS_UNDER_WAY: usize = 4;
@@ -40,7 +41,7 @@ const ANSWERS_UNDER_WAY: usize = 4;
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);
 /// How often the caller's right is looked at. With the time that a command has to end
 /// by itself, it is gone within 5 seconds after the right.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_secs(2);
 /// The audit names the program; a longer name helps nobody.
 const PROGRAM_CHARS_MAX: usize = 200;
 /// What the audit says of copies. Names of files may be secret, as arguments may.
@@ -51,7 +52,7 @@ type Answers = mpsc::Sender<Result<v1::ExecResponse, Status>>;
 
 /// Runs one command.
 pub async fn exec(
-    cell: &SharedCell,
+    context: &SharedContext,
     caller: Caller,
     mut client: Streaming<v1::ExecRequest>,
 ) -> Result<BoxStream<v1::ExecResponse>, Status> {
@@ -59,16 +60,16 @@ pub async fn exec(
     let Some(Asked::Open(wanted)) = first else {
         return Err(status::invalid("open", "required in the first message"));
     };
-    let instance = find(cell, caller.project, &wanted.instance).await?;
+    let instance = find(context, caller.project, &wanted.instance).await?;
     must_run(&instance)?;
-    let kind = convert::kind(&cell.views.now(), &instance);
+    let kind = convert::kind(&context.views.now(), &instance);
     let opened = v1::ExecOpened {
         is_machine: kind == v1::InstanceKind::Machine,
     };
-    let way = open(cell, &instance, Kind::Exec(ExecTarget {}), 0).await?;
+    let way = open(context, &instance, Kind::Exec(ExecTarget {}), 0).await?;
     let (answers, answer) = mpsc::channel(ANSWERS_UNDER_WAY);
     let session = Session {
-        cell: Arc::clone(cell),
+        context: Arc::clone(context),
         caller,
         instance: instance.id,
     };
@@ -92,7 +93,7 @@ fn must_run(instance: &Instance) -> Result<(), Status> {
 
 /// Who runs a command, and where.
 struct Session {
-    cell: SharedCell,
+    context: SharedContext,
     caller: Caller,
     instance: InstanceId,
 }
@@ -101,8 +102,8 @@ impl Session {
     async fn run(self, client: Streaming<v1::ExecRequest>, way: Attached, answers: Answers) {
         let ended = tokio::select! {
             ended = self.serve(client, way, &answers) => ended,
-            () = self.right_ended() => Err(status::unauthenticated("the right to this has ended")),
-            () = deleted(self.cell.views.clone(), self.instance) => {
+            () = self.permission_ended() => Err(status::unauthenticated("the right to this has ended")),
+            () = deleted(self.context.views.clone(), self.instance) => {
                 Err(status::precondition("NOT_RUNNING", "the instance is gone".to_owned()))
             }
             () = answers.closed() => return,
@@ -114,9 +115,9 @@ impl Session {
         }
     }
 
-    async fn right_ended(&self) {
-        while self.caller.still_holds(&self.cell.views.now()) {
-            tokio::time::sleep(LOOK_EVERY).await;
+    async fn permission_ended(&self) {
+        while self.caller.still_holds(&self.context.views.now()) {
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
@@ -166,7 +167,7 @@ impl Session {
             id: RequestId(rand::random()),
             parameters: [0; 16],
         };
-        let committed = self.cell.proposer.submit(by, Some(request), note).await;
+        let committed = self.context.proposer.submit(by, Some(request), note).await;
         match committed.map_err(|e| status::from_propose(&e))?.outcome {
             Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
             _ => Ok(()),

@@ -18,23 +18,15 @@ use nube_types::{ImageId, Mib, ProjectId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status, stream, upload};
-use crate::authorise;
-use crate::blob::BlobError;
-use crate::cell::SharedCell;
-use crate::copies;
+use super::{resolve, upload};
+use crate::auth;
+use crate::context::SharedContext;
+use crate::images::replication;
+use crate::wire::status::blob_status;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
-
-pub(crate) fn blob_status(field: &str, error: &BlobError) -> Status {
-    match error {
-        BlobError::Absent(_) => status::precondition("BLOB_MISSING", format!("{field}: {error}")),
-        BlobError::Mismatch(text) => status::invalid(field, text.clone()),
-        BlobError::Full(_) => status::full(error.to_string()),
-        BlobError::Store(_) => status::fault("the store of image files", error),
-    }
-}
+pub struct Service(pub SharedContext);
 
 /// The image that a change has registered.
 fn registered(done: &Done) -> Result<Response<v1::Image>, Status> {
@@ -114,9 +106,9 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
 
 /// A new cluster raises its version a second or two after it starts to serve, and an image
 /// registered before that would lack its hints for good.
-async fn wait_for_hints(cell: &SharedCell) {
+async fn wait_for_hints(context: &SharedContext) {
     for _ in 0..50 {
-        if version::of(&cell.views.now()) >= version::IMAGE_HINTS {
+        if version::of(&context.views.now()) >= version::IMAGE_HINTS {
             return;
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -209,13 +201,13 @@ fn delete(
 
 #[tonic::async_trait]
 impl ImageService for Service {
-    type DownloadImageStream = stream::BoxStream<v1::DownloadImageResponse>;
+    type DownloadImageStream = crate::wire::stream::BoxStream<v1::DownloadImageResponse>;
 
     async fn upload_blob(
         &self,
         request: Request<Streaming<v1::UploadBlobRequest>>,
     ) -> Result<Response<v1::UploadBlobResponse>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let stored = upload::receive(&self.0, &caller, request.into_inner()).await?;
         Ok(Response::new(stored))
     }
@@ -237,7 +229,7 @@ impl ImageService for Service {
         &self,
         request: Request<v1::PreviewImageRequest>,
     ) -> Result<Response<v1::PreviewImageResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let command = meaning(&state, caller.project, message.image.as_ref(), announced)?;
         image::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
@@ -256,7 +248,7 @@ impl ImageService for Service {
         &self,
         request: Request<v1::GetImageRequest>,
     ) -> Result<Response<v1::Image>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let image = resolve::image(&state, project, &request.get_ref().image)?;
@@ -267,7 +259,7 @@ impl ImageService for Service {
         &self,
         request: Request<v1::ListImagesRequest>,
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let images = state.images.iter().filter(|image| image.is_for(project));
@@ -293,13 +285,13 @@ impl ImageService for Service {
         &self,
         request: Request<v1::DownloadImageRequest>,
     ) -> Result<Response<Self::DownloadImageStream>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let message = request.get_ref();
         let disk = &resolve::own_image(&state, caller.project, &message.image)?
             .spec
             .disk;
-        let file = copies::read(&self.0, &disk.sha256, message.offset_bytes).await;
+        let file = replication::read(&self.0, &disk.sha256, message.offset_bytes).await;
         let file = file.map_err(|error| blob_status("image.disk", &error))?;
         let answer = |data| v1::DownloadImageResponse { data };
         let chunks = file.map(move |chunk| chunk.map(answer));

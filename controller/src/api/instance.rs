@@ -6,18 +6,19 @@ use std::sync::Arc;
 use futures::Stream;
 use nube_proto::v1;
 use nube_proto::v1::instance_service_server::InstanceService;
-use nube_state::command::{ChangeInstance, Wish};
+use nube_state::command::{ChangeInstance, PowerAction};
 use nube_state::{Command, InstanceState, Outcome, State};
 use nube_types::InstanceId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::mutate::{self, Done, mutate};
-use super::{clone, convert, exec, launch, page, preview, resize, resolve, serial, status, stream};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::{clone, exec, launch, preview, resize, resolve, serial, stream};
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -25,7 +26,7 @@ impl Service {
     async fn change(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
-        wish: Wish,
+        action: PowerAction,
     ) -> Result<Response<v1::Instance>, Status> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| {
@@ -33,7 +34,7 @@ impl Service {
             Ok(Command::ChangeInstance(ChangeInstance {
                 project: permit.project,
                 instance: resolve::instance(state, permit.project, reference)?.id,
-                wish,
+                action,
                 force: change.force,
                 by_name: reference.parse::<InstanceId>().is_err(),
             }))
@@ -76,9 +77,9 @@ fn show(state: &State, id: InstanceId, sees_hosts: bool) -> Result<v1::Instance,
 }
 
 /// The instance now and after each change, to the end of its life.
-fn follow(cell: SharedCell, id: InstanceId, sees_hosts: bool) -> BoxStream<v1::Instance> {
+fn follow(context: SharedContext, id: InstanceId, sees_hosts: bool) -> BoxStream<v1::Instance> {
     Box::pin(async_stream::try_stream! {
-        let mut views = cell.views.clone();
+        let mut views = context.views.clone();
         let mut seen = None;
         loop {
             let state = views.take();
@@ -112,7 +113,7 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::LaunchInstancesRequest>,
     ) -> Result<Response<v1::LaunchPreview>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let preview = preview::preview(&self.0, &caller, &message).await?;
         Ok(Response::new(preview))
     }
@@ -121,7 +122,7 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::GetInstanceRequest>,
     ) -> Result<Response<v1::PlacementExplanation>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         preview::explain(&state, &caller, &message.instance).map(Response::new)
     }
@@ -130,7 +131,7 @@ impl InstanceService for Service {
         &self,
         request: Request<Streaming<v1::ConsoleRequest>>,
     ) -> Result<Response<Self::OpenConsoleStream>, Status> {
-        let (caller, messages) = authorise::take(request)?;
+        let (caller, messages) = auth::take(request)?;
         let console = serial::console(&self.0, caller.project, messages).await?;
         Ok(Response::new(console))
     }
@@ -139,7 +140,7 @@ impl InstanceService for Service {
         &self,
         request: Request<Streaming<v1::ExecRequest>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        let (caller, messages) = authorise::take(request)?;
+        let (caller, messages) = auth::take(request)?;
         let answers = exec::exec(&self.0, caller, messages).await?;
         Ok(Response::new(answers))
     }
@@ -168,7 +169,7 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::GetInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let instance = resolve::instance(&state, project, &request.get_ref().instance)?;
@@ -185,7 +186,7 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::ListInstancesRequest>,
     ) -> Result<Response<v1::ListInstancesResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let after = page::after(&message.page_token)?;
         let wanted = state
@@ -217,7 +218,7 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::GetInstanceRequest>,
     ) -> Result<Response<Self::WatchInstanceStream>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let id = resolve::instance(&state, project, &request.get_ref().instance)?.id;
@@ -229,21 +230,21 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::ChangeInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
-        self.change(request, Wish::Start).await
+        self.change(request, PowerAction::Start).await
     }
 
     async fn stop_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
-        self.change(request, Wish::Stop).await
+        self.change(request, PowerAction::Stop).await
     }
 
     async fn reboot_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
-        self.change(request, Wish::Reboot).await
+        self.change(request, PowerAction::Reboot).await
     }
 
     async fn resize_instance(
@@ -263,14 +264,14 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::ChangeInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
-        self.change(request, Wish::Delete).await
+        self.change(request, PowerAction::Delete).await
     }
 
     async fn read_serial_log(
         &self,
         request: Request<v1::ReadSerialLogRequest>,
     ) -> Result<Response<Self::ReadSerialLogStream>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let log = serial::log(&self.0, caller.project, message).await?;
         Ok(Response::new(log))
     }
@@ -279,7 +280,7 @@ impl InstanceService for Service {
         &self,
         request: Request<Streaming<v1::TunnelRequest>>,
     ) -> Result<Response<Self::OpenTunnelStream>, Status> {
-        let (caller, messages) = authorise::take(request)?;
+        let (caller, messages) = auth::take(request)?;
         let tunnel = stream::tunnel(&self.0, caller.project, messages).await?;
         Ok(Response::new(tunnel))
     }

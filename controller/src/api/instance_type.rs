@@ -4,11 +4,11 @@ use nube_proto::v1::instance_type_service_server::InstanceTypeService;
 use nube_proto::v1::{ListInstanceTypesRequest, ListInstanceTypesResponse};
 use tonic::{Request, Response, Status};
 
-use super::convert;
-use crate::cell::SharedCell;
+use crate::context::SharedContext;
+use crate::wire::convert;
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 #[tonic::async_trait]
 impl InstanceTypeService for Service {

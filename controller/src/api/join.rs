@@ -10,15 +10,16 @@ use nube_state::{State, trust};
 use nube_types::NodeId;
 use tonic::{Request, Response, Status};
 
-use super::status;
-use crate::cell::SharedCell;
-use crate::identity::{self, Identity, Role};
+use crate::auth::identity;
+use crate::auth::identity::{Identity, Role};
+use crate::context::SharedContext;
+use crate::wire::status;
 
 /// Anonymous callers reach this service: requests are small.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 #[tonic::async_trait]
 impl JoinService for Service {

@@ -19,17 +19,19 @@ use nube_types::{
 };
 use tonic::Status;
 
-use super::{field, placement, resolve, security_group, status};
+use super::{resolve, security_group};
+use crate::placement;
+use crate::wire::{field, status};
 
 mod kind;
 
-use crate::authorise::Caller;
-use crate::cell::Cell;
-use crate::secret;
+use crate::auth::Caller;
+use crate::auth::secret;
+use crate::context::Context;
 pub use kind::image;
 
 /// A launch whose fields are good.
-pub struct Wish {
+pub struct ValidatedLaunch {
     /// Owner and payer.
     pub project: ProjectId,
     /// One per instance.
@@ -63,64 +65,73 @@ struct Port {
 /// another one: without its owner's only key, which was imported through another
 /// controller a moment ago, or with other hosts than the preview has shown.
 pub async fn catch_up(
-    cell: &Cell,
+    context: &Context,
     project: ProjectId,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<(), Status> {
-    let state = cell.views.now();
+    let state = context.views.now();
     let no_key =
         request.ssh_keys.is_empty() && ssh_key::of_project(&state, project).next().is_none();
     if no_key || request.if_revision > state.placement_revision {
-        cell.read().await?;
+        context.read().await?;
     }
     Ok(())
 }
 
 /// The command for a launch, with the scheduler's choice on this state.
 pub fn command(
-    cell: &Cell,
+    context: &Context,
     state: &State,
     caller: &Caller,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<Command, Status> {
     let image = kind::image(state, caller.project, request)?;
-    let wish = check(cell, state, caller, request, image)?;
-    check_early(state, &wish)?;
-    let placed = place(cell, state, &wish);
+    let validated = check(context, state, caller, request, image)?;
+    check_early(state, &validated)?;
+    let placed = place(context, state, &validated);
     match placed.refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(Command::LaunchInstances(propose(cell, wish, placed.chosen))),
+        None => Ok(Command::LaunchInstances(propose(
+            context,
+            validated,
+            placed.chosen,
+        ))),
     }
 }
 
 /// Refuses what a launch of an image at this moment would be refused for.
 pub fn check_all(
-    cell: &Cell,
+    context: &Context,
     state: &State,
     caller: &Caller,
     request: &v1::LaunchInstancesRequest,
     image: &Image,
-) -> Result<Wish, Status> {
-    let wish = check(cell, state, caller, request, image)?;
-    check_early(state, &wish)?;
-    match place(cell, state, &wish).refusal {
+) -> Result<ValidatedLaunch, Status> {
+    let validated = check(context, state, caller, request, image)?;
+    check_early(state, &validated)?;
+    match place(context, state, &validated).refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(wish),
+        None => Ok(validated),
     }
 }
 
 /// Refuses what the image cannot be launched as.
-pub fn check_image(state: &State, wish: &Wish) -> Result<(), Refusal> {
-    match state.images.get(&wish.image) {
+pub fn check_image(state: &State, validated: &ValidatedLaunch) -> Result<(), Refusal> {
+    match state.images.get(&validated.image) {
         None => Ok(()),
-        Some(image) => instance_type::check(state, &wish.size, image),
+        Some(image) => instance_type::check(state, &validated.size, image),
     }
 }
 
 /// What no host can change is said before a lack of room; apply decides again.
-fn check_early(state: &State, wish: &Wish) -> Result<(), Status> {
-    check_image(state, wish).map_err(|refusal| status::from_refusal(&refusal))?;
-    let rows = project::quota_rows(state, wish.project, &wish.size, wish.names.len() as u64);
+fn check_early(state: &State, validated: &ValidatedLaunch) -> Result<(), Status> {
+    check_image(state, validated).map_err(|refusal| status::from_refusal(&refusal))?;
+    let rows = project::quota_rows(
+        state,
+        validated.project,
+        &validated.size,
+        validated.names.len() as u64,
+    );
     match rows.iter().find(|row| !row.fits()) {
         Some(row) => Err(status::from_refusal(&project::exceeded(row))),
         None => Ok(()),
@@ -129,12 +140,12 @@ fn check_early(state: &State, wish: &Wish) -> Result<(), Status> {
 
 /// Checks every field on a view. The right to the image is the caller's to check.
 pub fn check(
-    cell: &Cell,
+    context: &Context,
     state: &State,
     caller: &Caller,
     request: &v1::LaunchInstancesRequest,
     image: &Image,
-) -> Result<Wish, Status> {
+) -> Result<ValidatedLaunch, Status> {
     let project = caller.project;
     let names = names(request)?;
     let labels = field::labels("labels", &request.labels)?;
@@ -154,8 +165,8 @@ pub fn check(
     }
     let on_host_failure = host_failure(request)?;
     let ssh_keys = keys(state, project, &request.ssh_keys)?;
-    let user_data_sealed = cell.secret.seal(project, &request.user_data);
-    Ok(Wish {
+    let user_data_sealed = context.secret.seal(project, &request.user_data);
+    Ok(ValidatedLaunch {
         project,
         names,
         image: image.id,
@@ -345,23 +356,28 @@ pub struct Placed {
 
 /// Judgements (hosts times instances) beyond which only winners are explained: a
 /// launch must not wait for reasons that nobody may read.
-const JUDGED_MAX: usize = 20_000;
+const CHECKED_MAX: usize = 20_000;
 
 /// Chooses hosts on a view. Nothing stays reserved: apply does that.
-pub fn place(cell: &Cell, state: &State, wish: &Wish) -> Placed {
-    let mut kept = cell.hosts.at(state);
-    let mut only = wish.node.map(|id| Fleet::new(kept.fleet.host(id).cloned()));
-    let (fleet, request) = (only.as_mut().unwrap_or(&mut kept.fleet), &wish.placement);
-    let avoid = cell.agents.to_avoid(request);
-    let judged = fleet.hosts().len().saturating_mul(wish.names.len());
-    let mut chosen: Vec<(NodeId, Explanation)> = Vec::with_capacity(wish.names.len());
+pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
+    let mut kept = context.hosts.at(state);
+    let mut only = validated
+        .node
+        .map(|id| Fleet::new(kept.fleet.host(id).cloned()));
+    let (fleet, request) = (
+        only.as_mut().unwrap_or(&mut kept.fleet),
+        &validated.placement,
+    );
+    let avoid = context.agents.to_avoid(request);
+    let checked = fleet.hosts().len().saturating_mul(validated.names.len());
+    let mut chosen: Vec<(NodeId, Explanation)> = Vec::with_capacity(validated.names.len());
     let mut refusal = None;
     fleet.start_group();
-    for _ in &wish.names {
-        let best = placement::choose(state, fleet, request, &avoid, judged <= JUDGED_MAX);
+    for _ in &validated.names {
+        let best = placement::choose(state, fleet, request, &avoid, checked <= CHECKED_MAX);
         let Some((id, why)) = best else {
             let (decision, hosts) = (fleet.explain(request), fleet.hosts().len());
-            refusal = Some(refuse(&decision, hosts, wish, chosen.len()));
+            refusal = Some(refuse(&decision, hosts, validated, chosen.len()));
             break;
         };
         fleet.reserve(id, request);
@@ -373,50 +389,57 @@ pub fn place(cell: &Cell, state: &State, wish: &Wish) -> Placed {
     Placed { chosen, refusal }
 }
 
-pub fn propose(cell: &Cell, wish: Wish, chosen: Vec<(NodeId, Explanation)>) -> LaunchInstances {
-    let named = wish.names.iter().zip(chosen);
+pub fn propose(
+    context: &Context,
+    validated: ValidatedLaunch,
+    chosen: Vec<(NodeId, Explanation)>,
+) -> LaunchInstances {
+    let named = validated.names.iter().zip(chosen);
     let instances = named.map(|(name, (node, why))| {
         let id = InstanceId(rand::random());
         NewInstance {
             id,
             name: name.clone(),
             node,
-            ssh_host_public_key: secret::public_text(&cell.secret.ssh_host_key(id)),
+            ssh_host_public_key: secret::public_text(&context.secret.ssh_host_key(id)),
             explanation: Some(placement::kept(why)),
         }
     });
     let instances = instances.collect();
     LaunchInstances {
-        project: wish.project,
-        instance_type: wish.size.name,
-        image: wish.image,
-        ssh_keys: wish.ssh_keys,
-        user_data_sealed: wish.user_data_sealed,
-        labels: wish.labels,
+        project: validated.project,
+        instance_type: validated.size.name,
+        image: validated.image,
+        ssh_keys: validated.ssh_keys,
+        user_data_sealed: validated.user_data_sealed,
+        labels: validated.labels,
         instances,
-        if_revision: wish.if_revision,
-        on_host_failure: wish.on_host_failure,
+        if_revision: validated.if_revision,
+        on_host_failure: validated.on_host_failure,
         needs: HostNeeds {
-            cold: wish.cold.then_some(true),
-            ..placement::needs(&wish.placement)
+            cold: validated.cold.then_some(true),
+            ..placement::needs(&validated.placement)
         },
-        network: wish.port.network,
-        subnet: wish.port.subnet,
-        address: wish.port.address,
-        security_groups: wish.port.security_groups,
-        image_named: wish.image_named,
+        network: validated.port.network,
+        subnet: validated.port.subnet,
+        address: validated.port.address,
+        security_groups: validated.port.security_groups,
+        image_named: validated.image_named,
     }
 }
 
-fn refuse(decision: &Decision, hosts: usize, wish: &Wish, placed: usize) -> Status {
-    let mut text = format!("no host can take a {}", wish.size.name);
+fn refuse(decision: &Decision, hosts: usize, validated: &ValidatedLaunch, placed: usize) -> Status {
+    let mut text = format!("no host can take a {}", validated.size.name);
     if placed > 0 {
-        text = format!("only {placed} of {} fit; {text} more", wish.names.len());
+        text = format!(
+            "only {placed} of {} fit; {text} more",
+            validated.names.len()
+        );
     }
     if hosts == 0 {
         return status::no_capacity(format!("{text}: there are no hosts yet"));
     }
-    if !wish.sees_hosts {
+    if !validated.sees_hosts {
         let advice = "try another size, zone or accelerator, or fewer at once";
         return status::no_capacity(format!("{text}; {advice}"));
     }

@@ -11,12 +11,13 @@ use nube_types::limits::LISTENERS_PER_LOAD_BALANCER_MAX;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 const INTERVAL_SECONDS_MAX: u32 = 300;
 const THRESHOLD_MAX: u32 = 10;
@@ -148,7 +149,7 @@ impl LoadBalancerService for Service {
         &self,
         request: Request<v1::GetLoadBalancerRequest>,
     ) -> Result<Response<v1::LoadBalancer>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = resolve::load_balancer(&state, caller.project, &message.load_balancer)?;
         Ok(Response::new(convert::load_balancer(&state, found)))
@@ -158,7 +159,7 @@ impl LoadBalancerService for Service {
         &self,
         request: Request<v1::ListLoadBalancersRequest>,
     ) -> Result<Response<v1::ListLoadBalancersResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let own = load_balancer::of_project(&state, caller.project);
         let (page, next_page_token) =

@@ -19,10 +19,11 @@ use nube_types::RequestId;
 use prost::Message;
 use tonic::{Code, Request, Status};
 
-use super::status;
-use crate::authorise::{self, Caller, Method, Permit};
-use crate::cell::Cell;
-use crate::view::View;
+use crate::auth;
+use crate::auth::{Caller, Method, Permit};
+use crate::context::Context;
+use crate::replica::view::View;
+use crate::wire::status;
 
 /// A contended placement is chosen again this often before the caller is told.
 const ATTEMPTS: usize = 20;
@@ -73,7 +74,7 @@ pub struct Done {
 
 /// A change whose caller the method's own rule has let in.
 pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Status> {
-    let permit = authorise::permit(&request)?;
+    let permit = auth::permit(&request)?;
     let (_, change) = ask(request)?;
     Ok((permit, change))
 }
@@ -82,9 +83,9 @@ pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Sta
 pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Status> {
     let method = request.extensions().get::<Method>().copied();
     let method = method.ok_or_else(|| status::fault("reading a request", &"no method"))?;
-    let (caller, mut message) = authorise::take(request)?;
+    let (caller, mut message) = auth::take(request)?;
     let id = parse_id(&message.take_request_id())?;
-    crate::observe::request(id);
+    crate::server::observe::request(id);
     let request = StateRequest {
         project: caller.project,
         id,
@@ -124,11 +125,11 @@ fn parse_id(text: &str) -> Result<RequestId, Status> {
 /// Finds out something about a state, first on what is applied here and, only if that
 /// refuses, on the newest state.
 pub async fn look<T>(
-    cell: &Cell,
+    context: &Context,
     check: impl Fn(&State) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    match check(&cell.views.now()) {
-        Err(refused) if rests_on_state(&refused) => check(&*cell.read().await?),
+    match check(&context.views.now()) {
+        Err(refused) if rests_on_state(&refused) => check(&*context.read().await?),
         other => other,
     }
 }
@@ -136,11 +137,11 @@ pub async fn look<T>(
 /// The first answer, if this request was made before: for changes with much to do
 /// before their command.
 pub async fn remembered<T>(
-    cell: &Cell,
+    context: &Context,
     change: &Change<T>,
     permit: &Permit,
 ) -> Result<Option<Done>, Status> {
-    let state = cell.read().await?;
+    let state = context.read().await?;
     let Some(outcome) = recall(&state, &change.request, permit)? else {
         return Ok(None);
     };
@@ -164,13 +165,13 @@ fn recall(state: &State, asked: &StateRequest, permit: &Permit) -> Result<Option
 /// Makes a change. `command` finds the ids for the names in the message and draws new
 /// ones; it may be called several times, each time with a newer state.
 pub fn mutate<'a, T: Sync>(
-    cell: &'a Cell,
+    context: &'a Context,
     change: &'a Change<T>,
     permit: &'a Permit,
     command: impl Fn(&State) -> Result<Command, Status> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Done, Status>> {
     let attempt = Attempt {
-        cell,
+        context,
         request: change.request,
         permit,
         command: Box::new(command),
@@ -182,7 +183,7 @@ pub fn mutate<'a, T: Sync>(
 type Meaning<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
 
 struct Attempt<'a> {
-    cell: &'a Cell,
+    context: &'a Context,
     request: StateRequest,
     permit: &'a Permit,
     command: Box<Meaning<'a>>,
@@ -199,12 +200,12 @@ enum Step {
 impl Attempt<'_> {
     async fn run(self) -> Result<Done, Status> {
         // Whether the state holds everything that was acknowledged before the call.
-        let (mut state, mut is_newest) = (self.cell.views.now(), false);
+        let (mut state, mut is_newest) = (self.context.views.now(), false);
         let mut refused = Refusal::RequestIdReused;
         for _ in 0..ATTEMPTS {
             let mut step = self.step(&state, is_newest)?;
             if matches!(step, Step::ReadNewest) {
-                (state, is_newest) = (self.cell.read().await?, true);
+                (state, is_newest) = (self.context.read().await?, true);
                 step = self.step(&state, is_newest)?;
             }
             let command = match step {
@@ -220,11 +221,11 @@ impl Attempt<'_> {
                 Step::ReadNewest => continue,
             };
             let by = (self.permit.actor.clone(), self.permit.source.clone());
-            let proposer = &self.cell.proposer;
+            let proposer = &self.context.proposer;
             let committed = proposer.submit(by, Some(self.request), *command).await;
             let committed = committed.map_err(|error| status::from_propose(&error))?;
             // Holds the entry, and so everything from before the call.
-            state = self.cell.views.now();
+            state = self.context.views.now();
             match committed.outcome {
                 Outcome::Refused(refusal) if is_worth_repeating(&refusal, is_newest) => {
                     (refused, is_newest) = (refusal, true);

@@ -12,12 +12,13 @@ use rand::random;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, path, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::{path, resolve};
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// Of a network's first subnet, when nobody says.
 const CIDR: &str = "10.0.0.0/16";
@@ -64,7 +65,7 @@ impl NetworkService for Service {
         &self,
         request: Request<v1::GetNetworkRequest>,
     ) -> Result<Response<v1::Network>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let network = resolve::named_network(&state, caller.project, &message.network)?;
         Ok(Response::new(convert::network(&state, network)))
@@ -74,7 +75,7 @@ impl NetworkService for Service {
         &self,
         request: Request<v1::ListNetworksRequest>,
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let networks = network::of_project(&state, caller.project);
         let (networks, next_page_token) =
@@ -117,7 +118,7 @@ impl NetworkService for Service {
         &self,
         request: Request<v1::GetNetworkMapRequest>,
     ) -> Result<Response<v1::NetworkMap>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let networks = match message.network.as_str() {
             "" => network::of_project(&state, caller.project).collect(),
@@ -131,7 +132,7 @@ impl NetworkService for Service {
         &self,
         request: Request<v1::ExplainPathRequest>,
     ) -> Result<Response<v1::PathExplanation>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let explained = path::explain(&state, caller.project, &message)?;
         Ok(Response::new(explained))

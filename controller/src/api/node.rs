@@ -9,12 +9,13 @@ use nube_types::limits::LABELS_MAX;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 impl Service {
     fn show(&self, state: &State, reference: &str) -> Result<Response<v1::Node>, Status> {
@@ -60,7 +61,7 @@ impl NodeService for Service {
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
-        let (_, message) = authorise::take(request)?;
+        let (_, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let (page, next_page_token) = page::cut(
             state.hosts(),

@@ -6,16 +6,17 @@ use nube_state::{Command, State};
 use tonic::{Request, Status};
 
 use super::mutate::{self, mutate};
-use super::status;
-use crate::authorise;
-use crate::cell::Cell;
-use crate::identity::{self, Role};
+use crate::auth;
+use crate::auth::identity;
+use crate::auth::identity::Role;
+use crate::context::Context;
+use crate::wire::status;
 
 pub async fn renew(
-    cell: &Cell,
+    context: &Context,
     request: Request<v1::RenewOperatorCertificateRequest>,
 ) -> Result<v1::RenewOperatorCertificateResponse, Status> {
-    let (caller, request) = authorise::take(request)?;
+    let (caller, request) = auth::take(request)?;
     if caller.certificate.is_none() {
         // The certificate would outlive the deletion of the key.
         return Err(status::forbidden(
@@ -24,16 +25,16 @@ pub async fn renew(
         ));
     }
     // Linearizable: this controller may not know of a revocation yet.
-    let state = cell.read().await?;
+    let state = context.read().await?;
     if !caller.still_holds(&state) {
-        return Err(status::unauthenticated(authorise::REVOKED));
+        return Err(status::unauthenticated(auth::REVOKED));
     }
     let name = identity::operator_name(operator::next_number(&state, rand::random()));
     let (cluster, csr) = (
-        &cell.config.cluster_id,
+        &context.config.cluster_id,
         &request.certificate_signing_request,
     );
-    let certificate = cell.issuer.issue(cluster, Role::Operator, &name, csr);
+    let certificate = context.issuer.issue(cluster, Role::Operator, &name, csr);
     let certificate = certificate
         .map_err(|error| status::invalid("certificate_signing_request", error.to_string()))?;
     tracing::info!(name, source = caller.source, "operator certificate issued");
@@ -41,11 +42,11 @@ pub async fn renew(
 }
 
 pub async fn revoke(
-    cell: &Cell,
+    context: &Context,
     request: Request<v1::RevokeOperatorCertificatesRequest>,
 ) -> Result<v1::RevokeOperatorCertificatesResponse, Status> {
     // All certificates of the first releases have number zero, so none can be the exception.
-    let except = authorise::caller(&request)?.certificate;
+    let except = auth::caller(&request)?.certificate;
     if except == Some(0) {
         let text = "renew this certificate first: it cannot be told from its copies".to_owned();
         return Err(status::precondition("RENEW_FIRST", text));
@@ -56,6 +57,6 @@ pub async fn revoke(
             RevokeOperatorCertificates { except },
         ))
     };
-    mutate(cell, &change, &permit, revoke).await?;
+    mutate(context, &change, &permit, revoke).await?;
     Ok(v1::RevokeOperatorCertificatesResponse {})
 }

@@ -5,33 +5,35 @@ use nube_state::{Kind, State, project};
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use tonic::Status;
 
-use super::{convert, launch, placement, resolve, status};
-use crate::authorise::Caller;
-use crate::cell::Cell;
+use super::{launch, resolve};
+use crate::auth::Caller;
+use crate::context::Context;
+use crate::placement;
+use crate::wire::{convert, status};
 
 const HOURS_PER_MONTH: i64 = 730;
 
 /// Everything a launch would decide, on one view, without deciding it.
 pub async fn preview(
-    cell: &Cell,
+    context: &Context,
     caller: &Caller,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<v1::LaunchPreview, Status> {
-    let state = cell.read().await?;
+    let state = context.read().await?;
     let image = launch::image(&state, caller.project, request)?;
-    let wish = launch::check(cell, &state, caller, request, image)?;
-    let count = wish.names.len().min(INSTANCES_PER_LAUNCH_MAX as usize);
-    let rows = project::quota_rows(&state, wish.project, &wish.size, count as u64);
+    let validated = launch::check(context, &state, caller, request, image)?;
+    let count = validated.names.len().min(INSTANCES_PER_LAUNCH_MAX as usize);
+    let rows = project::quota_rows(&state, validated.project, &validated.size, count as u64);
     let exceeded = rows.iter().find(|row| !row.fits()).map(project::exceeded);
-    let placed = launch::place(cell, &state, &wish);
-    let refusal = launch::check_image(&state, &wish)
+    let placed = launch::place(context, &state, &validated);
+    let refusal = launch::check_image(&state, &validated)
         .err()
         .or(exceeded)
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
-    let each = convert::price_of(&state, &wish.size.name, wish.size.disk);
+    let each = convert::price_of(&state, &validated.size.name, validated.size.disk);
     let hourly = each.saturating_mul(i64::try_from(count).unwrap_or(i64::MAX));
-    let named = wish.names.iter().zip(&placed.chosen);
+    let named = validated.names.iter().zip(&placed.chosen);
     let placements = named.map(|(name, (_, why))| {
         let whose = (String::new(), name.to_string());
         placement::shown(&state, why, caller.sees_hosts(), whose)
@@ -47,11 +49,11 @@ pub async fn preview(
             .map(|status| status.message().to_owned())
             .unwrap_or_default(),
         time_ms: state.time.0,
-        instance_type: wish.size.name.clone(),
+        instance_type: validated.size.name.clone(),
     };
     if preview.refusal.is_empty() {
         // What only applying finds, such as a name or an address that is taken.
-        let mut command = launch::propose(cell, wish, placed.chosen);
+        let mut command = launch::propose(context, validated, placed.chosen);
         command.if_revision = None;
         let refusal = nube_state::instance::launch::preview(&state, &command);
         refusal.map_err(|refusal| status::from_refusal(&refusal))?;

@@ -9,12 +9,14 @@ use nube_types::PrincipalId;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise::{self, Caller};
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::auth::Caller;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// A role as the contract numbers it; `None`: unspecified.
 pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
@@ -82,7 +84,7 @@ impl PrincipalService for Service {
         &self,
         request: Request<v1::GetPrincipalRequest>,
     ) -> Result<Response<v1::Principal>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = resolve::principal(&state, &message.principal)?;
         if !visible(&caller, found) {
@@ -95,7 +97,7 @@ impl PrincipalService for Service {
         &self,
         request: Request<v1::ListPrincipalsRequest>,
     ) -> Result<Response<v1::ListPrincipalsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let only = (!caller.sees_hosts()).then_some(caller.project);
         let principals = state.principals.iter().filter(|p| visible(&caller, p));
@@ -117,7 +119,7 @@ impl PrincipalService for Service {
     ) -> Result<Response<v1::Principal>, Status> {
         let (permit, change) = mutate::take(request)?;
         let role = role("role", change.role)?;
-        if !permit.is_cell_admin() && change.project.is_empty() {
+        if !permit.is_cluster_admin() && change.project.is_empty() {
             let text = "only admins of the cell give roles in the cell; name your project";
             return Err(status::forbidden(text));
         }

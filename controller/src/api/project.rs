@@ -8,12 +8,14 @@ use nube_types::{NetworkId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise::{self, Caller};
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::auth::Caller;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 fn quota(quota: &v1::Quota) -> Quota {
     Quota {
@@ -81,7 +83,7 @@ impl ProjectService for Service {
         &self,
         request: Request<v1::GetProjectRequest>,
     ) -> Result<Response<v1::Project>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         if message.project.is_empty() {
             return show(&state, caller.project).map(Response::new);
@@ -97,7 +99,7 @@ impl ProjectService for Service {
         &self,
         request: Request<v1::ListProjectsRequest>,
     ) -> Result<Response<v1::ListProjectsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let projects = state.projects.iter();
         let projects = projects.filter(|project| visible(&caller, project.id));
@@ -131,7 +133,7 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::Project>, Status> {
         let (permit, change) = mutate::take(request)?;
         let min = isolation(change.isolation_min)?;
-        if change.binding && !permit.is_cell_admin() {
+        if change.binding && !permit.is_cluster_admin() {
             let text = "only admins of the cell set what binds a project's own admins";
             return Err(status::forbidden(text));
         }

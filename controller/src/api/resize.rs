@@ -12,10 +12,11 @@ use nube_types::Mib;
 use tonic::Status;
 
 use super::mutate::{Change, Done, mutate};
-use super::{resolve, status, stream};
+use super::{resolve, stream};
 use crate::agents::attach::FromGuest;
-use crate::authorise::Permit;
-use crate::cell::Cell;
+use crate::auth::Permit;
+use crate::context::Context;
+use crate::wire::status;
 
 /// QEMU answers in milliseconds; a host that is too busy for that has other worries.
 const GROW_MAX: Duration = Duration::from_secs(15);
@@ -24,7 +25,7 @@ const DISK_MIB_MAX: u64 = 64 * 1024 * 1024;
 
 /// Commits the new sizes; with them, whether the guest has its disk of that size already.
 pub async fn resize(
-    cell: &Cell,
+    context: &Context,
     permit: &Permit,
     change: &Change<v1::ResizeInstanceRequest>,
 ) -> Result<(Done, bool), Status> {
@@ -40,11 +41,11 @@ pub async fn resize(
         Ok(Command::ResizeInstance(ResizeInstance {
             project: permit.project,
             instance: resolve::instance(state, permit.project, &change.instance)?.id,
-            instance_type: named.then(|| super::field::instance_type(&change.instance_type)),
+            instance_type: named.then(|| crate::wire::field::instance_type(&change.instance_type)),
             disk: (change.disk_mib > 0).then_some(Mib(change.disk_mib)),
         }))
     };
-    let done = mutate(cell, change, permit, command).await?;
+    let done = mutate(context, change, permit, command).await?;
     let instance = match &done.outcome {
         Outcome::Instances(ids) => ids.first().and_then(|id| done.state.instances.get(id)),
         _ => None,
@@ -52,7 +53,7 @@ pub async fn resize(
     let running = instance.filter(|instance| instance.state == InstanceState::Running);
     let grown = match running.filter(|_| change.disk_mib > 0) {
         None => false,
-        Some(instance) => match grow(cell, instance).await {
+        Some(instance) => match grow(context, instance).await {
             Ok(()) => true,
             Err(cause) => {
                 tracing::info!(instance = %instance.id, cause = %cause.escape_debug(), "its disk grows at its next start");
@@ -63,13 +64,13 @@ pub async fn resize(
     Ok((done, grown))
 }
 
-async fn grow(cell: &Cell, instance: &Instance) -> Result<(), String> {
+async fn grow(context: &Context, instance: &Instance) -> Result<(), String> {
     let kind = open_stream::Kind::Grow(GrowTarget {
         placement_epoch: instance.epoch.0,
         disk_mib: instance.disk.0,
     });
     let answer = async {
-        let mut attached = stream::open(cell, instance, kind, 0).await?;
+        let mut attached = stream::open(context, instance, kind, 0).await?;
         attached.up.next().await.transpose()
     };
     match tokio::time::timeout(GROW_MAX, answer).await {

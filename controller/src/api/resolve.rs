@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use nube_state::{
-    Address, Image, Instance, Kind, LoadBalancer, Network, Node, Noun, Principal, Project,
+    Address, Image, Instance, Kind, LoadBalancer, Network, Node, Principal, Project, Resource,
     SecurityGroup, SshKey, State, address, image, network, security_group,
 };
 use nube_types::{AddressId, NetworkId, ProjectId, SecurityGroupId, SubnetId};
 use tonic::Status;
 
-use super::status::{invalid, not_found, precondition};
-use crate::authorise::{self, Caller};
+use crate::auth;
+use crate::auth::Caller;
+use crate::wire::status::{invalid, not_found, precondition};
 
 fn required(field: &str, reference: &str) -> Result<(), Status> {
     if reference.is_empty() {
@@ -23,7 +24,7 @@ fn required(field: &str, reference: &str) -> Result<(), Status> {
 
 /// The project's record of this id, also a deleted one that lists still show for a while, or
 /// of this name, living ones only.
-pub fn owned<'a, N: Noun<Key: FromStr>>(
+pub fn owned<'a, N: Resource<Key: FromStr>>(
     state: &'a State,
     project: ProjectId,
     reference: &str,
@@ -32,11 +33,14 @@ pub fn owned<'a, N: Noun<Key: FromStr>>(
 }
 
 /// The same for records that belong to no project, as hosts do.
-fn of_cell<'a, N: Noun<Key: FromStr>>(state: &'a State, reference: &str) -> Result<&'a N, Status> {
+fn of_cluster<'a, N: Resource<Key: FromStr>>(
+    state: &'a State,
+    reference: &str,
+) -> Result<&'a N, Status> {
     find(state, None, reference)
 }
 
-fn find<'a, N: Noun<Key: FromStr>>(
+fn find<'a, N: Resource<Key: FromStr>>(
     state: &'a State,
     owner: Option<ProjectId>,
     reference: &str,
@@ -118,13 +122,13 @@ pub fn load_balancer<'a>(
 
 /// By name or id.
 pub fn node<'a>(state: &'a State, reference: &str) -> Result<&'a Node, Status> {
-    of_cell(state, reference)
+    of_cluster(state, reference)
 }
 
 /// By name or id.
 pub fn project<'a>(state: &'a State, reference: &str) -> Result<&'a Project, Status> {
     required("project", reference)?;
-    authorise::find_project(state, reference).ok_or_else(|| not_found(Kind::Project, reference))
+    auth::find_project(state, reference).ok_or_else(|| not_found(Kind::Project, reference))
 }
 
 /// By name or id, among those that the caller may see.
@@ -142,7 +146,7 @@ pub fn project_of<'a>(
 
 /// By name or id.
 pub fn principal<'a>(state: &'a State, reference: &str) -> Result<&'a Principal, Status> {
-    of_cell(state, reference)
+    of_cluster(state, reference)
 }
 
 /// By name or id; nothing is the default network.

@@ -10,12 +10,13 @@ use nube_types::{ProjectId, SecurityGroupId, SecurityRuleId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, instance, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::{instance, resolve};
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// A protocol by the contract's word.
 pub fn protocol(field: &str, word: &str) -> Result<Protocol, Status> {
@@ -146,7 +147,7 @@ impl SecurityGroupService for Service {
         &self,
         request: Request<v1::GetSecurityGroupRequest>,
     ) -> Result<Response<v1::SecurityGroup>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let (field, reference) = ("security_group", &message.security_group);
         let group = resolve::security_group(&state, caller.project, field, reference)?;
@@ -157,7 +158,7 @@ impl SecurityGroupService for Service {
         &self,
         request: Request<v1::ListSecurityGroupsRequest>,
     ) -> Result<Response<v1::ListSecurityGroupsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let mut groups = security_group::of_project(&state, caller.project);
         groups.sort_by_key(|group| group.id);

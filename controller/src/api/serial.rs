@@ -16,11 +16,12 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use super::status;
-use super::stream::{BoxStream, find, open};
+use super::stream::{find, open};
 use crate::agents::attach::{Attached, Down, FromGuest, Up};
-use crate::cell::{Cell, SharedCell};
-use crate::view::Views;
+use crate::context::{Context, SharedContext};
+use crate::replica::view::Views;
+use crate::wire::status;
+use crate::wire::stream::BoxStream;
 
 const LOG_DEFAULT_BYTES: u64 = 64 * 1024;
 /// Keystrokes in one message: more is a file, and a console is slow.
@@ -28,7 +29,7 @@ const KEYS_BYTES_MAX: usize = 4 * 1024;
 
 /// The newest bytes of the log, and what comes if the client wants to follow.
 pub async fn log(
-    cell: &Cell,
+    context: &Context,
     project: ProjectId,
     request: v1::ReadSerialLogRequest,
 ) -> Result<BoxStream<v1::SerialLogChunk>, Status> {
@@ -36,17 +37,17 @@ pub async fn log(
         0 => LOG_DEFAULT_BYTES,
         wanted => wanted.min(SERIAL_RING_BYTES),
     };
-    let instance = find(cell, project, &request.instance).await?;
+    let instance = find(context, project, &request.instance).await?;
     let kind = Kind::SerialLog(SerialLogTarget {
         bytes_max,
         follow: request.follow,
     });
-    let attached = open(cell, &instance, kind, 0).await?;
+    let attached = open(context, &instance, kind, 0).await?;
     let Attached { up, down } = attached;
     let bytes = match request.follow {
         false => whole(up),
         true => {
-            let deleted = deleted(cell.views.clone(), instance.id);
+            let deleted = deleted(context.views.clone(), instance.id);
             until_end(Of::Log, up, deleted, std::future::pending())
         }
     };
@@ -68,7 +69,7 @@ fn whole(up: Up) -> BoxStream<Bytes> {
 
 /// The console, both ways.
 pub async fn console(
-    cell: &SharedCell,
+    context: &SharedContext,
     project: ProjectId,
     mut client: Streaming<v1::ConsoleRequest>,
 ) -> Result<BoxStream<v1::ConsoleResponse>, Status> {
@@ -78,10 +79,10 @@ pub async fn console(
     let Some(Message::Open(wanted)) = first else {
         return Err(status::invalid("open", "required in the first message"));
     };
-    let instance = find(cell, project, &wanted.instance).await?;
+    let instance = find(context, project, &wanted.instance).await?;
     must_have_power(&instance)?;
     let kind = Kind::Console(ConsoleTarget {});
-    let Attached { up, down } = open(cell, &instance, kind, 0).await?;
+    let Attached { up, down } = open(context, &instance, kind, 0).await?;
     let (refuse, refused) = oneshot::channel();
     let client_half = AbortOnDropHandle::new(tokio::spawn(send_keys(client, down, refuse)));
     let refused = async {
@@ -91,7 +92,7 @@ pub async fn console(
             Err(_) => std::future::pending().await,
         }
     };
-    let deleted = deleted(cell.views.clone(), instance.id);
+    let deleted = deleted(context.views.clone(), instance.id);
     let bytes = until_end(Of::Console, up, deleted, refused);
     let opened = console_response::Message::Opened(v1::ConsoleOpened {});
     let opened = futures::stream::once(async { Ok(opened) });

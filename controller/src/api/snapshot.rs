@@ -17,13 +17,15 @@ use tonic::{Request, Response, Status};
 
 use super::image::create;
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, instance, page, resolve, status, stream};
+use super::{instance, resolve, stream};
 use crate::agents::attach::{Attached, FromGuest};
-use crate::authorise::{self, guarded};
-use crate::cell::SharedCell;
+use crate::auth;
+use crate::auth::guarded;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 /// A host that has the file already answers at once; a large one takes a while to fetch.
 const FETCH_MAX: Duration = Duration::from_secs(3600);
@@ -64,12 +66,12 @@ fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instanc
 
 /// Has the instance's host fetch the files of an image. What would fail then fails now,
 /// while the instance still has its disk.
-async fn fetch(cell: SharedCell, instance: Instance, image: Image) -> Result<(), Status> {
+async fn fetch(context: SharedContext, instance: Instance, image: Image) -> Result<(), Status> {
     let kind = open_stream::Kind::Files(FilesTarget {
         image: Some(Box::new(convert::image(&image))),
     });
     // Held to the end: the host gives up when nobody listens.
-    let Attached { mut up, down } = stream::open(&cell, &instance, kind, 0).await?;
+    let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
     let answer = tokio::time::timeout(FETCH_MAX, up.next()).await;
     drop(down);
     match answer.ok().flatten().transpose()? {
@@ -124,7 +126,7 @@ impl SnapshotService for Service {
         &self,
         request: Request<v1::GetSnapshotRequest>,
     ) -> Result<Response<v1::Snapshot>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = find(&state, caller.project, &message.snapshot)?;
         Ok(Response::new(convert::snapshot(&state, found)))
@@ -134,7 +136,7 @@ impl SnapshotService for Service {
         &self,
         request: Request<v1::ListSnapshotsRequest>,
     ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = snapshot::of_project(&state, caller.project);
         let (page, next_page_token) =

@@ -14,13 +14,14 @@ use nube_types::{Name, ProjectId, SshKeyId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{convert, field, page, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
-use crate::secret;
+use super::resolve;
+use crate::auth;
+use crate::auth::secret;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, page, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 const FIELD: &str = "public_key";
 
@@ -153,7 +154,7 @@ impl SshKeyService for Service {
         &self,
         request: Request<GetSshKeyRequest>,
     ) -> Result<Response<SshKey>, Status> {
-        let caller = authorise::caller(&request)?;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
         let key = resolve::ssh_key(&state, project, &request.get_ref().ssh_key)?;
@@ -164,7 +165,7 @@ impl SshKeyService for Service {
         &self,
         request: Request<ListSshKeysRequest>,
     ) -> Result<Response<ListSshKeysResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let keys = ssh_key::of_project(&state, caller.project);
         let (keys, next_page_token) =

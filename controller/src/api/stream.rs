@@ -2,11 +2,10 @@
 //! port in `serial`. The client speaks to this controller, the agent attaches to
 //! it; bytes pass through without being looked at.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use nube_proto::agent::v1::TunnelTarget;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::v1;
@@ -16,45 +15,21 @@ use nube_types::limits::CHUNK_BYTES;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use super::{resolve, status};
+use super::resolve;
 use crate::agents::attach::{Attached, Down, FromGuest};
-use crate::cell::{Cell, SharedCell};
-
-pub(crate) type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+use crate::context::{Context, SharedContext};
+use crate::wire::status;
+use crate::wire::stream::BoxStream;
 
 const WAIT_MS_MAX: u32 = 10 * 60 * 1000;
 const SSH_PORT: u32 = 22;
 
-/// A stored file in pieces that fit a message.
-pub(crate) fn chunks<E: std::fmt::Display + Send + 'static>(
-    file: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
-) -> BoxStream<Bytes> {
-    let cut = |part: Result<Bytes, E>| {
-        let parts = match part {
-            Ok(mut data) => {
-                let mut parts = Vec::new();
-                while !data.is_empty() {
-                    parts.push(Ok(data.split_to(data.len().min(CHUNK_BYTES))));
-                }
-                parts
-            }
-            // Where the files are is the operator's business.
-            Err(error) => {
-                tracing::warn!("reading a stored file: {error}");
-                vec![Err(Status::unavailable("reading the file broke off"))]
-            }
-        };
-        futures::stream::iter(parts)
-    };
-    Box::pin(file.flat_map(cut))
-}
-
 pub(super) async fn find(
-    cell: &Cell,
+    context: &Context,
     project: ProjectId,
     reference: &str,
 ) -> Result<Instance, Status> {
-    let state = cell.read().await?;
+    let state = context.read().await?;
     let instance = resolve::instance(&state, project, reference)?;
     if matches!(
         instance.state,
@@ -66,18 +41,18 @@ pub(super) async fn find(
 }
 
 pub(super) async fn open(
-    cell: &Cell,
+    context: &Context,
     instance: &Instance,
     kind: Kind,
     wait_ms: u32,
 ) -> Result<Attached, Status> {
     let wait = Duration::from_millis(wait_ms.into());
-    cell.agents.open_stream(instance, kind, wait).await
+    context.agents.open_stream(instance, kind, wait).await
 }
 
 /// Bytes both ways between the client and a port of the guest.
 pub async fn tunnel(
-    cell: &SharedCell,
+    context: &SharedContext,
     project: ProjectId,
     mut client: Streaming<v1::TunnelRequest>,
 ) -> Result<BoxStream<v1::TunnelResponse>, Status> {
@@ -94,14 +69,14 @@ pub async fn tunnel(
     if open_request.wait_ms > WAIT_MS_MAX {
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
-    let instance = find(cell, project, &open_request.instance).await?;
-    let (wait_ms, knock) = (open_request.wait_ms, open_request.knock);
+    let instance = find(context, project, &open_request.instance).await?;
+    let (wait_ms, probe) = (open_request.wait_ms, open_request.knock);
     let kind = Kind::Tunnel(TunnelTarget {
         port,
         wait_ms,
-        knock,
+        knock: probe,
     });
-    let Attached { up, down } = open(cell, &instance, kind, wait_ms).await?;
+    let Attached { up, down } = open(context, &instance, kind, wait_ms).await?;
     let client_half = AbortOnDropHandle::new(tokio::spawn(send_down(client, down)));
     let opened = v1::tunnel_response::Message::Opened(v1::TunnelOpened {});
     let first = futures::stream::once(async move { Ok(opened) });

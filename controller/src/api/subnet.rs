@@ -9,12 +9,13 @@ use nube_types::net::Ipv4Prefix;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
-use super::{convert, field, resolve, status};
-use crate::authorise;
-use crate::cell::SharedCell;
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, field, status};
 
 /// Handlers.
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
     let subnets = network::subnets(state, network.id);
@@ -54,7 +55,7 @@ impl SubnetService for Service {
         &self,
         request: Request<v1::GetSubnetRequest>,
     ) -> Result<Response<v1::Subnet>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let (network, found) =
             resolve::subnet(&state, caller.project, &message.network, &message.subnet)?;
@@ -65,7 +66,7 @@ impl SubnetService for Service {
         &self,
         request: Request<v1::ListSubnetsRequest>,
     ) -> Result<Response<v1::ListSubnetsResponse>, Status> {
-        let (caller, message) = authorise::take(request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let subnets = match message.network.as_str() {
             "" => network::of_project(&state, caller.project)

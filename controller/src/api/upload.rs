@@ -14,12 +14,12 @@ use nube_types::limits::{IMAGE_FILE_BYTES_MAX, UPLOAD_IDLE_MS, UPLOAD_KEPT_MS};
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-use super::image::blob_status;
-use super::{field, status};
-use crate::authorise::Caller;
-use crate::blob::BlobError;
-use crate::cell::Cell;
-use crate::copies;
+use crate::auth::Caller;
+use crate::context::Context;
+use crate::images::blob::BlobError;
+use crate::images::replication;
+use crate::wire::status::blob_status;
+use crate::wire::{field, status};
 
 /// How often room is reserved anew while a file comes.
 const RENEW: Duration = Duration::from_millis(UPLOAD_KEPT_MS / 4);
@@ -43,7 +43,7 @@ async fn next(parts: &mut Streaming<v1::UploadBlobRequest>) -> Result<Option<Mes
 
 /// Asks for room, or says that the file is there. May be repeated.
 pub(super) async fn note(
-    cell: &Cell,
+    context: &Context,
     caller: &Caller,
     file: &Blob,
     stored: bool,
@@ -60,7 +60,7 @@ pub(super) async fn note(
         id: RequestId(rand::random()),
         parameters: [0; 16],
     });
-    let committed = cell.proposer.submit(by, request, command).await;
+    let committed = context.proposer.submit(by, request, command).await;
     match committed.map_err(|e| status::from_propose(&e))?.outcome {
         Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
         _ => Ok(()),
@@ -69,11 +69,11 @@ pub(super) async fn note(
 
 /// Takes one file from a client; the answer says whether the project had it already.
 pub(super) async fn receive(
-    cell: &Cell,
+    context: &Context,
     caller: &Caller,
     mut parts: Streaming<v1::UploadBlobRequest>,
 ) -> Result<v1::UploadBlobResponse, Status> {
-    let share = cell.blobs.uploads.take(caller.actor.clone());
+    let share = context.blobs.uploads.take(caller.actor.clone());
     let _share = share.ok_or_else(|| status::too_many("uploads"))?;
     let Some(Message::Blob(blob)) = next(&mut parts).await? else {
         return Err(status::invalid("blob", "required in the first message"));
@@ -90,7 +90,7 @@ pub(super) async fn receive(
             Some(Message::Data(data)) => Ok(Some((data, parts))),
             Some(_) => Err(status::invalid("data", "bytes after the first message")),
         });
-    let existed = take(cell, caller, &Blob { sha256, size_bytes }, data).await?;
+    let existed = take(context, caller, &Blob { sha256, size_bytes }, data).await?;
     let blob = Some(blob);
     Ok(v1::UploadBlobResponse { blob, existed })
 }
@@ -99,39 +99,39 @@ pub(super) async fn receive(
 /// a majority of the controllers has it as well. Nothing is read from `data` when the
 /// project had the file already, which the answer says.
 pub(super) async fn take(
-    cell: &Cell,
+    context: &Context,
     caller: &Caller,
     file: &Blob,
     data: impl Stream<Item = Result<Bytes, Status>>,
 ) -> Result<bool, Status> {
-    let state = cell.read().await?;
+    let state = context.read().await?;
     let owned = upload::owned(&state, caller.project, &file.sha256).is_some();
     drop(state);
-    let existed = owned && copies::keep(cell, file, None).await.is_ok();
+    let existed = owned && replication::keep(context, file, None).await.is_ok();
     if !existed {
-        note(cell, caller, file, false).await?;
+        note(context, caller, file, false).await?;
         nube_failpoint::reach("upload-reserved");
-        store(cell, caller, file, data).await?;
+        store(context, caller, file, data).await?;
         nube_failpoint::reach("upload-stored");
     }
     // Copying may take longer than the room stays reserved.
-    let mut spreading = std::pin::pin!(copies::spread(cell, file));
+    let mut spreading = std::pin::pin!(replication::spread(context, file));
     while let Err(_elapsed) = timeout(RENEW, &mut spreading).await {
-        note(cell, caller, file, false).await?;
+        note(context, caller, file, false).await?;
     }
     // Also when it was there: it waits for its image from now on.
-    note(cell, caller, file, true).await?;
+    note(context, caller, file, true).await?;
     Ok(existed)
 }
 
 async fn store(
-    cell: &Cell,
+    context: &Context,
     caller: &Caller,
     file: &Blob,
     data: impl Stream<Item = Result<Bytes, Status>>,
 ) -> Result<(), Status> {
     let wrong = |error: BlobError| blob_status("data", &error);
-    let upload = cell.blobs.upload(file.sha256, file.size_bytes).await;
+    let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
     let mut upload = upload.map_err(wrong)?;
     let mut reserved = Instant::now();
     let mut data = std::pin::pin!(data);
@@ -142,7 +142,7 @@ async fn store(
         };
         if result.is_ok() && reserved.elapsed() > RENEW {
             reserved = Instant::now();
-            result = note(cell, caller, file, false).await;
+            result = note(context, caller, file, false).await;
         }
         if let Err(status) = result {
             upload.abort().await;

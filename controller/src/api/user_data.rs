@@ -10,18 +10,22 @@ use nube_types::limits::SERIAL_RING_BYTES;
 use tonic::Status;
 
 use super::serial;
-use crate::cell::Cell;
+use crate::context::Context;
 
 const DEADLINE: Duration = Duration::from_secs(2);
 
-pub async fn state(cell: &Cell, project: ProjectId, instance: &str) -> (UserDataState, String) {
+pub async fn state(
+    context: &Context,
+    project: ProjectId,
+    instance: &str,
+) -> (UserDataState, String) {
     let request = ReadSerialLogRequest {
         instance: instance.to_owned(),
         bytes_max: SERIAL_RING_BYTES,
         follow: false,
     };
     let read = async {
-        let mut chunks = serial::log(cell, project, request).await?;
+        let mut chunks = serial::log(context, project, request).await?;
         let mut log = Vec::new();
         while let Some(chunk) = chunks.try_next().await?
             && (log.len() as u64) < SERIAL_RING_BYTES

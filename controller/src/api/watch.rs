@@ -18,14 +18,15 @@ use tonic::server::{Grpc, NamedService, ServerStreamingService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::status;
-use crate::authorise::{self, Caller};
-use crate::cell::SharedCell;
-use crate::watch::{Compacted, Shown, show};
+use crate::auth;
+use crate::auth::Caller;
+use crate::context::SharedContext;
+use crate::replica::watch::{Compacted, Shown, show};
+use crate::wire::status;
 
 /// Serves `nube.v1.WatchService`.
 #[derive(Clone)]
-pub struct Service(pub SharedCell);
+pub struct Service(pub SharedContext);
 
 const NAME: &str = "nube.v1.WatchService";
 /// Objects in one message of the first list: far below the message limit.
@@ -72,7 +73,7 @@ impl tower::Service<http::Request<Body>> for Service {
     }
 }
 
-struct Handler(SharedCell);
+struct Handler(SharedContext);
 
 impl ServerStreamingService<v1::WatchRequest> for Handler {
     type Response = Encoded;
@@ -80,10 +81,10 @@ impl ServerStreamingService<v1::WatchRequest> for Handler {
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<v1::WatchRequest>) -> Self::Future {
-        let cell = Arc::clone(&self.0);
+        let context = Arc::clone(&self.0);
         Box::pin(async move {
-            let (caller, message) = authorise::take(request)?;
-            watch(cell, caller, &message).await.map(Response::new)
+            let (caller, message) = auth::take(request)?;
+            watch(context, caller, &message).await.map(Response::new)
         })
     }
 }
@@ -148,20 +149,20 @@ fn compacted(gone: Compacted) -> Status {
 }
 
 async fn watch(
-    cell: SharedCell,
+    context: SharedContext,
     caller: Caller,
     message: &v1::WatchRequest,
 ) -> Result<BoxStream<'static, Result<Encoded, Status>>, Status> {
     let filter = Filter::new(caller, message)?;
-    let open = cell.watchers.take(filter.caller.actor.clone());
+    let open = context.watchers.take(filter.caller.actor.clone());
     let open = open.ok_or_else(|| status::too_many("watch streams"))?;
-    let state = cell.read().await?;
+    let state = context.read().await?;
     let after = message.after_revision;
     if after > state.index {
         let rule = format!("not beyond {}, the newest revision", state.index);
         return Err(status::invalid("after_revision", rule));
     }
-    let mut history = cell.history.clone();
+    let mut history = context.history.clone();
     let first = if after == 0 { state.index } else { after };
     let whose = filter.whose();
     drop(history.now().after(first, whose).map_err(compacted)?);
@@ -177,7 +178,7 @@ async fn watch(
         let mut told = first;
         loop {
             let past = history.now();
-            let view = cell.views.now();
+            let view = context.views.now();
             if !filter.caller.still_holds(&view) {
                 Err(status::unauthenticated("the access key was deleted or has expired"))?;
             }
@@ -264,7 +265,7 @@ mod test {
     use prost::Message;
 
     #[test]
-    fn encoded_changes_are_the_contract_on_the_wire() {
+    fn encoded_changes_are_the_api_on_the_wire() {
         let change = v1::Change {
             kind: "node".to_owned(),
             id: "n-1".to_owned(),

@@ -10,12 +10,12 @@ use nube_state::member::{NewMember, RegisterMembers};
 use nube_state::{Command, State, member};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::cell::{Cell, SharedCell};
 use crate::config;
-use crate::propose::MEMBER_SILENT_MS;
+use crate::context::{Context, SharedContext};
+use crate::replica::propose::MEMBER_SILENT_MS;
 
 /// Between two looks while something is to be done.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 /// A change waits for its commit, a transfer for an election.
 const STEP: Duration = Duration::from_secs(5);
 
@@ -77,17 +77,17 @@ pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step>
 }
 
 /// Runs for the life of the controller; acts only while it leads.
-pub async fn run(cell: SharedCell) {
-    let mut look = interval(LOOK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn run(context: SharedContext) {
+    let mut leader = interval(POLL);
+    leader.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        look.tick().await;
-        let (raft, state) = (cell.raft.status(), cell.views.now());
+        leader.tick().await;
+        let (raft, state) = (context.raft.status(), context.views.now());
         if !raft.leader_ready || state.cluster.is_none() {
             continue;
         }
-        for step in plan(&state, &raft, &cell.config.members) {
-            if take(&cell, raft.term, &step).await {
+        for step in plan(&state, &raft, &context.config.members) {
+            if take(&context, raft.term, &step).await {
                 // The picture has changed: look again before the next one.
                 break;
             }
@@ -96,13 +96,13 @@ pub async fn run(cell: SharedCell) {
 }
 
 /// True when it was done.
-async fn take(cell: &Cell, term: u64, step: &Step) -> bool {
-    let raft = &cell.raft;
+async fn take(context: &Context, term: u64, step: &Step) -> bool {
+    let raft = &context.raft;
     let work = async {
         match step {
             Step::Register(rows) => {
                 let command = Command::RegisterMembers(rows.clone());
-                return super::propose(cell, term, command).await.is_ok();
+                return super::propose(context, term, command).await.is_ok();
             }
             Step::AddLearner(id) => raft.add_learner(*id).await,
             Step::Promote(id) => raft.promote(*id).await,

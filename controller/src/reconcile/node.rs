@@ -8,7 +8,7 @@ use nube_state::command::{NodeSeen, SetNodeReachable, Tick};
 use nube_types::limits::NODE_UNREACHABLE_MS;
 use nube_types::{NodeId, TimestampMs};
 
-use super::{Look, Silence};
+use super::{LeaderView, Silence};
 
 /// Longer silences make a node unreachable.
 const UNREACHABLE: Duration = Duration::from_millis(NODE_UNREACHABLE_MS);
@@ -35,16 +35,16 @@ pub fn tick(silence: &BTreeMap<NodeId, Silence>, now: TimestampMs, with_seen: bo
 
 /// Nodes whose reachability differs from what is committed. A new leader waits
 /// as long as a silence lasts: it has not listened before.
-pub fn plan(look: &Look<'_>) -> Vec<Command> {
-    let judge = |node: &nube_state::Node| {
-        let silence = look.silence.get(&node.facts.id);
+pub fn plan(leader: &LeaderView<'_>) -> Vec<Command> {
+    let check = |node: &nube_state::Node| {
+        let silence = leader.silence.get(&node.facts.id);
         let alive = silence.is_some_and(|silence| silence.lasts < UNREACHABLE);
-        let may_judge = alive || look.leading_ms >= NODE_UNREACHABLE_MS;
-        if alive == node.reachable || !may_judge {
+        let may_check = alive || leader.leading_ms >= NODE_UNREACHABLE_MS;
+        if alive == node.reachable || !may_check {
             return None;
         }
         let proof = silence.filter(|silence| silence.is_known);
-        let last_seen = proof.map_or(node.last_seen, |proof| seen_at(look.now, proof.lasts));
+        let last_seen = proof.map_or(node.last_seen, |proof| seen_at(leader.now, proof.lasts));
         let node = node.facts.id;
         Some(Command::SetNodeReachable(SetNodeReachable {
             node,
@@ -52,13 +52,13 @@ pub fn plan(look: &Look<'_>) -> Vec<Command> {
             last_seen,
         }))
     };
-    look.state.nodes.iter().filter_map(judge).collect()
+    leader.state.nodes.iter().filter_map(check).collect()
 }
 
 #[cfg(test)]
 mod test {
     use super::*;
-    use crate::fleet::Hosts;
+    use crate::placement::fleet::Hosts;
     use nube_state::command::InitCluster;
     use nube_state::{Accelerator, Envelope, Isolation, NodeFacts, State, apply};
     use nube_types::{Mib, Name, NetworkId, ProjectId};
@@ -117,11 +117,11 @@ mod test {
     }
 
     #[test]
-    fn silence_is_judged_only_after_listening_long_enough() {
+    fn silence_is_checked_only_after_listening_long_enough() {
         let state = one_node();
         let now = TimestampMs(100_000);
         let planned = |silence: &BTreeMap<NodeId, Silence>, leading_ms| {
-            plan(&Look {
+            plan(&LeaderView {
                 state: &state,
                 silence,
                 now,
@@ -161,7 +161,7 @@ mod test {
             .update(&NodeId(1), |node| node.reachable = false);
         let proven = |is_known| {
             let silence = silent_for(Duration::ZERO, is_known);
-            let commands = plan(&Look {
+            let commands = plan(&LeaderView {
                 state: &state,
                 silence: &silence,
                 now,
@@ -183,7 +183,7 @@ mod test {
     fn a_round_begins_with_the_first_entry_then_with_time() {
         let (old, empty, silence) = (one_node(), State::default(), BTreeMap::new());
         let decided = |state| {
-            let look = Look {
+            let leader = LeaderView {
                 state,
                 silence: &silence,
                 now: TimestampMs(100_000),
@@ -199,7 +199,7 @@ mod test {
                 network: NetworkId(1),
                 network_prices: false,
             };
-            crate::reconcile::round(&look, &mut |_, _| None, || first)
+            crate::reconcile::round(&leader, &mut |_, _| None, || first)
         };
         assert!(matches!(
             decided(&empty).as_slice(),

@@ -6,13 +6,13 @@ use nube_state::eviction::{FenceNode, ReplaceInstance};
 use nube_state::{Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State};
 use nube_types::NodeId;
 
-use crate::api::placement;
-use crate::fleet::Hosts;
+use crate::placement;
+use crate::placement::fleet::Hosts;
 
 /// New places in one round: each is a log entry, and the round waits for all.
 const AT_ONCE: usize = 100;
 /// Hosts beyond which only the winner is explained, as in a launch.
-const JUDGED_MAX: usize = 200;
+const CHECKED_MAX: usize = 200;
 
 /// It is wished to run, and may do so elsewhere.
 fn is_wanted(instance: &Instance) -> bool {
@@ -59,7 +59,7 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
     for instance in waiting {
         let request = placement::asked(state, instance);
         fleet.start_group();
-        let in_full = fleet.hosts().len() <= JUDGED_MAX;
+        let in_full = fleet.hosts().len() <= CHECKED_MAX;
         let best = placement::choose(state, fleet, &request, &avoid(&request), in_full);
         let Some((to, why)) = best else {
             let (name, size) = (&instance.name, &instance.instance_type);

@@ -6,13 +6,13 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::ACCESS_KEYS_PER_PRINCIPAL_MAX;
 use nube_types::{AccessKeyId, PrincipalId, ProjectId, TimestampMs};
 
-use crate::command::CreateAccessKey;
-use crate::noun;
+use crate::event::Note;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::principal::{AccessRole, Principal};
-use crate::project;
+use crate::resource::name_of;
 use crate::state::State;
 use crate::table::Record;
+use crate::{project, resource};
 
 /// One key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -54,7 +54,7 @@ impl Record for AccessKey {
     }
 }
 
-impl crate::Noun for AccessKey {
+impl crate::Resource for AccessKey {
     const KIND: Kind = Kind::AccessKey;
     fn project(&self) -> Option<ProjectId> {
         self.project
@@ -85,21 +85,21 @@ pub fn is_asleep(state: &State, key: &AccessKey) -> bool {
 
 /// What a key allows now: no more than its principal has there.
 #[must_use]
-pub fn rights(state: &State, key: &AccessKey) -> Option<AccessRole> {
+pub fn permissions(state: &State, key: &AccessKey) -> Option<AccessRole> {
     if key.is_expired(state.time) || is_asleep(state, key) {
         return None;
     }
     let principal = state.principals.get(&key.principal)?;
-    let role = principal.rights_at(key.project)?;
+    let role = principal.permissions_at(key.project)?;
     Some(role.min(key.role))
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Outcome, Refusal> {
-    let principal = noun::get::<Principal>(state, &command.principal)?;
+    let principal = resource::get::<Principal>(state, &command.principal)?;
     if let Some(id) = command.project {
         project::find(state, id)?;
     }
-    let has = principal.rights_at(command.project);
+    let has = principal.permissions_at(command.project);
     if !command.role.is_legal(command.project) || has.is_none_or(|has| has < command.role) {
         return Err(Refusal::RoleMissing {
             name: principal.name.clone(),
@@ -109,8 +109,8 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     let owned = |key: &&AccessKey| key.principal == command.principal;
     let count = state.access_keys.iter().filter(owned).count();
     let what = "access keys per principal";
-    noun::check_room(what, count, ACCESS_KEYS_PER_PRINCIPAL_MAX)?;
-    noun::check_id::<AccessKey>(state, &command.id)?;
+    resource::check_room(what, count, ACCESS_KEYS_PER_PRINCIPAL_MAX)?;
+    resource::check_id::<AccessKey>(state, &command.id)?;
     let now = state.time;
     let end = command
         .ttl_ms
@@ -118,10 +118,10 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     let latest = match command.made_with {
         None => None,
         Some(id) => {
-            let maker = noun::get::<AccessKey>(state, &id)?;
+            let maker = resource::get::<AccessKey>(state, &id)?;
             // It was deleted, or has expired, since it proved who asks.
-            if rights(state, maker).is_none() {
-                return Err(noun::absent::<AccessKey>(&id));
+            if permissions(state, maker).is_none() {
+                return Err(resource::absent::<AccessKey>(&id));
             }
             maker.expires_at
         }
@@ -142,7 +142,7 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
 
 /// Lets a key in again that came with a backup.
 pub(crate) fn confirm(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refusal> {
-    let mut key = noun::get::<AccessKey>(state, &id)?.clone();
+    let mut key = resource::get::<AccessKey>(state, &id)?.clone();
     if is_asleep(state, &key) {
         key.revision = state.index;
         state.access_keys.put(key);
@@ -151,7 +151,7 @@ pub(crate) fn confirm(state: &mut State, id: AccessKeyId) -> Result<Outcome, Ref
 }
 
 pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refusal> {
-    noun::get::<AccessKey>(state, &id)?;
+    resource::get::<AccessKey>(state, &id)?;
     end(state, vec![id]);
     Ok(Outcome::Done)
 }
@@ -178,4 +178,49 @@ fn forget(state: &mut State, of: impl Fn(&AccessKey) -> bool) {
     let keys = state.access_keys.iter().filter(|key| of(key));
     let ids = keys.map(|key| key.id).collect();
     end(state, ids);
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreateAccessKey {
+    /// Drawn by the proposer.
+    #[n(0)]
+    pub id: AccessKeyId,
+    /// Whose.
+    #[n(1)]
+    pub principal: PrincipalId,
+    /// Where; absent: the cell.
+    #[n(2)]
+    pub project: Option<ProjectId>,
+    /// The most it may do there.
+    #[n(3)]
+    pub role: AccessRole,
+    /// SHA-256 of the secret, which is never in the log.
+    #[cbor(n(4), with = "minicbor::bytes")]
+    pub secret_hash: [u8; 32],
+    /// From the commit on; absent: for ever.
+    #[n(5)]
+    pub ttl_ms: Option<u64>,
+    /// The key that this one was asked for with; absent: an operator's certificate.
+    #[n(6)]
+    pub made_with: Option<AccessKeyId>,
+}
+
+pub(crate) fn note_create(state: &State, c: &CreateAccessKey) -> Note {
+    let principal = name_of::<Principal>(state, &c.principal);
+    Note::new("access_key.create", Kind::AccessKey, c.id, c.id)
+        .of(c.project)
+        .saying(format!("{} for {principal}", c.role.word()))
+}
+
+pub(crate) fn note_delete(state: &State, id: AccessKeyId) -> Note {
+    note("access_key.delete", state, id)
+}
+
+pub(crate) fn note_confirm(state: &State, id: AccessKeyId) -> Note {
+    note("access_key.confirm", state, id)
+}
+
+fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note {
+    let project = state.access_keys.get(&id).and_then(|key| key.project);
+    Note::new(action, Kind::AccessKey, id, id).of(project)
 }

@@ -2,13 +2,14 @@
 //! come from.
 
 mod change;
+pub(crate) mod command;
 mod pool;
 
 use minicbor::{Decode, Encode};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{AddressId, InstanceId, LoadBalancerId, Name, NetworkId, ProjectId, TimestampMs};
 
-use crate::noun::owned_noun;
+use crate::resource::owned_resource;
 use crate::state::State;
 use crate::table::Record;
 
@@ -80,7 +81,7 @@ pub struct Address {
     pub revision: u64,
 }
 
-owned_noun!(Address, AddressId, by_name: by_name);
+owned_resource!(Address, AddressId, by_name: by_name);
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Address> {
     of_project(state, project).find(|address| address.name.as_str() == name)

@@ -1,50 +1,52 @@
-//! What may be asked of the state machine. Variants and fields are numbered and
-//! append-only: a number is never reused, a new field is optional.
-
-mod instances;
-mod networks;
-mod tenancy;
+//! The list of all commands. Variants and fields are numbered and append-only: a number is
+//! never reused, and a new field is optional.
 
 use minicbor::{Decode, Encode};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{
-    AccessKeyId, AddressId, ImageId, InstanceId, Labels, LoadBalancerId, Mib, Name, NetworkId,
-    NodeId, PrincipalId, ProjectId, RequestId, SecurityGroupId, SecurityRuleId, SnapshotId,
-    SshKeyId, SubnetId, TimestampMs,
+    AccessKeyId, AddressId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId, PrincipalId,
+    ProjectId, RequestId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId,
+    TimestampMs,
 };
 
+pub use crate::access_key::CreateAccessKey;
+pub use crate::address::command::{AllocateAddress, AssociateAddress};
 use crate::event::Note;
 use crate::eviction::{FenceNode, ReplaceInstance};
 use crate::exec::NoteExec;
 use crate::hash_check::CheckStateHash;
-use crate::image::{
-    Blob, Datasource, DeleteImageVersions, DiskFormat, DiskUse, ExposedPort, Firmware, OfferImage,
+pub use crate::image::command::RegisterImage;
+use crate::image::{DeleteImageVersions, OfferImage};
+pub use crate::instance::command::{
+    ChangeInstance, LaunchInstances, NewInstance, Observed, PowerAction, ReportInstances,
 };
 use crate::instance::resize::ResizeInstance;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
+pub use crate::load_balancer::command::{
+    CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
+};
 use crate::member::{RegisterMembers, RemoveMember};
-use crate::node::NodeFacts;
+pub use crate::network::command::CreateNetwork;
+pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
 use crate::operator::RevokeOperatorCertificates;
-use crate::outcome::{Outcome, Refusal};
-use crate::project::Quota;
+pub use crate::principal::{CreatePrincipal, SetRole};
+pub use crate::project::command::{CreateProject, SetProjectIsolation};
+pub use crate::security_group::command::{AddSecurityRule, CreateSecurityGroup};
 use crate::snapshot::CreateSnapshot;
-use crate::state::State;
+pub use crate::ssh_key::ImportSshKey;
+pub use crate::state::InitCluster;
+pub use crate::subnet::CreateSubnet;
+pub use crate::tick::{NodeSeen, Tick};
+pub use crate::traffic::{InstanceTraffic, ReportTraffic};
 use crate::trust::RemoveNode;
 use crate::upload::NoteUpload;
 use crate::version::RaiseClusterVersion;
-
-pub use instances::{
-    ChangeInstance, LaunchInstances, NewInstance, Observed, ReportInstances, Wish,
+use crate::{
+    NodeFacts, Outcome, Quota, Refusal, State, access_key, address, eviction, exec, hash_check,
+    image, instance, join_token, load_balancer, member, network, node, operator, principal,
+    project, security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust, upload,
+    version,
 };
-pub use networks::{
-    AddSecurityRule, AllocateAddress, AssociateAddress, CreateLoadBalancer, CreateNetwork,
-    CreateSecurityGroup, CreateSubnet, InstanceTraffic, ReportTargetHealth, ReportTraffic,
-    SetTargetDraining, TargetVerdict,
-};
-pub use tenancy::{CreateAccessKey, CreatePrincipal, CreateProject, SetProjectIsolation, SetRole};
-
-/// The highest number of a [`Command`].
-pub const COMMAND_MAX: u64 = 61;
 
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -80,380 +82,190 @@ pub struct Request {
     pub parameters: [u8; 16],
 }
 
-/// Everything that can change the state.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Command {
-    /// First entry of a cluster; refused when repeated.
-    #[n(0)]
-    InitCluster(#[n(0)] InitCluster),
-    /// Time goes on; proven liveness of nodes is kept.
-    #[n(1)]
-    Tick(#[n(0)] Tick),
-    /// Registers a checked public key.
-    #[n(2)]
-    ImportSshKey(#[n(0)] ImportSshKey),
-    /// Forgets a key; guests keep it.
-    #[n(3)]
-    DeleteSshKey(#[n(0)] ProjectId, #[n(1)] SshKeyId),
-    /// Makes an image of stored files.
-    #[n(4)]
-    RegisterImage(#[n(0)] RegisterImage),
+/// Which state an audit record is written from. A command that deletes what it names needs the
+/// one before. Records are part of the state hash, so a command's choice never changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum When {
+    Before,
+    After,
+}
+
+/// Generates [`Command`] and its dispatch. Each entry is `NUMBER Name(c: Type)`, or
+/// `NUMBER Name { 0 field: Type, … }`, followed by `=> effect` and, unless only the control
+/// plane sends it, `, When audit`.
+///
+/// An effect checks first, and then makes changes that cannot fail.
+///
+/// An entry without an effect does not match this macro, so it does not compile.
+macro_rules! commands {
+    ($(
+        $(#[$doc:meta])*
+        $number:literal $name:ident
+        $(($command:ident: $type:ty))?
+        $({ $($index:literal $field:ident: $field_type:ty),+ })?
+        => $effect:path $(, $when:ident $audit:path)?;
+    )*) => {
+        /// Everything that can change the state.
+        #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+        pub enum Command {$(
+            $(#[$doc])*
+            #[n($number)]
+            $name($(#[n(0)] $type)? $($(#[n($index)] $field_type),+)?),
+        )*}
+
+        /// The highest number of a [`Command`]. Numbers have no gaps.
+        pub const COMMAND_MAX: u64 = [$($number),*].len() as u64 - 1;
+
+        impl Command {
+            pub(crate) fn run(&self, state: &mut State) -> Result<Outcome, Refusal> {
+                match self {$(
+                    Self::$name($($command)? $($($field),+)?) => {
+                        $effect(state, $($command)? $($(Clone::clone($field)),+)?)
+                    }
+                )*}
+            }
+
+            #[allow(unused_variables, reason = "some commands have no audit record")]
+            pub(crate) fn note(&self, state: &State, when: When) -> Option<Note> {
+                match self {$(
+                    Self::$name($($command)? $($($field),+)?) => commands!(
+                        @note when (state, $($command)? $($(Clone::clone($field)),+)?)
+                        $($when $audit)?
+                    ),
+                )*}
+            }
+        }
+    };
+    (@note $now:ident $arguments:tt) => { None };
+    (@note $now:ident ($($argument:tt)*) $when:ident $audit:path) => {
+        if $now == When::$when { $audit($($argument)*).into() } else { None }
+    };
+}
+
+commands! {
+    /// The first entry of a cluster; refused when repeated.
+    0 InitCluster(c: InitCluster) => state::init;
+    1 Tick(c: Tick) => tick::advance;
+    2 ImportSshKey(c: ImportSshKey) => ssh_key::import, After ssh_key::note_import;
+    /// Guests keep the key.
+    3 DeleteSshKey { 0 project: ProjectId, 1 id: SshKeyId }
+        => ssh_key::delete, Before ssh_key::note_delete;
+    4 RegisterImage(c: RegisterImage) => image::register, After image::command::note_register;
     /// Refused while instances use it.
-    #[n(5)]
-    DeleteImage(#[n(0)] ProjectId, #[n(1)] ImageId),
-    /// An agent said hello, or its facts changed.
-    #[n(6)]
-    RegisterNode(#[n(0)] NodeFacts),
-    /// The leader lost or regained an agent.
-    #[n(7)]
-    SetNodeReachable(#[n(0)] SetNodeReachable),
-    /// An operator takes a node out of placement, or back.
-    #[n(8)]
-    SetNodeDrained(#[n(0)] NodeId, #[n(1)] bool),
-    /// Creates all of these instances, or none.
-    #[n(9)]
-    LaunchInstances(#[n(0)] LaunchInstances),
-    /// A wish about one instance.
-    #[n(10)]
-    ChangeInstance(#[n(0)] ChangeInstance),
-    /// What an agent sees.
-    #[n(11)]
-    ReportInstances(#[n(0)] ReportInstances),
-    /// A new owner, with a network.
-    #[n(12)]
-    CreateProject(#[n(0)] CreateProject),
-    /// What exists stays, even above it.
-    #[n(13)]
-    SetProjectQuota(#[n(0)] ProjectId, #[n(1)] Quota),
+    5 DeleteImage { 0 project: ProjectId, 1 id: ImageId }
+        => image::delete, Before image::command::note_delete;
+    /// An agent connected, or its facts changed.
+    6 RegisterNode(c: NodeFacts) => node::register;
+    7 SetNodeReachable(c: SetNodeReachable) => node::set_reachable;
+    8 SetNodeDrained { 0 id: NodeId, 1 drained: bool }
+        => node::set_drained, After node::command::note_drained;
+    /// Creates all of the instances, or none.
+    9 LaunchInstances(c: LaunchInstances)
+        => instance::launch::launch, After instance::command::note_launch;
+    10 ChangeInstance(c: ChangeInstance)
+        => instance::power::change, After instance::command::note_change;
+    11 ReportInstances(c: ReportInstances) => instance::observe::report;
+    /// Also creates its default network.
+    12 CreateProject(c: CreateProject) => project::create, After project::command::note_create;
+    /// What exists stays, even above the quota.
+    13 SetProjectQuota { 0 id: ProjectId, 1 quota: Quota }
+        => project::set_quota, After project::command::note_quota;
     /// Refused while anything is left in it.
-    #[n(14)]
-    DeleteProject(#[n(0)] ProjectId),
-    /// A new person or program, without any role.
-    #[n(15)]
-    CreatePrincipal(#[n(0)] CreatePrincipal),
-    /// One role in one place, given or taken.
-    #[n(16)]
-    SetRole(#[n(0)] SetRole),
-    /// Its access keys end with it.
-    #[n(17)]
-    DeletePrincipal(#[n(0)] PrincipalId),
-    /// A way to prove oneself.
-    #[n(18)]
-    CreateAccessKey(#[n(0)] CreateAccessKey),
-    /// Refused everywhere from then on.
-    #[n(19)]
-    DeleteAccessKey(#[n(0)] AccessKeyId),
-    /// Labels that an operator gives a host.
-    #[n(20)]
-    SetNodeLabels(#[n(0)] SetNodeLabels),
-    /// One host or one controller may join.
-    #[n(21)]
-    CreateJoinToken(#[n(0)] CreateJoinToken),
-    /// A newcomer presents a secret and its public key.
-    #[n(22)]
-    RedeemJoinToken(#[n(0)] RedeemJoinToken),
-    /// The first members, from the config of the first leader.
-    #[n(23)]
-    RegisterMembers(#[n(0)] RegisterMembers),
-    /// A member must not take part any more.
-    #[n(24)]
-    RemoveMember(#[n(0)] RemoveMember),
-    /// Replicas compare what they were at an index; one that differs ends.
-    #[n(25)]
-    CheckStateHash(#[n(0)] CheckStateHash),
-    /// Nothing that may be replaced runs on this host any more.
-    #[n(26)]
-    FenceNode(#[n(0)] FenceNode),
-    /// An instance of a fenced host begins anew on another one.
-    #[n(27)]
-    ReplaceInstance(#[n(0)] ReplaceInstance),
-    /// A private address space with its first subnet.
-    #[n(28)]
-    CreateNetwork(#[n(0)] CreateNetwork),
-    /// Whether a network has a way to the internet.
-    #[n(29)]
-    SetInternetGateway(#[n(0)] ProjectId, #[n(1)] NetworkId, #[n(2)] bool),
+    14 DeleteProject { 0 id: ProjectId } => project::delete, Before project::command::note_delete;
+    15 CreatePrincipal(c: CreatePrincipal) => principal::create, After principal::note_create;
+    16 SetRole(c: SetRole) => principal::set_role, After principal::note_role;
+    /// Also deletes its access keys.
+    17 DeletePrincipal { 0 id: PrincipalId } => principal::delete, Before principal::note_delete;
+    18 CreateAccessKey(c: CreateAccessKey) => access_key::create, After access_key::note_create;
+    19 DeleteAccessKey { 0 id: AccessKeyId } => access_key::delete, Before access_key::note_delete;
+    20 SetNodeLabels(c: SetNodeLabels) => node::set_labels, After node::command::note_labels;
+    21 CreateJoinToken(c: CreateJoinToken) => join_token::create, After join_token::note_create;
+    22 RedeemJoinToken(c: RedeemJoinToken) => join_token::redeem;
+    /// The initial members, from the first leader's configuration.
+    23 RegisterMembers(c: RegisterMembers) => member::register;
+    24 RemoveMember(c: RemoveMember) => member::remove, After member::note_remove;
+    /// Replicas compare their state at an index; one that differs exits.
+    25 CheckStateHash(c: CheckStateHash) => hash_check::check;
+    /// No replaceable instance runs on this host any more.
+    26 FenceNode(c: FenceNode) => eviction::fence;
+    /// An instance of a fenced host starts on another one, with a new disk.
+    27 ReplaceInstance(c: ReplaceInstance) => eviction::replace;
+    /// Also creates its first subnet.
+    28 CreateNetwork(c: CreateNetwork) => network::create, After network::command::note_create;
+    29 SetInternetGateway { 0 project: ProjectId, 1 id: NetworkId, 2 attached: bool }
+        => network::set_gateway, After network::command::note_gateway;
     /// Refused while anything is in it.
-    #[n(30)]
-    DeleteNetwork(#[n(0)] ProjectId, #[n(1)] NetworkId),
-    /// A further range of a network.
-    #[n(31)]
-    CreateSubnet(#[n(0)] CreateSubnet),
-    /// Refused while an address of it is held.
-    #[n(32)]
-    DeleteSubnet(#[n(0)] ProjectId, #[n(1)] SubnetId),
-    /// A group that lets everything out and nothing in.
-    #[n(33)]
-    CreateSecurityGroup(#[n(0)] CreateSecurityGroup),
-    /// One more thing that is allowed.
-    #[n(34)]
-    AddSecurityRule(#[n(0)] AddSecurityRule),
-    /// One thing less.
-    #[n(35)]
-    RemoveSecurityRule(
-        #[n(0)] ProjectId,
-        #[n(1)] SecurityGroupId,
-        #[n(2)] SecurityRuleId,
-    ),
-    /// An instance carries these groups from now on; none: the default one.
-    #[n(36)]
-    SetInstanceSecurityGroups(
-        #[n(0)] ProjectId,
-        #[n(1)] InstanceId,
-        #[n(2)] Vec<SecurityGroupId>,
-    ),
-    /// Refused while instances carry it or rules name it.
-    #[n(37)]
-    DeleteSecurityGroup(#[n(0)] ProjectId, #[n(1)] SecurityGroupId),
-    /// A range for elastic addresses.
-    #[n(38)]
-    AddAddressPool(#[n(0)] Ipv4Prefix),
-    /// Refused while addresses of it are held.
-    #[n(39)]
-    RemoveAddressPool(#[n(0)] Ipv4Prefix),
-    /// A free address of any range; billed from here on.
-    #[n(40)]
-    AllocateAddress(#[n(0)] AllocateAddress),
-    /// The address points at this instance.
-    #[n(41)]
-    AssociateAddress(#[n(0)] AssociateAddress),
-    /// It points at nothing.
-    #[n(42)]
-    DisassociateAddress(#[n(0)] ProjectId, #[n(1)] AddressId),
-    /// Refused while it points at something; billed up to here.
-    #[n(43)]
-    ReleaseAddress(#[n(0)] ProjectId, #[n(1)] AddressId),
-    /// With its listeners.
-    #[n(44)]
-    CreateLoadBalancer(#[n(0)] CreateLoadBalancer),
-    /// A target gets no new connections, or gets them again.
-    #[n(45)]
-    SetTargetDraining(#[n(0)] SetTargetDraining),
-    /// Its elastic address points at nothing afterwards.
-    #[n(46)]
-    DeleteLoadBalancer(#[n(0)] ProjectId, #[n(1)] LoadBalancerId),
-    /// What a host's guests exchanged with the internet.
-    #[n(47)]
-    ReportTraffic(#[n(0)] ReportTraffic),
-    /// What a host says of its targets; those not listed have no verdict.
-    #[n(48)]
-    ReportTargetHealth(#[n(0)] ReportTargetHealth),
-    /// A host is gone for ever.
-    #[n(49)]
-    RemoveNode(#[n(0)] RemoveNode),
-    /// A file of a project comes, or is there.
-    #[n(50)]
-    NoteUpload(#[n(0)] NoteUpload),
-    /// Keeps what an instance's disk held, with its file.
-    #[n(51)]
-    CreateSnapshot(#[n(0)] CreateSnapshot),
-    /// The instance begins anew with what its disk held then.
-    #[n(52)]
-    RestoreSnapshot(#[n(0)] ProjectId, #[n(1)] SnapshotId),
-    /// Always accepted; machines that rest on its file keep that.
-    #[n(53)]
-    DeleteSnapshot(#[n(0)] ProjectId, #[n(1)] SnapshotId),
-    /// A key that came with a backup is accepted again.
-    #[n(54)]
-    ConfirmAccessKey(#[n(0)] AccessKeyId),
-    /// A larger disk at once, another type from its next start on.
-    #[n(55)]
-    ResizeInstance(#[n(0)] ResizeInstance),
-    /// Somebody is about to run a command in a container.
-    #[n(56)]
-    NoteExec(#[n(0)] NoteExec),
-    /// What separates its instances from others at least; those that are there stay.
-    #[n(57)]
-    SetProjectIsolation(#[n(0)] SetProjectIsolation),
-    /// Other projects may launch from an image, or may not any more.
-    #[n(58)]
-    OfferImage(#[n(0)] OfferImage),
-    /// All or none: refused while one of them is used.
-    #[n(59)]
-    DeleteImageVersions(#[n(0)] DeleteImageVersions),
+    30 DeleteNetwork { 0 project: ProjectId, 1 id: NetworkId }
+        => network::delete, Before network::command::note_delete;
+    31 CreateSubnet(c: CreateSubnet) => subnet::create, After subnet::note_create;
+    /// Refused while one of its addresses is in use.
+    32 DeleteSubnet { 0 project: ProjectId, 1 id: SubnetId }
+        => subnet::delete, Before subnet::note_delete;
+    /// A new group allows all egress and no ingress.
+    33 CreateSecurityGroup(c: CreateSecurityGroup)
+        => security_group::create, After security_group::command::note_create;
+    34 AddSecurityRule(c: AddSecurityRule)
+        => security_group::add_rule, After security_group::command::note_add_rule;
+    35 RemoveSecurityRule { 0 project: ProjectId, 1 id: SecurityGroupId, 2 rule: SecurityRuleId }
+        => security_group::remove_rule, After security_group::command::note_remove_rule;
+    /// An empty list means the default group.
+    36 SetInstanceSecurityGroups { 0 project: ProjectId, 1 id: InstanceId, 2 groups: Vec<SecurityGroupId> }
+        => security_group::set_of_instance, After security_group::command::note_of_instance;
+    /// Refused while instances or rules refer to it.
+    37 DeleteSecurityGroup { 0 project: ProjectId, 1 id: SecurityGroupId }
+        => security_group::delete, Before security_group::command::note_delete;
+    38 AddAddressPool { 0 range: Ipv4Prefix }
+        => address::add, After address::command::note_add_pool;
+    /// Refused while one of its addresses is allocated.
+    39 RemoveAddressPool { 0 range: Ipv4Prefix }
+        => address::remove, After address::command::note_remove_pool;
+    /// Billing starts here.
+    40 AllocateAddress(c: AllocateAddress)
+        => address::allocate, After address::command::note_allocate;
+    41 AssociateAddress(c: AssociateAddress)
+        => address::associate, After address::command::note_associate;
+    42 DisassociateAddress { 0 project: ProjectId, 1 id: AddressId }
+        => address::disassociate, After address::command::note_disassociate;
+    /// Refused while it is associated. Billing ends here.
+    43 ReleaseAddress { 0 project: ProjectId, 1 id: AddressId }
+        => address::release, Before address::command::note_release;
+    44 CreateLoadBalancer(c: CreateLoadBalancer)
+        => load_balancer::create, After load_balancer::command::note_create;
+    45 SetTargetDraining(c: SetTargetDraining)
+        => load_balancer::drain, After load_balancer::command::note_drain;
+    /// Also disassociates its elastic address.
+    46 DeleteLoadBalancer { 0 project: ProjectId, 1 id: LoadBalancerId }
+        => load_balancer::delete, Before load_balancer::command::note_delete;
+    47 ReportTraffic(c: ReportTraffic) => traffic::report;
+    /// Targets that are not listed have no verdict.
+    48 ReportTargetHealth(c: ReportTargetHealth) => load_balancer::report;
+    49 RemoveNode(c: RemoveNode) => trust::remove, After trust::note_remove;
+    /// An upload of a project has started or finished.
+    50 NoteUpload(c: NoteUpload) => upload::record, Before upload::note_upload;
+    51 CreateSnapshot(c: CreateSnapshot) => snapshot::create, After snapshot::note_create;
+    52 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
+        => snapshot::restore, After snapshot::note_restore;
+    /// Always accepted; its file stays while instances are based on it.
+    53 DeleteSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
+        => snapshot::delete, Before snapshot::note_delete;
+    /// A key that a restore suspended is accepted again.
+    54 ConfirmAccessKey { 0 id: AccessKeyId }
+        => access_key::confirm, After access_key::note_confirm;
+    /// The disk grows at once; the type changes at the next start.
+    55 ResizeInstance(c: ResizeInstance)
+        => instance::resize::resize, Before instance::resize::note;
+    /// Audits a command that is about to run in a guest.
+    56 NoteExec(c: NoteExec) => exec::check, Before exec::note;
+    /// Existing instances stay where they are.
+    57 SetProjectIsolation(c: SetProjectIsolation)
+        => project::set_isolation, After project::command::note_isolation;
+    58 OfferImage(c: OfferImage) => image::offer::offer, Before image::offer::note;
+    /// All or none: refused while one of them is in use.
+    59 DeleteImageVersions(c: DeleteImageVersions)
+        => image::delete_versions, Before image::note_delete_versions;
     /// Proposed by the leader once every controller supports the version.
-    #[n(60)]
-    RaiseClusterVersion(#[n(0)] RaiseClusterVersion),
+    60 RaiseClusterVersion(c: RaiseClusterVersion) => version::raise, Before version::note;
     /// All that were issued so far, except the caller's.
-    #[n(61)]
-    RevokeOperatorCertificates(#[n(0)] RevokeOperatorCertificates),
-}
-
-/// A command whose own file says all of it.
-pub(crate) trait Own {
-    /// Checks first, then changes that cannot fail.
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal>;
-    /// For the audit. The state is the one before: a command may delete what it names.
-    fn note(&self, state: &State) -> Note;
-}
-
-impl Command {
-    /// What the others do is in `apply.rs`, and what the audit says of them in
-    /// `event/describe.rs`.
-    pub(crate) fn own(&self) -> Option<&dyn Own> {
-        Some(match self {
-            Self::NoteUpload(command) => command,
-            Self::ResizeInstance(command) => command,
-            Self::NoteExec(command) => command,
-            Self::OfferImage(command) => command,
-            Self::DeleteImageVersions(command) => command,
-            Self::RaiseClusterVersion(command) => command,
-            Self::RevokeOperatorCertificates(command) => command,
-            _ => return None,
-        })
-    }
-}
-
-/// See [`Command::SetNodeLabels`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct SetNodeLabels {
-    /// Which.
-    #[n(0)]
-    pub node: NodeId,
-    /// Checked labels to set.
-    #[n(1)]
-    pub set: Labels,
-    /// Keys to remove.
-    #[n(2)]
-    pub remove: Vec<String>,
-}
-
-/// See [`Command::InitCluster`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct InitCluster {
-    /// Drawn at bootstrap; in every certificate and message.
-    #[cbor(n(0), with = "minicbor::bytes")]
-    pub cluster_id: [u8; 16],
-    /// The project `default`.
-    #[n(1)]
-    pub project: ProjectId,
-    /// Its network.
-    #[n(2)]
-    pub network: NetworkId,
-    /// The price book names addresses and traffic. Cells of the first version
-    /// began without.
-    #[n(3)]
-    pub network_prices: bool,
-}
-
-/// See [`Command::Tick`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Tick {
-    /// Nodes that proved themselves, and when (leader's clock).
-    #[n(0)]
-    pub seen: Vec<NodeSeen>,
-}
-
-/// A node was alive at this instant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct NodeSeen {
-    /// Which.
-    #[n(0)]
-    pub node: NodeId,
-    /// When.
-    #[n(1)]
-    pub at: TimestampMs,
-}
-
-/// See [`Command::ImportSshKey`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct ImportSshKey {
-    /// Owner.
-    #[n(0)]
-    pub project: ProjectId,
-    /// Drawn by the proposer.
-    #[n(1)]
-    pub id: SshKeyId,
-    /// Unique in the project.
-    #[n(2)]
-    pub name: Name,
-    /// OpenSSH form without options.
-    #[n(3)]
-    pub public_key: String,
-    /// `SHA256:…`, unique in the project.
-    #[n(4)]
-    pub fingerprint: String,
-    /// As `ssh-ed25519`.
-    #[n(5)]
-    pub algorithm: String,
-}
-
-/// See [`Command::RegisterImage`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct RegisterImage {
-    /// Owner.
-    #[n(0)]
-    pub project: ProjectId,
-    /// Drawn by the proposer.
-    #[n(1)]
-    pub id: ImageId,
-    /// With the version, unique in the project.
-    #[n(2)]
-    pub name: Name,
-    /// Free text.
-    #[n(3)]
-    pub version: String,
-    /// `x86_64`.
-    #[n(4)]
-    pub architecture: String,
-    /// Login user.
-    #[n(5)]
-    pub user: String,
-    /// Root disk.
-    #[n(6)]
-    pub disk: Blob,
-    /// How it is stored.
-    #[n(7)]
-    pub disk_format: DiskFormat,
-    /// As the guest sees it.
-    #[n(8)]
-    pub virtual_size_bytes: u64,
-    /// Direct boot when both are here.
-    #[n(9)]
-    pub kernel: Option<Blob>,
-    /// See `kernel`.
-    #[n(10)]
-    pub initrd: Option<Blob>,
-    /// Printable ASCII.
-    #[n(11)]
-    pub cmdline: String,
-    /// Smaller types are refused.
-    #[n(12)]
-    pub memory_min: Mib,
-    /// Smaller types are refused.
-    #[n(13)]
-    pub disk_min: Mib,
-    /// Where its guests look for what they are told.
-    #[n(14)]
-    pub datasource: Datasource,
-    /// Made for clones or a snapshot of this instance: it goes with the last of them.
-    #[n(15)]
-    pub clones_of: Option<InstanceId>,
-    /// What starts its disk.
-    #[cbor(n(16), skip_if = "Firmware::is_bios")]
-    pub firmware: Firmware,
-    /// Where its application listens.
-    #[cbor(n(17), skip_if = "Vec::is_empty")]
-    pub exposed_ports: Vec<ExposedPort>,
-    /// What the instance did whose disk was copied for this image.
-    #[cbor(n(18), skip_if = "DiskUse::is_unknown")]
-    pub disk_use: DiskUse,
-    /// Absent if it was registered before cluster version [`crate::version::IMAGE_HINTS`], or
-    /// copied from an instance of such an image.
-    #[n(19)]
-    pub hints: Option<crate::image::Hints>,
-}
-
-/// See [`Command::SetNodeReachable`].
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct SetNodeReachable {
-    /// Which.
-    #[n(0)]
-    pub node: NodeId,
-    /// What it is now.
-    #[n(1)]
-    pub reachable: bool,
-    /// The last instant it was proven alive.
-    #[n(2)]
-    pub last_seen: TimestampMs,
+    61 RevokeOperatorCertificates(c: RevokeOperatorCertificates)
+        => operator::revoke, Before operator::note;
 }

@@ -2,19 +2,18 @@
 //! each change of an instance's state one more, so that `who` and `why` can be
 //! answered for as long as events are kept. Only the newest are.
 
-mod describe;
-
 use std::fmt;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::EVENTS_MAX;
-use nube_types::{KeyBytes, ProjectId, RequestId, TimestampMs};
+use nube_types::{InstanceId, KeyBytes, ProjectId, RequestId, TimestampMs};
 
-use crate::command::{Command, Envelope};
+use crate::command::Envelope;
 use crate::instance::Instance;
-use crate::join_token::Joined;
 use crate::node::bounded;
 use crate::outcome::Kind;
+use crate::reason::Reason;
+use crate::resource::{Resource, name_of};
 use crate::state::State;
 use crate::table::Record;
 
@@ -67,9 +66,9 @@ impl Event {
     /// See [`Ring`].
     #[must_use]
     pub fn ring(&self) -> Ring {
-        let is_about_rights = matches!(self.kind, Kind::AccessKey | Kind::Principal)
+        let is_about_permissions = matches!(self.kind, Kind::AccessKey | Kind::Principal)
             || self.action.starts_with("join_token.");
-        (self.project, is_about_rights)
+        (self.project, is_about_permissions)
     }
 }
 
@@ -105,7 +104,7 @@ impl Record for Event {
     }
 }
 
-impl crate::Noun for Event {
+impl crate::Resource for Event {
     const KIND: Kind = Kind::Event;
     fn project(&self) -> Option<ProjectId> {
         self.project
@@ -129,6 +128,47 @@ pub(crate) struct Note {
     detail: String,
 }
 
+impl Note {
+    pub(crate) fn new(
+        action: &'static str,
+        kind: Kind,
+        id: impl ToString,
+        name: impl ToString,
+    ) -> Self {
+        Self {
+            project: None,
+            action,
+            kind,
+            id: id.to_string(),
+            name: name.to_string(),
+            detail: String::new(),
+        }
+    }
+
+    pub(crate) fn of_instance(
+        action: &'static str,
+        state: &State,
+        project: ProjectId,
+        id: InstanceId,
+    ) -> Self {
+        Self::about::<Instance>(action, state, &id).of(project)
+    }
+
+    pub(crate) fn about<N: Resource>(action: &'static str, state: &State, id: &N::Key) -> Self {
+        Self::new(action, N::KIND, id, name_of::<N>(state, id))
+    }
+
+    pub(crate) fn of(mut self, project: impl Into<Option<ProjectId>>) -> Self {
+        self.project = project.into();
+        self
+    }
+
+    pub(crate) fn saying(mut self, detail: impl Into<String>) -> Self {
+        self.detail = detail.into();
+        self
+    }
+}
+
 /// An instance's state changed, for an owner or a host.
 pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     let word = |instance: &Instance| match instance.is_paused() {
@@ -138,21 +178,19 @@ pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance:
     if before.is_some_and(|before| word(before) == word(instance)) {
         return;
     }
-    let mut detail = match before {
-        None => format!("placed on {}", host_name(state, instance)),
-        Some(before) => format!("{} → {}", word(before), word(instance)),
+    let (host, to) = (&host_name(state, instance), word(instance));
+    let detail = match (before.map(word), instance.reason.as_str()) {
+        (None, _) => Reason::Placed { host },
+        (Some(from), "") => Reason::StateChanged { from, to },
+        (Some(from), reason) => Reason::StateChangedBecause { from, to, reason },
     };
-    if !instance.reason.is_empty() {
-        detail = format!("{detail}: {}", instance.reason);
-    }
     note_instance(state, instance, detail);
 }
 
 /// An instance begins anew on another host.
 pub(crate) fn note_replaced(state: &mut State, instance: &Instance, lost: &str) {
-    let host = host_name(state, instance);
-    let detail = format!("placed anew on {host}: {lost} was lost");
-    note_instance(state, instance, detail);
+    let host = &host_name(state, instance);
+    note_instance(state, instance, Reason::Replaced { host, lost });
 }
 
 fn host_name(state: &State, instance: &Instance) -> String {
@@ -163,88 +201,32 @@ fn host_name(state: &State, instance: &Instance) -> String {
     )
 }
 
-fn note_instance(state: &mut State, instance: &Instance, detail: String) {
+fn note_instance(state: &mut State, instance: &Instance, detail: Reason<'_>) {
     state.notes.push(Note {
         project: Some(instance.project),
         action: "instance.state",
         kind: Kind::Instance,
         id: instance.id.to_string(),
         name: instance.name.to_string(),
-        detail,
+        detail: detail.to_string(),
     });
 }
 
 /// A host was lost or is back.
-pub(crate) fn note_node(state: &mut State, id: String, name: String, detail: &str) {
+pub(crate) fn note_node(state: &mut State, id: String, name: String, detail: Reason<'_>) {
     state.notes.push(Note {
         project: None,
         action: "node.state",
         kind: Kind::Node,
         id,
         name,
-        detail: detail.to_owned(),
+        detail: detail.to_string(),
     });
 }
 
-/// What only exists before a command is applied: it may delete it.
-#[derive(Default)]
-pub(crate) struct Before {
-    name: String,
-    project: Option<ProjectId>,
-    /// All that is to be said, of a command that says it itself.
-    note: Option<Note>,
-}
-
-impl Before {
-    pub(crate) fn of(state: &State, command: &Command) -> Self {
-        let name = match command {
-            Command::DeleteSshKey(_, id) => state.ssh_keys.get(id).map(|k| k.name.to_string()),
-            Command::DeleteImage(_, id) => state.images.get(id).map(|i| i.name().to_string()),
-            Command::DeleteSnapshot(_, id) => state.snapshots.get(id).map(|s| s.name.to_string()),
-            Command::DeleteProject(id) => state.projects.get(id).map(|p| p.name.to_string()),
-            Command::DeleteNetwork(_, id) => state.networks.get(id).map(|n| n.name().to_owned()),
-            Command::DeleteSubnet(_, id) => state.subnets.get(id).map(|s| s.name.to_string()),
-            Command::DeleteSecurityGroup(_, id) => {
-                state.security_groups.get(id).map(|g| g.name.to_string())
-            }
-            Command::ReleaseAddress(_, id) => state.addresses.get(id).map(|a| a.name.to_string()),
-            Command::DeleteLoadBalancer(_, id) => {
-                state.load_balancers.get(id).map(|lb| lb.name.to_string())
-            }
-            Command::DeletePrincipal(id) => state.principals.get(id).map(|p| p.name.to_string()),
-            Command::DeleteAccessKey(id) => {
-                let key = state.access_keys.get(id);
-                let project = key.and_then(|key| key.project);
-                let name = id.to_string();
-                return Self {
-                    name,
-                    project,
-                    note: None,
-                };
-            }
-            _ => None,
-        };
-        Self {
-            name: name.unwrap_or_default(),
-            project: None,
-            note: command.own().map(|own| own.note(state)),
-        }
-    }
-}
-
-/// A newcomer got its identity. It has no request id: its key is what makes its
-/// attempts one.
-pub(crate) fn note_joined(state: &mut State, joined: &Joined) {
-    state.notes.push(describe::joined(joined));
-}
-
 /// Writes what the entry has to tell. The mutation itself comes first.
-pub(crate) fn record(state: &mut State, envelope: &Envelope, before: Before) {
-    let mut notes = Vec::new();
-    if envelope.request.is_some() {
-        let described = || describe::mutation(state, &envelope.command, &before);
-        notes.extend(before.note.clone().or_else(described));
-    }
+pub(crate) fn record(state: &mut State, envelope: &Envelope, mutation: Option<Note>) {
+    let mut notes = Vec::from_iter(mutation);
     notes.append(&mut state.notes);
     for (ordinal, note) in (0..).zip(notes) {
         let event = Event {

@@ -18,12 +18,12 @@ use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch};
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::placement::{self, Explanation};
+use crate::reason::Reason;
 use crate::state::State;
 use crate::table::Record;
-use crate::{event, node, trust, usage};
+use crate::{event, node, resource, trust, usage};
 
 /// See [`crate::Command::FenceNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -128,14 +128,12 @@ pub(crate) fn fence(state: &mut State, command: &FenceNode) -> Result<Outcome, R
     let (id, name) = (reference(), node.facts.name.to_string());
     state.nodes.put(node);
     // The list that its agent gets names the fence.
-    state.derived.node_wish.insert(command.node, state.index);
+    state
+        .derived
+        .desired_revision
+        .insert(command.node, state.index);
     state.placement_revision = state.index;
-    event::note_node(
-        state,
-        id,
-        name,
-        "fenced: nothing that may be replaced runs there",
-    );
+    event::note_node(state, id, name, Reason::NodeFenced);
     end_runs(state, command.node);
     Ok(Outcome::Done)
 }
@@ -156,7 +154,7 @@ fn end_runs(state: &mut State, node: NodeId) {
         // A stop that was taken back is over as well.
         instance.state = InstanceState::Pending;
         instance.stage = InstanceStage::None;
-        "its host was lost; it waits for room on another".clone_into(&mut instance.reason);
+        instance.reason = Reason::HostLost.to_string();
         instance::store(state, instance);
     }
 }
@@ -212,7 +210,7 @@ fn check_leaving(state: &State, command: &ReplaceInstance) -> Result<Instance, R
         .instances
         .get(&command.instance)
         .filter(|instance| instance.desired != DesiredState::Deleted)
-        .ok_or_else(|| noun::absent::<crate::Instance>(&command.instance))?;
+        .ok_or_else(|| resource::absent::<crate::Instance>(&command.instance))?;
     let refused = |why: &str| Refusal::Fence {
         node: command.from,
         why: why.to_owned(),
@@ -269,7 +267,7 @@ pub(crate) fn observe(
     }
     state.evictions.remove(&key);
     state.derived.forget_eviction(&eviction);
-    state.derived.node_wish.insert(node, state.index);
+    state.derived.desired_revision.insert(node, state.index);
     state.placement_revision = state.index;
     node::settle(state, node);
     true

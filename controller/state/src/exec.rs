@@ -4,14 +4,12 @@
 use minicbor::{Decode, Encode};
 use nube_types::{InstanceId, ProjectId};
 
-use crate::command::Own;
 use crate::event::Note;
 use crate::instance::{DesiredState, Instance};
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
+use crate::resource;
 use crate::state::State;
 
-/// See [`crate::Command::NoteExec`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NoteExec {
     /// Owner; another project's instance is absent.
@@ -26,16 +24,15 @@ pub struct NoteExec {
     pub program: String,
 }
 
-impl Own for NoteExec {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        let instance = noun::owned::<Instance>(state, self.project, &self.instance)?;
-        if instance.desired == DesiredState::Deleted {
-            return Err(noun::absent::<Instance>(&self.instance));
-        }
-        Ok(Outcome::Done)
+pub(crate) fn check(state: &mut State, command: &NoteExec) -> Result<Outcome, Refusal> {
+    let instance = resource::owned::<Instance>(state, command.project, &command.instance)?;
+    if instance.desired == DesiredState::Deleted {
+        return Err(resource::absent::<Instance>(&command.instance));
     }
+    Ok(Outcome::Done)
+}
 
-    fn note(&self, state: &State) -> Note {
-        Note::of_instance("instance.exec", state, self.project, self.instance).saying(&self.program)
-    }
+pub(crate) fn note(state: &State, command: &NoteExec) -> Note {
+    Note::of_instance("instance.exec", state, command.project, command.instance)
+        .saying(&command.program)
 }

@@ -19,7 +19,7 @@ use nube_types::limits::STATE_HASH_EVERY_ENTRIES;
 
 use crate::codec;
 use crate::command::Command;
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 
 /// Number of marks that are kept, one per thousand entries. A mark may be compared
@@ -79,7 +79,7 @@ pub(crate) fn note(state: &mut State, index: u64) {
     }
 }
 
-pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Outcome {
+pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Result<Outcome, Refusal> {
     let marks = &mut state.marks;
     marks.checked = marks.checked.max(command.index);
     let own = marks.hashes.get(&command.index).copied();
@@ -91,7 +91,7 @@ pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Outcome {
             leader: command.hash,
         });
     }
-    Outcome::Done
+    Ok(Outcome::Done)
 }
 
 /// The command that a leader proposes: its newest mark, once. The command's own entry

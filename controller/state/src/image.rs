@@ -4,19 +4,20 @@
 //! Images of one name in one project are versions of one another. Each is an image of its
 //! own, with files, an id and a place on the bill; the plain name means the newest.
 
-mod offer;
+pub(crate) mod command;
+pub(crate) mod offer;
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::limits::IMAGES_MAX;
 use nube_types::{ImageId, Mib, Name, ProjectId, TimestampMs};
 
-use crate::command::{Own, RegisterImage};
+use crate::command::RegisterImage;
 use crate::event::Note;
 use crate::instance::InstanceState;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::{self, ProjectUse};
+use crate::resource;
 use crate::security_group::Protocol;
 use crate::snapshot;
 use crate::state::State;
@@ -175,7 +176,7 @@ impl Record for Image {
     }
 }
 
-impl crate::Noun for Image {
+impl crate::Resource for Image {
     const KIND: Kind = Kind::Image;
     fn project(&self) -> Option<ProjectId> {
         Some(self.spec.project)
@@ -288,9 +289,9 @@ pub fn edition(
 }
 
 pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Outcome, Refusal> {
-    noun::check_id::<Image>(state, &command.id)?;
+    resource::check_id::<Image>(state, &command.id)?;
     let edition = edition(state, command.project, &command.name, &command.version)?;
-    noun::check_room("images", state.images.len(), IMAGES_MAX)?;
+    resource::check_room("images", state.images.len(), IMAGES_MAX)?;
     let (project, count) = (command.project, of_project(state, command.project).count());
     project::check_one_more(state, project, "images", count as u64, |quota| quota.images)?;
     let image = Image {
@@ -328,7 +329,7 @@ pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
             file: file.clone(),
             stored: false,
         };
-        upload.apply(&mut state)?;
+        crate::upload::record(&mut state, &upload)?;
     }
     register(&mut state, command).map(drop)
 }
@@ -352,13 +353,12 @@ pub(crate) fn delete(
     project: ProjectId,
     id: ImageId,
 ) -> Result<Outcome, Refusal> {
-    let image = noun::owned::<Image>(state, project, &id)?;
+    let image = resource::owned::<Image>(state, project, &id)?;
     check_unused(state, image)?;
     remove(state, id);
     Ok(Outcome::Done)
 }
 
-/// See [`crate::Command::DeleteImageVersions`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct DeleteImageVersions {
     /// Owner of the image; to other projects it is absent.
@@ -369,26 +369,27 @@ pub struct DeleteImageVersions {
     pub image: ImageId,
 }
 
-impl Own for DeleteImageVersions {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        let name = &noun::owned::<Image>(state, self.project, &self.image)?
-            .spec
-            .name;
-        let all: Vec<&Image> = versions(state, self.project, name).collect();
-        all.iter()
-            .try_for_each(|image| check_unused(state, image))?;
-        let all: Vec<ImageId> = all.into_iter().map(|image| image.id).collect();
-        all.into_iter().for_each(|id| remove(state, id));
-        Ok(Outcome::Done)
-    }
+pub(crate) fn delete_versions(
+    state: &mut State,
+    command: &DeleteImageVersions,
+) -> Result<Outcome, Refusal> {
+    let name = &resource::owned::<Image>(state, command.project, &command.image)?
+        .spec
+        .name;
+    let all: Vec<&Image> = versions(state, command.project, name).collect();
+    all.iter()
+        .try_for_each(|image| check_unused(state, image))?;
+    let all: Vec<ImageId> = all.into_iter().map(|image| image.id).collect();
+    all.into_iter().for_each(|id| remove(state, id));
+    Ok(Outcome::Done)
+}
 
-    fn note(&self, state: &State) -> Note {
-        let image = state.images.get(&self.image);
-        let name = image.map_or_else(String::new, |image| image.name().to_string());
-        Note::new("image.delete", Kind::Image, self.image, name)
-            .of(self.project)
-            .saying("all versions")
-    }
+pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions) -> Note {
+    let image = state.images.get(&command.image);
+    let name = image.map_or_else(String::new, |image| image.name().to_string());
+    Note::new("image.delete", Kind::Image, command.image, name)
+        .of(command.project)
+        .saying("all versions")
 }
 
 fn remove(state: &mut State, id: ImageId) {

@@ -6,14 +6,14 @@ mod networks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec;
-use crate::instance::{DesiredState, HostFailurePolicy, InstanceState};
-use crate::join_token::{JoinRole, Joined};
-use crate::overlay;
-use crate::project::Project;
-use crate::state::{Derived, State};
 use nube_billing::{Subject, UsageInterval};
 use nube_types::limits::{JOIN_TOKENS_MAX, MEMBERS_REMOVED_KEPT};
+
+use crate::instance::{DesiredState, HostFailurePolicy, InstanceState};
+use crate::join_token::{JoinRole, Joined};
+use crate::project::Project;
+use crate::state::{Derived, State};
+use crate::{codec, overlay};
 
 /// Every broken invariant as a sentence that starts with its number.
 #[must_use]
@@ -222,8 +222,8 @@ fn is_billable(state: &State, subject: Subject) -> bool {
     let instance = subject.instance().and_then(|id| state.instances.get(&id));
     match subject {
         Subject::Instance(_) => instance.is_some_and(|instance| {
-            let wished = instance.desired == DesiredState::Running;
-            wished && instance.state == InstanceState::Running && !instance.is_paused()
+            let requested = instance.desired == DesiredState::Running;
+            requested && instance.state == InstanceState::Running && !instance.is_paused()
         }),
         Subject::Disk(_) => {
             instance.is_some_and(|instance| instance.desired != DesiredState::Deleted)

@@ -9,10 +9,10 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{JOIN_TOKEN_LIFE_MS, JOIN_TOKENS_MAX};
 use nube_types::{Name, NodeId, TimestampMs};
 
-use crate::event;
+use crate::event::Note;
 use crate::member::{self, Member};
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
+use crate::resource;
 use crate::state::State;
 use crate::table::Record;
 use crate::trust::{self, Ceiling};
@@ -149,7 +149,7 @@ pub(crate) fn create(state: &mut State, command: &CreateJoinToken) -> Result<Out
     let older = state.join_tokens.iter().find(twin).map(|token| token.hash);
     match older {
         Some(older) => state.join_tokens.remove(&older),
-        None => noun::check_room("join tokens", state.join_tokens.len(), JOIN_TOKENS_MAX)?,
+        None => resource::check_room("join tokens", state.join_tokens.len(), JOIN_TOKENS_MAX)?,
     }
     let expires_at = TimestampMs(state.time.0.saturating_add(JOIN_TOKEN_LIFE_MS));
     state.join_tokens.put(JoinToken {
@@ -207,7 +207,7 @@ pub(crate) fn redeem(state: &mut State, command: &RedeemJoinToken) -> Result<Out
     state.join_tokens.update(&command.hash, |token| {
         token.spent = Some(spent);
     });
-    event::note_joined(state, &joined);
+    state.notes.push(note_joined(&joined));
     Ok(Outcome::Joined(joined))
 }
 
@@ -265,4 +265,21 @@ pub(crate) fn expire(state: &mut State) {
     for hash in over {
         state.join_tokens.remove(&hash);
     }
+}
+
+pub(crate) fn note_create(_: &State, c: &CreateJoinToken) -> Note {
+    let kind = match c.role {
+        JoinRole::Agent => Kind::Node,
+        JoinRole::Controller => Kind::Member,
+    };
+    Note::new("join_token.create", kind, &c.name, &c.name)
+}
+
+/// A join has no request id: its public key makes it idempotent.
+fn note_joined(joined: &Joined) -> Note {
+    let note = match joined {
+        Joined::Agent { node, name, .. } => Note::new("node.join", Kind::Node, node, name),
+        Joined::Controller { member, name } => Note::new("member.join", Kind::Member, member, name),
+    };
+    note.saying("by token")
 }

@@ -2,6 +2,7 @@
 //! say of them.
 
 mod change;
+pub(crate) mod command;
 mod health;
 
 use minicbor::{Decode, Encode};
@@ -12,7 +13,7 @@ use nube_types::{
 
 use crate::instance::{DesiredState, Instance, InstanceState};
 use crate::network;
-use crate::noun::owned_noun;
+use crate::resource::owned_resource;
 use crate::security_group::Protocol;
 use crate::state::State;
 use crate::table::Record;
@@ -87,7 +88,7 @@ pub struct LoadBalancer {
     pub revision: u64,
 }
 
-owned_noun!(LoadBalancer, LoadBalancerId, by_name: by_name);
+owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name);
 
 /// What a target's host says of it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

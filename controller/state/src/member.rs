@@ -9,8 +9,9 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX, MEMBERS_REMOVED_KEPT};
 use nube_types::{Name, TimestampMs};
 
-use crate::noun;
+use crate::event::Note;
 use crate::outcome::{Kind, Outcome, Refusal};
+use crate::resource;
 use crate::state::State;
 use crate::table::Record;
 
@@ -139,7 +140,7 @@ pub(crate) fn next_id(state: &State, name: &Name) -> Result<u64, Refusal> {
             name: name.clone(),
         });
     }
-    noun::check_room("controllers in a cell", present(state).count(), MEMBERS_MAX)?;
+    resource::check_room("controllers in a cell", present(state).count(), MEMBERS_MAX)?;
     Ok(newest + 1)
 }
 
@@ -242,4 +243,10 @@ fn forget_old(state: &mut State) {
     for id in &removed[..excess] {
         state.members.remove(id);
     }
+}
+
+pub(crate) fn note_remove(state: &State, c: &RemoveMember) -> Note {
+    let name = state.members.get(&c.id).and_then(|m| m.name.as_ref());
+    let name = name.map(ToString::to_string).unwrap_or_default();
+    Note::new("member.remove", Kind::Member, c.id, name)
 }

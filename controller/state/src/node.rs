@@ -1,6 +1,8 @@
 //! Nodes: compute hosts. Facts come from their agents; liveness from the
 //! leader; what is used is derived from the instances placed there.
 
+pub(crate) mod command;
+
 use minicbor::{Decode, Encode};
 use nube_types::limits::{NODES_MAX, REASON_BYTES_MAX};
 use nube_types::{Labels, Mib, Name, NodeId, ProjectId, TimestampMs, label};
@@ -9,12 +11,12 @@ use crate::command::{SetNodeLabels, SetNodeReachable};
 use crate::eviction::Eviction;
 use crate::instance::{self, Instance};
 use crate::isolation::Isolation;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
+use crate::reason::Reason;
 use crate::state::State;
 use crate::table::Record;
 use crate::trust::{self, Trust};
-use crate::{event, network, overlay};
+use crate::{event, network, overlay, resource};
 
 /// More unknown things than this are not listed one by one.
 const UNKNOWN_LISTED_MAX: usize = 20;
@@ -150,7 +152,7 @@ impl Record for Node {
     }
 }
 
-impl crate::Noun for Node {
+impl crate::Resource for Node {
     const KIND: Kind = Kind::Node;
     fn project(&self) -> Option<ProjectId> {
         None
@@ -307,7 +309,7 @@ impl Node {
 
 pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, Refusal> {
     let others = state.hosts().filter(|node| node.facts.id != facts.id);
-    noun::check_name(others, &facts.name)?;
+    resource::check_name(others, &facts.name)?;
     label::check(&facts.labels).map_err(|rule| Refusal::Invalid {
         field: "labels".to_owned(),
         rule,
@@ -348,7 +350,7 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
 }
 
 fn new(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
-    noun::check_room("nodes", state.nodes.len(), NODES_MAX)?;
+    resource::check_room("nodes", state.nodes.len(), NODES_MAX)?;
     // What it claims is not its own yet.
     Ok(Node::new(overlay::without(facts.clone()), state.time))
 }
@@ -411,14 +413,14 @@ pub(crate) fn set_reachable(
         node.revision = index;
     });
     if !found {
-        return Err(noun::absent::<Node>(&command.node));
+        return Err(resource::absent::<Node>(&command.node));
     }
     if let Some(name) = changed {
         state.placement_revision = index;
         let word = if command.reachable {
-            "reachable"
+            Reason::NodeReachable
         } else {
-            "unreachable"
+            Reason::NodeUnreachable
         };
         network::touch_host(state, command.node);
         event::note_node(state, command.node.to_string(), name, word);
@@ -442,14 +444,14 @@ pub(crate) fn set_drained(
         }
     });
     if !found {
-        return Err(noun::absent::<Node>(&node));
+        return Err(resource::absent::<Node>(&node));
     }
     state.placement_revision = index;
     Ok(Outcome::Done)
 }
 
 pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<Outcome, Refusal> {
-    let mut node = noun::get::<Node>(state, &command.node)?.clone();
+    let mut node = resource::get::<Node>(state, &command.node)?.clone();
     let mut labels = node.operator_labels.unwrap_or_default();
     for key in &command.remove {
         labels.remove(key);

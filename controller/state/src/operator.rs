@@ -4,7 +4,6 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::command::Own;
 use crate::event::Note;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
@@ -22,7 +21,6 @@ pub struct Revoked {
     pub except: Option<u64>,
 }
 
-/// See [`crate::Command::RevokeOperatorCertificates`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RevokeOperatorCertificates {
     /// Number of the caller's certificate; absent for an access key.
@@ -53,28 +51,32 @@ fn revoked(state: &State) -> Option<Revoked> {
     state.cluster?.revoked_operators
 }
 
-impl Own for RevokeOperatorCertificates {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        if self.except.is_some_and(|number| !is_valid(state, number)) {
-            return Err(Refusal::Invalid {
-                field: "certificate".to_owned(),
-                rule: "it was revoked meanwhile".to_owned(),
-            });
-        }
-        let below = next_number(state, 0).saturating_add(SECOND);
-        if let Some(cluster) = &mut state.cluster {
-            let except = self.except;
-            cluster.revoked_operators = Some(Revoked { below, except });
-        }
-        Ok(Outcome::Done)
+pub(crate) fn revoke(
+    state: &mut State,
+    command: &RevokeOperatorCertificates,
+) -> Result<Outcome, Refusal> {
+    if command
+        .except
+        .is_some_and(|number| !is_valid(state, number))
+    {
+        return Err(Refusal::Invalid {
+            field: "certificate".to_owned(),
+            rule: "it was revoked meanwhile".to_owned(),
+        });
     }
+    let below = next_number(state, 0).saturating_add(SECOND);
+    if let Some(cluster) = &mut state.cluster {
+        let except = command.except;
+        cluster.revoked_operators = Some(Revoked { below, except });
+    }
+    Ok(Outcome::Done)
+}
 
-    fn note(&self, _: &State) -> Note {
-        Note::new(
-            "operator_certificate.revoke",
-            Kind::Principal,
-            "",
-            "operator",
-        )
-    }
+pub(crate) fn note(_: &State, _: &RevokeOperatorCertificates) -> Note {
+    Note::new(
+        "operator_certificate.revoke",
+        Kind::Principal,
+        "",
+        "operator",
+    )
 }

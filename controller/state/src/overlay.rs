@@ -6,6 +6,7 @@
 use nube_types::NodeId;
 
 use crate::node::{Node, NodeFacts};
+use crate::reason::Reason;
 use crate::state::State;
 use crate::{event, network};
 
@@ -67,9 +68,9 @@ pub(crate) fn note_conflict(state: &mut State, said: &NodeFacts, believed: &Node
         return;
     }
     if let Some(holder) = holder(state, said) {
-        let holder = &holder.facts.name;
-        let detail = format!("its overlay address or key belongs to host {holder}");
-        event::note_node(state, said.id.to_string(), said.name.to_string(), &detail);
+        let holder = &holder.facts.name.to_string();
+        let detail = Reason::OverlayConflict { holder };
+        event::note_node(state, said.id.to_string(), said.name.to_string(), detail);
     }
 }
 

@@ -6,12 +6,11 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{PRINCIPALS_MAX, ROLES_PER_PRINCIPAL_MAX};
 use nube_types::{Name, PrincipalId, ProjectId, TimestampMs};
 
-use crate::command::{CreatePrincipal, SetRole};
-use crate::noun;
+use crate::event::Note;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
-use crate::{access_key, project};
+use crate::{access_key, project, resource};
 
 /// A person or a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -107,7 +106,7 @@ impl Record for Principal {
     }
 }
 
-impl crate::Noun for Principal {
+impl crate::Resource for Principal {
     const KIND: Kind = Kind::Principal;
     fn project(&self) -> Option<ProjectId> {
         None
@@ -130,7 +129,7 @@ impl Principal {
 
     /// What it may do there: an admin of the cell is admin everywhere.
     #[must_use]
-    pub fn rights_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
+    pub fn permissions_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
         match self.role_at(None) {
             Some(AccessRole::Admin) => Some(AccessRole::Admin),
             _ => self.role_at(project),
@@ -145,9 +144,9 @@ pub fn by_name<'a>(state: &'a State, name: &str) -> Option<&'a Principal> {
 }
 
 pub(crate) fn create(state: &mut State, command: &CreatePrincipal) -> Result<Outcome, Refusal> {
-    noun::check_room("principals", state.principals.len(), PRINCIPALS_MAX)?;
-    noun::check_name(state.principals.iter(), &command.name)?;
-    noun::check_id::<crate::Principal>(state, &command.id)?;
+    resource::check_room("principals", state.principals.len(), PRINCIPALS_MAX)?;
+    resource::check_name(state.principals.iter(), &command.name)?;
+    resource::check_id::<crate::Principal>(state, &command.id)?;
     state.principals.put(Principal {
         id: command.id,
         name: command.name.clone(),
@@ -160,7 +159,7 @@ pub(crate) fn create(state: &mut State, command: &CreatePrincipal) -> Result<Out
 }
 
 pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
-    let mut principal = noun::get::<Principal>(state, &command.principal)?.clone();
+    let mut principal = resource::get::<Principal>(state, &command.principal)?.clone();
     if let Some(id) = command.project {
         project::find(state, id)?;
     }
@@ -175,7 +174,7 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
     }
     principal.roles.retain(|b| b.project != command.project);
     if let Some(role) = command.role {
-        noun::check_room(
+        resource::check_room(
             "roles per principal",
             principal.roles.len(),
             ROLES_PER_PRINCIPAL_MAX,
@@ -190,7 +189,7 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
 }
 
 pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refusal> {
-    noun::get::<Principal>(state, &id)?;
+    resource::get::<Principal>(state, &id)?;
     access_key::forget_principal(state, id);
     state.principals.remove(&id);
     Ok(Outcome::Done)
@@ -212,4 +211,44 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
             principal.revision = index;
         });
     }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreatePrincipal {
+    /// Drawn by the proposer.
+    #[n(0)]
+    pub id: PrincipalId,
+    /// Unique in the cell.
+    #[n(1)]
+    pub name: Name,
+    /// Person or program.
+    #[n(2)]
+    pub kind: PrincipalKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SetRole {
+    /// Whose.
+    #[n(0)]
+    pub principal: PrincipalId,
+    /// Where; absent: the cell.
+    #[n(1)]
+    pub project: Option<ProjectId>,
+    /// Absent: none any more.
+    #[n(2)]
+    pub role: Option<AccessRole>,
+}
+
+pub(crate) fn note_create(_: &State, c: &CreatePrincipal) -> Note {
+    Note::new("principal.create", Kind::Principal, c.id, &c.name)
+}
+
+pub(crate) fn note_role(state: &State, c: &SetRole) -> Note {
+    Note::about::<Principal>("principal.role", state, &c.principal)
+        .of(c.project)
+        .saying(c.role.map_or("role taken", |role| role.word()))
+}
+
+pub(crate) fn note_delete(state: &State, id: PrincipalId) -> Note {
+    Note::about::<Principal>("principal.delete", state, &id)
 }

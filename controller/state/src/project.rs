@@ -3,6 +3,8 @@
 //! a quota cannot drift from what is there. And what separates their instances from
 //! others at least: containers can be refused here.
 
+pub(crate) mod command;
+
 use minicbor::{Decode, Encode};
 use nube_types::limits::PROJECTS_MAX;
 use nube_types::{Name, ProjectId, TimestampMs};
@@ -11,13 +13,11 @@ use crate::command::{CreateProject, SetProjectIsolation};
 use crate::image::Image;
 use crate::instance_type::InstanceType;
 use crate::isolation::Isolation;
-use crate::network;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
-use crate::security_group;
 use crate::state::State;
 use crate::table::Record;
 use crate::upload::Upload;
+use crate::{network, resource, security_group};
 
 /// The most that may exist at once. `u64::MAX` is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -149,7 +149,7 @@ impl Record for Project {
     }
 }
 
-impl crate::Noun for Project {
+impl crate::Resource for Project {
     const KIND: Kind = Kind::Project;
     fn project(&self) -> Option<ProjectId> {
         Some(self.id)
@@ -285,7 +285,7 @@ pub(crate) fn check_one_more(
 
 /// The project, which must be there.
 pub(crate) fn find(state: &State, project: ProjectId) -> Result<&Project, Refusal> {
-    noun::get(state, &project)
+    resource::get(state, &project)
 }
 
 /// By name.
@@ -303,8 +303,8 @@ pub(crate) fn put(state: &mut State, project: Project) {
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outcome, Refusal> {
-    noun::check_room("projects", state.projects.len(), PROJECTS_MAX)?;
-    noun::check_name(by_name(state, &command.name).into_iter(), &command.name)?;
+    resource::check_room("projects", state.projects.len(), PROJECTS_MAX)?;
+    resource::check_name(by_name(state, &command.name).into_iter(), &command.name)?;
     // The digits of a project are its default group's as well.
     let taken = state.projects.get(&command.id).is_some()
         || !network::id_is_free(state, command.network.0)

@@ -5,6 +5,7 @@
 //! a project costs nothing and old logs lead to their old states.
 
 mod change;
+pub(crate) mod command;
 
 use minicbor::{Decode, Encode};
 use nube_types::net::IpPrefix;
@@ -12,8 +13,8 @@ use nube_types::{Name, NetworkId, ProjectId, SecurityGroupId, SecurityRuleId, Ti
 
 use crate::instance::Instance;
 use crate::network;
-use crate::noun::owned_noun;
 use crate::project::ProjectUse;
+use crate::resource::owned_resource;
 use crate::state::State;
 
 pub(crate) use change::{
@@ -108,7 +109,7 @@ pub struct SecurityGroup {
     pub revision: u64,
 }
 
-owned_noun!(SecurityGroup, SecurityGroupId, takes: takes);
+owned_resource!(SecurityGroup, SecurityGroupId, takes: takes);
 
 /// The default group goes with its project.
 fn takes(group: &SecurityGroup) -> Option<ProjectUse> {

@@ -14,14 +14,15 @@ use nube_types::{
 };
 
 use crate::command::RegisterImage;
+use crate::event::Note;
 use crate::image::{self, Image};
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
-use crate::noun::{self, owned_noun};
 use crate::outcome::{Outcome, Refusal};
+use crate::resource::{name_of, owned_resource};
 use crate::state::State;
-use crate::{trust, usage};
+use crate::{Kind, resource, trust, usage};
 
 /// One snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -46,7 +47,7 @@ pub struct Snapshot {
     pub revision: u64,
 }
 
-owned_noun!(Snapshot, SnapshotId);
+owned_resource!(Snapshot, SnapshotId);
 
 impl Snapshot {
     /// The image that holds its file.
@@ -84,9 +85,9 @@ pub fn of_image(state: &State, image: ImageId) -> Option<&Snapshot> {
 
 pub(crate) fn create(state: &mut State, command: &CreateSnapshot) -> Result<Outcome, Refusal> {
     let project = command.image.project;
-    noun::check_name(of_project(state, project), &command.name)?;
+    resource::check_name(of_project(state, project), &command.name)?;
     // It may have been deleted while its disk was copied: then this is all that is left.
-    noun::owned::<Instance>(state, project, &command.instance)?;
+    resource::owned::<Instance>(state, project, &command.instance)?;
     let image = RegisterImage {
         clones_of: Some(command.instance),
         ..command.image.clone()
@@ -112,7 +113,7 @@ pub(crate) fn restore(
     project: ProjectId,
     id: SnapshotId,
 ) -> Result<Outcome, Refusal> {
-    let snapshot = noun::owned::<Snapshot>(state, project, &id)?;
+    let snapshot = resource::owned::<Snapshot>(state, project, &id)?;
     let (image, instance) = (snapshot.image(), snapshot.instance);
     let mut instance = instance::living(state, project, instance)?.clone();
     let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
@@ -160,7 +161,7 @@ pub(crate) fn delete(
     project: ProjectId,
     id: SnapshotId,
 ) -> Result<Outcome, Refusal> {
-    let image = noun::owned::<Snapshot>(state, project, &id)?.image();
+    let image = resource::owned::<Snapshot>(state, project, &id)?.image();
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     state.snapshots.remove(&id);
     // Machines that rest on the file keep it; it goes with the last of them.
@@ -168,4 +169,25 @@ pub(crate) fn delete(
         state.images.remove(&image);
     }
     Ok(Outcome::Done)
+}
+
+pub(crate) fn note_create(state: &State, c: &CreateSnapshot) -> Note {
+    Note::new(
+        "snapshot.create",
+        Kind::Snapshot,
+        SnapshotId(c.image.id.0),
+        &c.name,
+    )
+    .of(c.image.project)
+    .saying(format!("of {}", name_of::<Instance>(state, &c.instance)))
+}
+
+pub(crate) fn note_restore(state: &State, project: ProjectId, id: SnapshotId) -> Option<Note> {
+    let instance = name_of::<Instance>(state, &state.snapshots.get(&id)?.instance);
+    let note = Note::about::<Snapshot>("snapshot.restore", state, &id);
+    Some(note.of(project).saying(format!("to {instance}")))
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: SnapshotId) -> Note {
+    Note::about::<Snapshot>("snapshot.delete", state, &id).of(project)
 }

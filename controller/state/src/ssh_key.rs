@@ -6,11 +6,11 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::SSH_KEYS_PER_PROJECT_MAX;
 use nube_types::{Name, ProjectId, SshKeyId, TimestampMs};
 
-use crate::command::ImportSshKey;
-use crate::noun::{self, owned_noun};
+use crate::event::Note;
 use crate::outcome::{Outcome, Refusal};
-use crate::project;
+use crate::resource::owned_resource;
 use crate::state::State;
+use crate::{Kind, project, resource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SshKey {
@@ -38,7 +38,7 @@ pub struct SshKey {
     pub revision: u64,
 }
 
-owned_noun!(SshKey, SshKeyId);
+owned_resource!(SshKey, SshKeyId);
 
 /// A project's keys in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &SshKey> {
@@ -49,8 +49,8 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Ss
 }
 
 pub(crate) fn import(state: &mut State, command: &ImportSshKey) -> Result<Outcome, Refusal> {
-    noun::check_id::<SshKey>(state, &command.id)?;
-    noun::check_name(of_project(state, command.project), &command.name)?;
+    resource::check_id::<SshKey>(state, &command.id)?;
+    resource::check_name(of_project(state, command.project), &command.name)?;
     let mut count = 0;
     for key in of_project(state, command.project) {
         if key.fingerprint == command.fingerprint {
@@ -61,7 +61,7 @@ pub(crate) fn import(state: &mut State, command: &ImportSshKey) -> Result<Outcom
         }
         count += 1;
     }
-    noun::check_room("ssh keys per project", count, SSH_KEYS_PER_PROJECT_MAX)?;
+    resource::check_room("ssh keys per project", count, SSH_KEYS_PER_PROJECT_MAX)?;
     let project = command.project;
     project::check_one_more(state, project, "ssh_keys", count as u64, |quota| {
         quota.ssh_keys
@@ -84,7 +84,39 @@ pub(crate) fn delete(
     project: ProjectId,
     id: SshKeyId,
 ) -> Result<Outcome, Refusal> {
-    noun::owned::<SshKey>(state, project, &id)?;
+    resource::owned::<SshKey>(state, project, &id)?;
     state.ssh_keys.remove(&id);
     Ok(Outcome::Done)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ImportSshKey {
+    /// Owner.
+    #[n(0)]
+    pub project: ProjectId,
+    /// Drawn by the proposer.
+    #[n(1)]
+    pub id: SshKeyId,
+    /// Unique in the project.
+    #[n(2)]
+    pub name: Name,
+    /// OpenSSH form without options.
+    #[n(3)]
+    pub public_key: String,
+    /// `SHA256:…`, unique in the project.
+    #[n(4)]
+    pub fingerprint: String,
+    /// As `ssh-ed25519`.
+    #[n(5)]
+    pub algorithm: String,
+}
+
+pub(crate) fn note_import(_: &State, c: &ImportSshKey) -> Note {
+    Note::new("ssh_key.import", Kind::SshKey, c.id, &c.name)
+        .of(c.project)
+        .saying(&c.fingerprint)
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: SshKeyId) -> Note {
+    Note::about::<SshKey>("ssh_key.delete", state, &id).of(project)
 }

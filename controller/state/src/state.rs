@@ -6,7 +6,6 @@ use minicbor::{Decode, Encode};
 use nube_billing::PriceBook;
 use nube_types::{ImageId, InstanceId, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs};
 
-use crate::command::InitCluster;
 use crate::event::{self, EventId};
 use crate::eviction::Eviction;
 use crate::instance::{Instance, InstanceState};
@@ -72,7 +71,7 @@ pub struct Derived {
     pub node_use: OrdMap<NodeId, NodeUse>,
     /// Log index of the last new wish or place on a node: its agent must hear.
     /// After a restart it is the newest change there, which is never older.
-    pub node_wish: OrdMap<NodeId, u64>,
+    pub desired_revision: OrdMap<NodeId, u64>,
     /// Projects by name.
     pub project_names: OrdMap<Name, ProjectId>,
     /// How many living instances were made of an image.
@@ -169,8 +168,8 @@ impl Derived {
             .iter()
             .filter(|instance| instance.holds_place())
         {
-            let wish = derived.node_wish.entry(instance.node).or_default();
-            *wish = instance.revision.max(*wish);
+            let action = derived.desired_revision.entry(instance.node).or_default();
+            *action = instance.revision.max(*action);
         }
         for eviction in state.evictions.iter() {
             derived.note_eviction(eviction);
@@ -306,4 +305,21 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
     };
     project::put(state, default);
     Ok(Outcome::Done)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct InitCluster {
+    /// Drawn at bootstrap; in every certificate and message.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub cluster_id: [u8; 16],
+    /// The project `default`.
+    #[n(1)]
+    pub project: ProjectId,
+    /// Its network.
+    #[n(2)]
+    pub network: NetworkId,
+    /// The price book names addresses and traffic. Cells of the first version
+    /// began without.
+    #[n(3)]
+    pub network_prices: bool,
 }

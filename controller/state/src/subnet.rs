@@ -12,11 +12,12 @@ use nube_types::limits::{
 use nube_types::net::Ipv4Prefix;
 use nube_types::{Name, NetworkId, ProjectId, SubnetId, TimestampMs};
 
-use crate::command::CreateSubnet;
+use crate::event::Note;
 use crate::network::{self, Network};
-use crate::noun::{self, owned_noun};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::ProjectUse;
+use crate::resource;
+use crate::resource::{name_of, owned_resource};
 use crate::state::State;
 
 /// A further range of a network.
@@ -48,7 +49,7 @@ pub struct Subnet {
     pub revision: u64,
 }
 
-owned_noun!(Subnet, SubnetId, takes: takes);
+owned_resource!(Subnet, SubnetId, takes: takes);
 
 /// A subnet goes with its network.
 fn takes(_: &Subnet) -> Option<ProjectUse> {
@@ -179,7 +180,7 @@ pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcom
         let rule = format!("{range} overlaps subnet `{}` ({other_range})", other.name);
         return Err(invalid("cidr", rule));
     }
-    noun::check_room(
+    resource::check_room(
         "subnets of a network",
         existing.len(),
         SUBNETS_PER_NETWORK_MAX,
@@ -213,7 +214,7 @@ pub(crate) fn delete(
         let rule = "a network's first subnet goes with its network";
         return Err(invalid("subnet", rule));
     }
-    let subnet = noun::owned::<Subnet>(state, project, &id)?.clone();
+    let subnet = resource::owned::<Subnet>(state, project, &id)?.clone();
     let count = held(state, subnet.network, subnet.range).into();
     if count > 0 {
         return Err(Refusal::NotEmpty {
@@ -228,4 +229,34 @@ pub(crate) fn delete(
     state.subnets.remove(&id);
     network::touch(state, subnet.network);
     Ok(Outcome::Done)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreateSubnet {
+    /// Owner.
+    #[n(0)]
+    pub project: ProjectId,
+    /// Where.
+    #[n(1)]
+    pub network: NetworkId,
+    /// Drawn by the proposer.
+    #[n(2)]
+    pub id: SubnetId,
+    /// Unique in the network.
+    #[n(3)]
+    pub name: Name,
+    /// Its range.
+    #[n(4)]
+    pub range: Ipv4Prefix,
+}
+
+pub(crate) fn note_create(state: &State, c: &CreateSubnet) -> Note {
+    let network = name_of::<Network>(state, &c.network);
+    Note::new("subnet.create", Kind::Subnet, c.id, &c.name)
+        .of(c.project)
+        .saying(format!("{} in {network}", c.range))
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: SubnetId) -> Note {
+    Note::about::<Subnet>("subnet.delete", state, &id).of(project)
 }

@@ -82,7 +82,7 @@ kinds! {
 macro_rules! owner {
     (watched) => {
         fn owner(&self) -> Option<ProjectId> {
-            crate::Noun::project(self)
+            crate::Resource::project(self)
         }
     };
 }

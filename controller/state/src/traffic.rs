@@ -10,9 +10,8 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use nube_types::{InstanceId, NodeId, PlacementEpoch, ProjectId};
 
-use crate::command::{InstanceTraffic, ReportTraffic};
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
+use crate::resource;
 use crate::state::State;
 use crate::table::Record;
 use crate::trust::Allowance;
@@ -87,7 +86,7 @@ impl Record for TrafficUsage {
 const DAY_MS: u64 = 86_400_000;
 
 pub(crate) fn report(state: &mut State, command: &ReportTraffic) -> Result<Outcome, Refusal> {
-    let node = noun::get::<crate::Node>(state, &command.node)?;
+    let node = resource::get::<crate::Node>(state, &command.node)?;
     let mut allowance = Allowance::of(state, node);
     let mut left = (allowance.direction(), allowance.direction());
     let mut listed = BTreeSet::new();
@@ -183,4 +182,31 @@ fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
 pub(crate) fn is_known(state: &State, id: InstanceId) -> bool {
     let mut rows = state.traffic_usage.range_from((id, (0, 0)));
     rows.next().is_some_and(|row| row.instance == id)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportTraffic {
+    /// Who reports; only what is placed there counts.
+    #[n(0)]
+    pub node: NodeId,
+    /// Totals.
+    #[n(1)]
+    pub instances: Vec<InstanceTraffic>,
+}
+
+/// Totals of one placement of one instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct InstanceTraffic {
+    /// Which.
+    #[n(0)]
+    pub instance: InstanceId,
+    /// Of which placement.
+    #[n(1)]
+    pub epoch: PlacementEpoch,
+    /// To the internet.
+    #[n(2)]
+    pub bytes_out: u64,
+    /// From the internet.
+    #[n(3)]
+    pub bytes_in: u64,
 }

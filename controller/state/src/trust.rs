@@ -7,15 +7,16 @@ use nube_billing::EndReason;
 use nube_types::limits::{LINK_BYTES_PER_MS, TRAFFIC_REPORT_MS};
 use nube_types::{Labels, Mib, Name, NodeId, TimestampMs};
 
+use crate::event::Note;
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
 use crate::isolation::Isolation;
 use crate::node::{Accelerator, Node, NodeFacts};
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
+use crate::reason::Reason;
 use crate::state::State;
-use crate::{event, overlay, usage};
+use crate::{event, overlay, resource, usage};
 
 /// What a host may say of itself at most. What no operator named is bounded by the
 /// first greeting.
@@ -205,7 +206,7 @@ fn unseen(id: NodeId, name: Name, now: TimestampMs) -> Node {
 pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome, Refusal> {
     let id = command.node;
     let node = state.nodes.get(&id).filter(|node| !node.trust.gone);
-    let mut node = node.cloned().ok_or_else(|| noun::absent::<Node>(&id))?;
+    let mut node = node.cloned().ok_or_else(|| resource::absent::<Node>(&id))?;
     if node.reachable && !command.force {
         let why = "its agent answers: stop it first, or remove the host by force";
         let why = why.to_owned();
@@ -254,10 +255,10 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     usage::close(state, instance.id, proven, EndReason::HostLost);
     instance.state = InstanceState::Failed;
     instance.stage = InstanceStage::None;
-    instance.reason = format!(
-        "its host {host} was removed for ever, and its disk with it; delete it and launch \
-         another"
-    );
+    instance.reason = Reason::HostRemoved {
+        host: &host.to_string(),
+    }
+    .to_string();
     instance::store(state, instance);
 }
 
@@ -333,8 +334,11 @@ impl Allowance {
             node.trust.traffic_until = TimestampMs(used.max(kept));
         });
         if let Some(name) = began {
-            let detail = "it reports more traffic than its link carries; the rest waits";
-            event::note_node(state, self.node.to_string(), name, detail);
+            event::note_node(state, self.node.to_string(), name, Reason::TrafficCapped);
         }
     }
+}
+
+pub(crate) fn note_remove(state: &State, c: &RemoveNode) -> Note {
+    Note::about::<Node>("node.remove", state, &c.node).saying(if c.force { "forced" } else { "" })
 }

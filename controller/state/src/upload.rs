@@ -8,7 +8,6 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{UPLOAD_KEPT_MS, UPLOADS_PER_PROJECT_MAX};
 use nube_types::{ProjectId, TimestampMs};
 
-use crate::command::Own;
 use crate::event::Note;
 use crate::image::{self, Blob};
 use crate::outcome::{Kind, Outcome, Refusal};
@@ -29,7 +28,6 @@ pub struct Upload {
     pub until: TimestampMs,
 }
 
-/// See [`crate::Command::NoteUpload`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NoteUpload {
     /// Who uploads.
@@ -105,20 +103,14 @@ fn check_size(state: &State, project: &Project, file: &Blob) -> Result<(), Refus
     }
 }
 
-impl Own for NoteUpload {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        note(state, self)
-    }
-
-    fn note(&self, _: &State) -> Note {
-        let digits = self.file.sha256.iter().map(|byte| format!("{byte:02x}"));
-        Note::new("image.upload", Kind::Image, "", "")
-            .of(self.project)
-            .saying(format!("sha256 {}", digits.collect::<String>()))
-    }
+pub(crate) fn note_upload(_: &State, command: &NoteUpload) -> Note {
+    let digits = command.file.sha256.iter().map(|byte| format!("{byte:02x}"));
+    Note::new("image.upload", Kind::Image, "", "")
+        .of(command.project)
+        .saying(format!("sha256 {}", digits.collect::<String>()))
 }
 
-fn note(state: &mut State, command: &NoteUpload) -> Result<Outcome, Refusal> {
+pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome, Refusal> {
     let mut project = project::find(state, command.project)?.clone();
     let now = state.time;
     project.uploads.retain(|upload| now < upload.until);

@@ -8,7 +8,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::command::{Command, Own};
+use crate::command::Command;
 use crate::event::Note;
 use crate::instance::InstanceStage;
 use crate::outcome::{Kind, Outcome, Refusal};
@@ -21,7 +21,6 @@ pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
 pub const IMAGE_HINTS: u32 = 1;
 
-/// See [`Command::RaiseClusterVersion`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RaiseClusterVersion {
     #[n(0)]
@@ -54,18 +53,16 @@ pub fn needed(command: &Command) -> u32 {
     }
 }
 
-impl Own for RaiseClusterVersion {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        if self.version > of(state)
-            && let Some(cluster) = &mut state.cluster
-        {
-            cluster.version = Some(self.version);
-            crate::usage::meter_storage(state);
-        }
-        Ok(Outcome::Done)
+pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<Outcome, Refusal> {
+    if command.version > of(state)
+        && let Some(cluster) = &mut state.cluster
+    {
+        cluster.version = Some(command.version);
+        crate::usage::meter_storage(state);
     }
+    Ok(Outcome::Done)
+}
 
-    fn note(&self, _: &State) -> Note {
-        Note::new("cluster.upgrade", Kind::Member, "", "").saying(self.version.to_string())
-    }
+pub(crate) fn note(_: &State, command: &RaiseClusterVersion) -> Note {
+    Note::new("cluster.upgrade", Kind::Member, "", "").saying(command.version.to_string())
 }

@@ -24,7 +24,7 @@ macro_rules! watched {
 
         impl Watched {
             /// All that there are.
-            pub const KINDS: &[$crate::Kind] = &[$(<$record as $crate::Noun>::KIND),*];
+            pub const KINDS: &[$crate::Kind] = &[$(<$record as $crate::Resource>::KIND),*];
 
             pub(crate) fn decode(table: u8, bytes: &[u8]) -> Option<Self> {
                 match table {
@@ -45,7 +45,7 @@ macro_rules! watched {
             #[must_use]
             pub fn kind(&self) -> $crate::Kind {
                 match self {
-                    $(Self::$record(_) => <$record as $crate::Noun>::KIND,)*
+                    $(Self::$record(_) => <$record as $crate::Resource>::KIND,)*
                 }
             }
 
@@ -61,7 +61,7 @@ macro_rules! watched {
             #[must_use]
             pub fn project(&self) -> Option<nube_types::ProjectId> {
                 match self {
-                    $(Self::$record(one) => $crate::Noun::project(one.as_ref()),)*
+                    $(Self::$record(one) => $crate::Resource::project(one.as_ref()),)*
                 }
             }
 
@@ -70,7 +70,7 @@ macro_rules! watched {
             #[must_use]
             pub fn revision(&self) -> u64 {
                 match self {
-                    $(Self::$record(one) => $crate::Noun::revision(one.as_ref()),)*
+                    $(Self::$record(one) => $crate::Resource::revision(one.as_ref()),)*
                 }
             }
         }

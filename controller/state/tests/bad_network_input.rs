@@ -3,8 +3,6 @@
 
 mod fixture;
 
-use fixture::networks as net;
-use fixture::{Cell, OTHER, PROJECT, at_ms};
 use nube_state::command::{CreateLoadBalancer, LaunchInstances};
 use nube_state::load_balancer::Listener;
 use nube_state::security_group::{Peer, Protocol};
@@ -14,6 +12,8 @@ use nube_types::{
     AddressId, InstanceId, Labels, NetworkId, NodeId, ProjectId, SecurityGroupId, SubnetId,
 };
 
+use fixture::{OTHER, PROJECT, TestCluster, at_ms, networks as net};
+
 const NODE: NodeId = NodeId(1);
 const WEB: InstanceId = InstanceId(1);
 const DB: InstanceId = InstanceId(2);
@@ -22,30 +22,30 @@ const SPARE: InstanceId = InstanceId(3);
 /// A network `lab` (10.9.0.0/24, 172.16.0.0/28) with `web` at 10.9.0.9 and `db`, a
 /// closed network `dark` with `spare`, groups 40 and 41 (named by 40), addresses 50
 /// (at `web`), 51 (at load balancer 60) and 52.
-fn furnished() -> Cell {
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(fixture::project(OTHER, "other", None));
-    cell.done(net::network(20, "lab", net::range("10.9.0.0/24")));
-    cell.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
-    cell.done(net::network(21, "dark", net::range("10.9.0.0/24")));
-    cell.done(net::gateway(21, false));
+fn furnished() -> TestCluster {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(fixture::project(OTHER, "other", None));
+    cluster.done(net::network(20, "lab", net::range("10.9.0.0/24")));
+    cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
+    cluster.done(net::network(21, "dark", net::range("10.9.0.0/24")));
+    cluster.done(net::gateway(21, false));
     for id in [40, 41] {
-        cell.done(net::group(id, &format!("g{id}")));
+        cluster.done(net::group(id, &format!("g{id}")));
     }
-    cell.done(rule(40, 7, Protocol::Any, (0, 0), net::from_group(41)));
-    cell.done(at(WEB, 20, Some("10.9.0.9")));
-    cell.done(net::set_groups(WEB, &[40]));
-    cell.done(at(DB, 20, None));
-    cell.done(at(SPARE, 21, None));
-    cell.done(Command::AddAddressPool(net::range("198.18.7.0/30")));
+    cluster.done(rule(40, 7, Protocol::Any, (0, 0), net::from_group(41)));
+    cluster.done(at(WEB, 20, Some("10.9.0.9")));
+    cluster.done(net::set_groups(WEB, &[40]));
+    cluster.done(at(DB, 20, None));
+    cluster.done(at(SPARE, 21, None));
+    cluster.done(Command::AddAddressPool(net::range("198.18.7.0/30")));
     for id in 50..53 {
-        cell.done(net::address(id, &format!("a{id}")));
+        cluster.done(net::address(id, &format!("a{id}")));
     }
-    cell.done(net::associate(50, WEB, false));
-    cell.done(balancer(60, "front", |lb| {
+    cluster.done(net::associate(50, WEB, false));
+    cluster.done(balancer(60, "front", |lb| {
         lb.elastic_address = Some(AddressId(51))
     }));
-    cell
+    cluster
 }
 
 fn rule(group: u64, id: u64, protocol: Protocol, ports: (u16, u16), peer: Peer) -> Command {
@@ -77,11 +77,11 @@ fn balancer(id: u64, text: &str, change: impl Fn(&mut CreateLoadBalancer)) -> Co
 }
 
 /// Not what it says, and not what it does.
-fn refused(cell: &mut Cell, rows: Vec<(&str, Command)>) {
+fn refused(cluster: &mut TestCluster, rows: Vec<(&str, Command)>) {
     for (says, command) in rows {
-        let (hash, text) = (codec::state_hash(&cell.state), format!("{command:?}"));
+        let (hash, text) = (codec::state_hash(&cluster.state), format!("{command:?}"));
         let text = text.chars().take(300).collect::<String>();
-        match cell.apply(None, command) {
+        match cluster.apply(None, command) {
             Outcome::Refused(refusal) => {
                 let refusal = refusal.to_string();
                 assert!(
@@ -91,7 +91,11 @@ fn refused(cell: &mut Cell, rows: Vec<(&str, Command)>) {
             }
             other => panic!("{text}\nis {other:?} and not `{says}`"),
         }
-        assert_eq!(codec::state_hash(&cell.state), hash, "{text} had an effect");
+        assert_eq!(
+            codec::state_hash(&cluster.state),
+            hash,
+            "{text} had an effect"
+        );
     }
 }
 
@@ -171,39 +175,39 @@ fn networks_and_subnets() {
 
 #[test]
 fn networks_in_use() {
-    let mut cell = furnished();
-    cell.done(launch(InstanceId(4), |launch| {
+    let mut cluster = furnished();
+    cluster.done(launch(InstanceId(4), |launch| {
         (launch.network, launch.subnet) = (Some(NetworkId(20)), Some(SubnetId(30)));
     }));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 addresses in use", net::delete_subnet(30))],
     );
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(net::network(20, "lab", net::range("10.9.0.0/24")));
-    cell.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(net::network(20, "lab", net::range("10.9.0.0/24")));
+    cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 further subnets", net::delete_network(20))],
     );
-    cell.done(balancer(60, "front", |_| ()));
+    cluster.done(balancer(60, "front", |_| ()));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 load balancers", net::delete_network(20))],
     );
     for id in 31..46 {
         let range = format!("10.{id}.0.0/24");
         let command = net::subnet(20, id, &format!("s{id}"), net::range(&range));
         match id {
-            45 => refused(&mut cell, vec![("at most 16 subnets", command)]),
-            _ => drop(cell.done(command)),
+            45 => refused(&mut cluster, vec![("at most 16 subnets", command)]),
+            _ => drop(cluster.done(command)),
         }
     }
     for id in 100..200 {
         let command = net::network(id, &format!("n{id}"), net::range("10.0.0.0/24"));
         match id {
-            198.. => refused(&mut cell, vec![("at most 100 networks", command)]),
-            _ => drop(cell.done(command)),
+            198.. => refused(&mut cluster, vec![("at most 100 networks", command)]),
+            _ => drop(cluster.done(command)),
         }
     }
 }
@@ -211,7 +215,7 @@ fn networks_in_use() {
 #[test]
 fn chosen_addresses() {
     let new = InstanceId(4);
-    let mut cell = furnished();
+    let mut cluster = furnished();
     let in_far = launch(new, |launch| {
         (launch.network, launch.subnet) = (Some(NetworkId(20)), Some(SubnetId(30)));
         launch.address = Some(0x0a09_0014);
@@ -268,22 +272,26 @@ fn chosen_addresses() {
             }),
         ),
     ];
-    refused(&mut cell, rows);
-    cell.done(fixture::wish(WEB, nube_state::command::Wish::Delete, false));
+    refused(&mut cluster, rows);
+    cluster.done(fixture::action(
+        WEB,
+        nube_state::command::PowerAction::Delete,
+        false,
+    ));
     let gone = fixture::observed(WEB, nube_state::InstanceState::Deleted, 2);
-    cell.report(NODE, vec![gone]);
-    cell.now_ms += 10_000;
+    cluster.report(NODE, vec![gone]);
+    cluster.now_ms += 10_000;
     let waits = vec![("may be given again in 50 s", at(new, 20, Some("10.9.0.9")))];
-    refused(&mut cell, waits);
-    cell.now_ms += 50_000;
-    cell.done(at(new, 20, Some("10.9.0.9")));
+    refused(&mut cluster, waits);
+    cluster.now_ms += 50_000;
+    cluster.done(at(new, 20, Some("10.9.0.9")));
 }
 
 #[test]
 fn rules_and_groups() {
     use Protocol::{Any, Icmp, Tcp, Udp};
     let all = || net::from_range("0.0.0.0/0");
-    let mut cell = furnished();
+    let mut cluster = furnished();
     let rows = vec![
         ("80 is below port_min 90", rule(40, 8, Tcp, (90, 80), all())),
         (
@@ -319,16 +327,16 @@ fn rules_and_groups() {
         ("not found", net::set_groups(InstanceId(99), &[])),
         ("at most 5", net::set_groups(WEB, &[40, 41, 40, 41, 40, 41])),
     ];
-    refused(&mut cell, rows);
+    refused(&mut cluster, rows);
     // A rule that is there already changes nothing, whatever its id.
-    let hash = codec::state_hash(&cell.state);
-    cell.done(rule(40, 77, Any, (0, 0), net::from_group(41)));
-    assert_eq!(codec::state_hash(&cell.state), hash);
+    let hash = codec::state_hash(&cluster.state);
+    cluster.done(rule(40, 77, Any, (0, 0), net::from_group(41)));
+    assert_eq!(codec::state_hash(&cluster.state), hash);
 }
 
 #[test]
 fn ten_thousand_rules() {
-    let mut cell = furnished();
+    let mut cluster = furnished();
     let mut count = 0;
     for port in 1..=10_000_u16 {
         let one = rule(
@@ -338,7 +346,7 @@ fn ten_thousand_rules() {
             (port, port),
             net::from_range("::/0"),
         );
-        if cell
+        if cluster
             .state
             .security_groups
             .get(&SecurityGroupId(41))
@@ -352,13 +360,13 @@ fn ten_thousand_rules() {
                 command: one,
                 source: None,
             };
-            let (hash, index) = (codec::state_hash(&cell.state), cell.state.index + 1);
-            let outcome = nube_state::apply(&mut cell.state, index, &envelope);
+            let (hash, index) = (codec::state_hash(&cluster.state), cluster.state.index + 1);
+            let outcome = nube_state::apply(&mut cluster.state, index, &envelope);
             let limit = |refusal| matches!(refusal, Refusal::LimitReached { limit: 120, .. });
             assert!(matches!(outcome, Outcome::Refused(refusal) if limit(refusal.clone())));
-            assert_eq!(codec::state_hash(&cell.state), hash);
+            assert_eq!(codec::state_hash(&cluster.state), hash);
         } else {
-            cell.done(one);
+            cluster.done(one);
             count += 1;
         }
     }
@@ -367,7 +375,7 @@ fn ten_thousand_rules() {
 
 #[test]
 fn elastic_addresses() {
-    let mut cell = furnished();
+    let mut cluster = furnished();
     let pool = |text| Command::AddAddressPool(net::range(text));
     let rows = vec![
         ("has link-local addresses", pool("169.254.0.0/16")),
@@ -433,36 +441,36 @@ fn elastic_addresses() {
         ("not found", net::release(99)),
         ("not found", net::disassociate(99)),
     ];
-    refused(&mut cell, rows);
-    cell.done(net::address(53, "last"));
+    refused(&mut cluster, rows);
+    cluster.done(net::address(53, "last"));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("no free elastic address", net::address(54, "new"))],
     );
     // It waits before it is given again.
-    cell.done(net::release(53));
+    cluster.done(net::release(53));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("no free elastic address", net::address(54, "new"))],
     );
     // An id that was billed is never used again.
-    cell.now_ms += 60_000;
-    refused(&mut cell, vec![("exists", net::address(53, "new"))]);
-    cell.done(net::address(54, "new"));
+    cluster.now_ms += 60_000;
+    refused(&mut cluster, vec![("exists", net::address(53, "new"))]);
+    cluster.done(net::address(54, "new"));
     let quota = Quota {
         addresses: Some(4),
         ..Quota::UNLIMITED
     };
-    cell.done(Command::SetProjectQuota(PROJECT, quota));
-    cell.done(pool("203.0.113.0/24"));
+    cluster.done(Command::SetProjectQuota(PROJECT, quota));
+    cluster.done(pool("203.0.113.0/24"));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("quota of addresses exceeded", net::address(55, "more"))],
     );
     // The same pool again is no change.
-    let hash = codec::state_hash(&cell.state);
-    cell.done(pool("203.0.113.0/24"));
-    assert_eq!(codec::state_hash(&cell.state), hash);
+    let hash = codec::state_hash(&cluster.state);
+    cluster.done(pool("203.0.113.0/24"));
+    assert_eq!(codec::state_hash(&cluster.state), hash);
 }
 
 #[test]
@@ -555,7 +563,7 @@ fn load_balancers() {
 
 #[test]
 fn reports_of_unknown_hosts_and_projects_in_use() {
-    let mut cell = furnished();
+    let mut cluster = furnished();
     let foreign = |command: Command| match command {
         Command::CreateNetwork(mut c) => {
             c.project = OTHER;
@@ -597,24 +605,24 @@ fn reports_of_unknown_hosts_and_projects_in_use() {
             Command::DeleteNetwork(ProjectId(9), NetworkId(20)),
         ),
     ];
-    refused(&mut cell, rows);
-    cell.done(foreign(net::network(22, "lab", net::range("10.9.0.0/24"))));
+    refused(&mut cluster, rows);
+    cluster.done(foreign(net::network(22, "lab", net::range("10.9.0.0/24"))));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 networks", Command::DeleteProject(OTHER))],
     );
-    cell.done(Command::DeleteNetwork(OTHER, NetworkId(22)));
-    cell.done(foreign(net::group(45, "g")));
+    cluster.done(Command::DeleteNetwork(OTHER, NetworkId(22)));
+    cluster.done(foreign(net::group(45, "g")));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 security groups", Command::DeleteProject(OTHER))],
     );
-    cell.done(Command::DeleteSecurityGroup(OTHER, SecurityGroupId(45)));
-    cell.done(foreign(net::address(55, "a")));
+    cluster.done(Command::DeleteSecurityGroup(OTHER, SecurityGroupId(45)));
+    cluster.done(foreign(net::address(55, "a")));
     refused(
-        &mut cell,
+        &mut cluster,
         vec![("1 addresses", Command::DeleteProject(OTHER))],
     );
-    cell.done(Command::ReleaseAddress(OTHER, AddressId(55)));
-    cell.done(Command::DeleteProject(OTHER));
+    cluster.done(Command::ReleaseAddress(OTHER, AddressId(55)));
+    cluster.done(Command::DeleteProject(OTHER));
 }

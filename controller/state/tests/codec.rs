@@ -14,11 +14,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use fixture::networks as net;
-use fixture::{
-    ALICE, Cell, IMAGE, KEY, OTHER, PROJECT, at_ms, launch_one, observed, request, wish,
-};
-use nube_state::command::{InitCluster, LaunchInstances, NodeSeen, Tick, Wish};
+use nube_state::command::{InitCluster, LaunchInstances, NodeSeen, PowerAction, Tick};
 use nube_state::eviction::ReplaceInstance;
 use nube_state::hash_check::CheckStateHash;
 use nube_state::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
@@ -32,6 +28,11 @@ use nube_state::{
 use nube_types::{
     AccessKeyId, AddressId, InstanceId, LoadBalancerId, Mib, NetworkId, NodeId, PlacementEpoch,
     SecurityGroupId, SubnetId,
+};
+
+use fixture::{
+    ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, launch_one, networks as net,
+    observed, request,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -65,7 +66,7 @@ fn listed() -> Vec<(&'static str, Command)> {
         fixture::reachable(NODE, false, at_ms(9)),
         Command::SetNodeDrained(NODE, true),
         launch_one(InstanceId(5), NODE),
-        wish(InstanceId(5), Wish::Reboot, true),
+        action(InstanceId(5), PowerAction::Reboot, true),
         Command::ReportInstances(report),
         fixture::project(OTHER, "other", Some(Quota::DEFAULT)),
         Command::SetProjectQuota(OTHER, Quota::UNLIMITED),
@@ -288,37 +289,37 @@ fn envelope(command: Command) -> Envelope {
 
 /// A state with a row in every table.
 fn full_state() -> State {
-    let mut cell = Cell::with_nodes(&[NODE]);
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
     for id in 1..=3 {
-        cell.now_ms += 1_000;
-        cell.apply(
+        cluster.now_ms += 1_000;
+        cluster.apply(
             Some(request(7, 7 + u8::try_from(id).unwrap_or(0))),
             fixture::tick(),
         );
-        cell.done(launch_one(InstanceId(id), NODE));
-        cell.report(
+        cluster.done(launch_one(InstanceId(id), NODE));
+        cluster.report(
             NODE,
             vec![observed(InstanceId(id), InstanceState::Running, 1)],
         );
     }
-    cell.now_ms += 90_500;
-    cell.done(fixture::snapshot(70, "before", InstanceId(3)));
-    cell.done(fixture::restore(70));
-    cell.done(fixture::resize(
+    cluster.now_ms += 90_500;
+    cluster.done(fixture::snapshot(70, "before", InstanceId(3)));
+    cluster.done(fixture::restore(70));
+    cluster.done(fixture::resize(
         InstanceId(3),
         Some("n1.small"),
         Some(2_048),
     ));
-    cell.done(wish(InstanceId(1), Wish::Stop, true));
-    cell.done(wish(InstanceId(2), Wish::Delete, false));
-    cell.report(
+    cluster.done(action(InstanceId(1), PowerAction::Stop, true));
+    cluster.done(action(InstanceId(2), PowerAction::Delete, false));
+    cluster.report(
         NODE,
         vec![observed(InstanceId(2), InstanceState::Deleted, 2)],
     );
-    cell.done(fixture::project(OTHER, "other", None));
-    cell.done(fixture::isolation(OTHER, Isolation::Hardware, true));
-    cell.done(fixture::principal(ALICE, "alice"));
-    cell.done(fixture::role(ALICE, Some(OTHER), Some(AccessRole::Admin)));
+    cluster.done(fixture::project(OTHER, "other", None));
+    cluster.done(fixture::isolation(OTHER, Isolation::Hardware, true));
+    cluster.done(fixture::principal(ALICE, "alice"));
+    cluster.done(fixture::role(ALICE, Some(OTHER), Some(AccessRole::Admin)));
     let key = fixture::access_key(
         AccessKeyId(1),
         ALICE,
@@ -326,16 +327,16 @@ fn full_state() -> State {
         AccessRole::Member,
         Some(60),
     );
-    cell.done(key);
-    cell.done(fixture::labels(NODE, &[("rack", "r2")], &[]));
+    cluster.done(key);
+    cluster.done(fixture::labels(NODE, &[("rack", "r2")], &[]));
     let mut explained = fixture::new_instance(InstanceId(4), "explained", NODE);
     explained.explanation = Some(fixture::explanation(NODE));
-    cell.done(Command::LaunchInstances(fixture::launch(vec![explained])));
-    cell.done(fixture::members(&[1, 2, 3]));
-    cell.done(fixture::join_token(1, JoinRole::Controller, "spare"));
-    cell.done(fixture::redeem(1, 1, Some("10.0.0.4:7000")));
-    cell.done(fixture::remove_member(1, &[1, 2, 3], &[]));
-    let state = cell.state;
+    cluster.done(Command::LaunchInstances(fixture::launch(vec![explained])));
+    cluster.done(fixture::members(&[1, 2, 3]));
+    cluster.done(fixture::join_token(1, JoinRole::Controller, "spare"));
+    cluster.done(fixture::redeem(1, 1, Some("10.0.0.4:7000")));
+    cluster.done(fixture::remove_member(1, &[1, 2, 3], &[]));
+    let state = cluster.state;
     assert!(!state.projects.is_empty() && !state.principals.is_empty());
     assert!(!state.access_keys.is_empty() && !state.events.is_empty());
     assert!(!state.placements.is_empty() && !state.snapshots.is_empty());
@@ -360,59 +361,61 @@ fn full_state() -> State {
 /// A state in which hosts were lost.
 fn lost_state() -> State {
     let other = NodeId(2);
-    let mut cell = Cell::with_nodes(&[NODE, other]);
+    let mut cluster = TestCluster::with_nodes(&[NODE, other]);
     for id in 1..=2 {
-        cell.done(fixture::launch_replaceable(InstanceId(id), NODE));
+        cluster.done(fixture::launch_replaceable(InstanceId(id), NODE));
     }
-    cell.done(needy());
-    cell.report(
+    cluster.done(needy());
+    cluster.report(
         NODE,
         vec![observed(InstanceId(1), InstanceState::Running, 1)],
     );
-    cell.now_ms += 30_000;
-    cell.done(fixture::reachable(NODE, false, at_ms(5_000)));
-    cell.done(fixture::fence(NODE, 1));
-    cell.done(fixture::replace(InstanceId(1), NODE, 1, other));
-    assert!(cell.state.evictions.len() == 1 && cell.state.nodes.iter().any(|node| node.fenced));
-    cell.state
+    cluster.now_ms += 30_000;
+    cluster.done(fixture::reachable(NODE, false, at_ms(5_000)));
+    cluster.done(fixture::fence(NODE, 1));
+    cluster.done(fixture::replace(InstanceId(1), NODE, 1, other));
+    assert!(
+        cluster.state.evictions.len() == 1 && cluster.state.nodes.iter().any(|node| node.fenced)
+    );
+    cluster.state
 }
 
 /// A state with a row in every table that came with networks.
 fn networked_state() -> State {
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(net::network(20, "lab", net::range("10.9.0.0/24")));
-    cell.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
-    cell.done(net::group(40, "web"));
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(net::network(20, "lab", net::range("10.9.0.0/24")));
+    cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
+    cluster.done(net::group(40, "web"));
     let from_all = net::from_range("::/0");
-    cell.done(net::add_rule(
+    cluster.done(net::add_rule(
         40,
         net::rule(1, Protocol::Tcp, (22, 80), from_all),
     ));
-    cell.done(net::add_rule(
+    cluster.done(net::add_rule(
         PROJECT.0,
         net::rule(9, Protocol::Icmp, (0, 0), net::from_group(40)),
     ));
-    cell.done(in_network());
-    cell.done(Command::AddAddressPool(net::range("198.18.7.0/29")));
+    cluster.done(in_network());
+    cluster.done(Command::AddAddressPool(net::range("198.18.7.0/29")));
     for (id, name) in [(50, "www"), (51, "spare"), (52, "front")] {
-        cell.done(net::address(id, name));
+        cluster.done(net::address(id, name));
     }
-    cell.done(net::associate(50, InstanceId(5), false));
+    cluster.done(net::associate(50, InstanceId(5), false));
     let mut balancer = net::balancer(60, "front");
     (balancer.network, balancer.elastic_address) = (NetworkId(20), Some(AddressId(52)));
-    cell.done(Command::CreateLoadBalancer(balancer));
-    cell.done(net::drain(60, InstanceId(5), true));
-    cell.done(net::health(
+    cluster.done(Command::CreateLoadBalancer(balancer));
+    cluster.done(net::drain(60, InstanceId(5), true));
+    cluster.done(net::health(
         NODE,
         vec![net::verdict(60, InstanceId(5), 1, false)],
     ));
-    cell.done(net::traffic(
+    cluster.done(net::traffic(
         NODE,
         vec![net::totals(InstanceId(5), 1, 9, 7)],
     ));
-    cell.done(net::release(51));
-    cell.done(net::gateway(20, false));
-    let state = cell.state;
+    cluster.done(net::release(51));
+    cluster.done(net::gateway(20, false));
+    let state = cluster.state;
     let lengths = [
         state.subnets.len(),
         state.security_groups.len(),
@@ -790,14 +793,14 @@ fn no_damage_panics(state: &State) {
     for bytes in damaged(&codec::encode_snapshot(state)) {
         if let Ok(read) = codec::decode_snapshot(&bytes) {
             let id = |state: &State| state.cluster.map(|cluster| cluster.id);
-            let cell = |state: &State| {
+            let cluster = |state: &State| {
                 (
                     id(state),
                     state.members.digest(),
                     state.join_tokens.digest(),
                 )
             };
-            let left_out = |state: &State| (state.index, state.time, cell(state));
+            let left_out = |state: &State| (state.index, state.time, cluster(state));
             let canonical = codec::encode_snapshot(&read) == bytes;
             let differs = left_out(&read) != left_out(state);
             assert!(codec::state_hash(&read) != hash || differs || !canonical);
@@ -806,7 +809,7 @@ fn no_damage_panics(state: &State) {
 }
 
 #[test]
-fn the_hash_is_of_what_is_known_and_not_of_which_cell_knows_it() {
+fn the_hash_is_of_what_is_known_and_not_of_which_cluster_knows_it() {
     let (mut state, hash) = (full_state(), codec::state_hash(&full_state()));
     state.cluster.as_mut().expect("initialised").id = [0xee; 16];
     state.members = nube_state::Table::default();

@@ -4,12 +4,13 @@
 
 mod fixture;
 
-use fixture::{Cell, NETWORK, launch_one, observed, wish};
-use nube_state::command::Wish;
+use nube_state::command::PowerAction;
 use nube_state::instance::life;
 use nube_state::{InstanceState, Network};
 use nube_types::limits::DELETED_KEPT_MS;
 use nube_types::{InstanceId, NodeId};
+
+use fixture::{NETWORK, TestCluster, action, launch_one, observed};
 
 const NODE: NodeId = NodeId(1);
 const ID: InstanceId = InstanceId(1);
@@ -27,14 +28,14 @@ const ALL: [InstanceState; 8] = [
 
 /// A cell whose only instance is in this state. The match is complete: a new
 /// state does not compile before it has a story here.
-fn cell_in(state: InstanceState) -> Cell {
-    cell_in_with(state, launch_one(ID, NODE))
+fn cluster_in(state: InstanceState) -> TestCluster {
+    cluster_in_with(state, launch_one(ID, NODE))
 }
 
-fn cell_in_with(state: InstanceState, launch: nube_state::Command) -> Cell {
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(launch);
-    let mut see = |state, generation| cell.report(NODE, vec![observed(ID, state, generation)]);
+fn cluster_in_with(state: InstanceState, launch: nube_state::Command) -> TestCluster {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(launch);
+    let mut see = |state, generation| cluster.report(NODE, vec![observed(ID, state, generation)]);
     match state {
         InstanceState::Pending => {}
         InstanceState::Starting => see(InstanceState::Starting, 0),
@@ -42,20 +43,20 @@ fn cell_in_with(state: InstanceState, launch: nube_state::Command) -> Cell {
         InstanceState::Failed => see(InstanceState::Failed, 0),
         InstanceState::Stopping | InstanceState::Stopped => {
             see(InstanceState::Running, 1);
-            cell.done(wish(ID, Wish::Stop, false));
+            cluster.done(action(ID, PowerAction::Stop, false));
             if state == InstanceState::Stopped {
-                cell.report(NODE, vec![observed(ID, InstanceState::Stopped, 2)]);
+                cluster.report(NODE, vec![observed(ID, InstanceState::Stopped, 2)]);
             }
         }
         InstanceState::Deleting | InstanceState::Deleted => {
-            cell.done(wish(ID, Wish::Delete, false));
+            cluster.done(action(ID, PowerAction::Delete, false));
             if state == InstanceState::Deleted {
-                cell.report(NODE, vec![observed(ID, InstanceState::Deleted, 2)]);
+                cluster.report(NODE, vec![observed(ID, InstanceState::Deleted, 2)]);
             }
         }
     }
-    assert_eq!(cell.instance(ID).state, state);
-    cell
+    assert_eq!(cluster.instance(ID).state, state);
+    cluster
 }
 
 #[test]
@@ -66,9 +67,9 @@ fn transitional_states_and_no_others_have_a_deadline() {
             life::deadline_ms(state).is_some(),
             "{state:?}"
         );
-        let cell = cell_in(state);
+        let cluster = cluster_in(state);
         assert_eq!(
-            cell.state.derived.transitional.contains(&ID),
+            cluster.state.derived.transitional.contains(&ID),
             state.is_transitional()
         );
     }
@@ -80,13 +81,13 @@ fn ticks_alone_leave_every_transitional_state_at_its_deadline_and_not_before() {
         let Some(deadline) = life::deadline_ms(state) else {
             continue;
         };
-        let mut cell = cell_in(state);
-        cell.pass(deadline - 1);
-        assert_eq!(cell.instance(ID).state, state, "a millisecond early");
-        cell.pass(1);
-        let exit = cell.instance(ID).state;
+        let mut cluster = cluster_in(state);
+        cluster.pass(deadline - 1);
+        assert_eq!(cluster.instance(ID).state, state, "a millisecond early");
+        cluster.pass(1);
+        let exit = cluster.instance(ID).state;
         assert!(!exit.is_transitional(), "{state:?} became {exit:?}");
-        let told = exit == InstanceState::Deleted || !cell.instance(ID).reason.is_empty();
+        let told = exit == InstanceState::Deleted || !cluster.instance(ID).reason.is_empty();
         assert!(told, "{state:?} became {exit:?} without a word");
     }
 }
@@ -98,10 +99,10 @@ fn ticks_leave_the_other_states_alone() {
         InstanceState::Stopped,
         InstanceState::Failed,
     ] {
-        let mut cell = cell_in(state);
-        let before = cell.instance(ID).clone();
-        cell.pass(100 * 24 * 3_600_000);
-        assert_eq!(cell.instance(ID), &before);
+        let mut cluster = cluster_in(state);
+        let before = cluster.instance(ID).clone();
+        cluster.pass(100 * 24 * 3_600_000);
+        assert_eq!(cluster.instance(ID), &before);
     }
 }
 
@@ -109,17 +110,17 @@ fn ticks_leave_the_other_states_alone() {
 fn delete_is_accepted_in_every_state_and_ends_by_ticks_alone() {
     for state in ALL {
         for force in [false, true] {
-            let mut cell = cell_in(state);
-            cell.done(wish(ID, Wish::Delete, force));
-            cell.done(wish(ID, Wish::Delete, force));
+            let mut cluster = cluster_in(state);
+            cluster.done(action(ID, PowerAction::Delete, force));
+            cluster.done(action(ID, PowerAction::Delete, force));
             let deadline = life::deadline_ms(InstanceState::Deleting).expect("deletes must end");
-            cell.pass(deadline);
+            cluster.pass(deadline);
             assert_eq!(
-                cell.instance(ID).state,
+                cluster.instance(ID).state,
                 InstanceState::Deleted,
                 "from {state:?}"
             );
-            assert!(nothing_runs(&cell.state));
+            assert!(nothing_runs(&cluster.state));
         }
     }
 }
@@ -127,17 +128,17 @@ fn delete_is_accepted_in_every_state_and_ends_by_ticks_alone() {
 #[test]
 fn delete_of_a_silent_host_ends_at_once_in_every_state() {
     for state in ALL {
-        let mut cell = cell_in(state);
-        cell.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
-        cell.done(wish(ID, Wish::Delete, false));
-        let instance = cell.instance(ID);
+        let mut cluster = cluster_in(state);
+        cluster.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
+        cluster.done(action(ID, PowerAction::Delete, false));
+        let instance = cluster.instance(ID);
         assert_eq!(instance.state, InstanceState::Deleted, "from {state:?}");
         // Only a confirmed delete gives the place back.
         assert_eq!(instance.host_owes_cleanup, state != InstanceState::Deleted);
         assert_eq!(instance.holds_place(), state != InstanceState::Deleted);
-        cell.pass(2 * DELETED_KEPT_MS);
+        cluster.pass(2 * DELETED_KEPT_MS);
         assert_eq!(
-            cell.state.instances.is_empty(),
+            cluster.state.instances.is_empty(),
             state == InstanceState::Deleted
         );
     }
@@ -146,7 +147,7 @@ fn delete_of_a_silent_host_ends_at_once_in_every_state() {
 /// Nobody can tell what is so on a silent host: its deadlines wait, and begin
 /// anew when it is back. Deletes do not wait (above).
 #[test]
-fn a_silent_host_stops_deadlines_and_its_return_starts_them_anew() {
+fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
     let mut checked = 0;
     for state in ALL {
         let Some(deadline) = life::deadline_ms(state) else {
@@ -155,18 +156,18 @@ fn a_silent_host_stops_deadlines_and_its_return_starts_them_anew() {
         if state == InstanceState::Deleting {
             continue;
         }
-        let mut cell = cell_in(state);
-        cell.pass(deadline / 2);
-        cell.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
-        cell.pass(10 * deadline);
-        assert_eq!(cell.instance(ID).state, state, "while it is silent");
-        assert!(cell.state.derived.transitional.contains(&ID));
-        let now = cell.now_ms;
-        cell.done(fixture::reachable(NODE, true, fixture::at_ms(now)));
-        cell.pass(deadline - 1);
-        assert_eq!(cell.instance(ID).state, state, "a millisecond early");
-        cell.pass(1);
-        assert!(!cell.instance(ID).state.is_transitional(), "{state:?}");
+        let mut cluster = cluster_in(state);
+        cluster.pass(deadline / 2);
+        cluster.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
+        cluster.pass(10 * deadline);
+        assert_eq!(cluster.instance(ID).state, state, "while it is silent");
+        assert!(cluster.state.derived.transitional.contains(&ID));
+        let now = cluster.now_ms;
+        cluster.done(fixture::reachable(NODE, true, fixture::at_ms(now)));
+        cluster.pass(deadline - 1);
+        assert_eq!(cluster.instance(ID).state, state, "a millisecond early");
+        cluster.pass(1);
+        assert!(!cluster.instance(ID).state.is_transitional(), "{state:?}");
         checked += 1;
     }
     assert_eq!(checked, 3, "pending, starting, stopping");
@@ -181,15 +182,20 @@ fn no_event_leads_out_of_the_list_of_states() {
     let mut reached = std::collections::BTreeSet::new();
     for state in ALL {
         for seen in ALL {
-            let mut cell = cell_in(state);
-            let generation = cell.instance(ID).generation;
-            cell.report(NODE, vec![observed(ID, seen, generation)]);
-            reached.insert(cell.instance(ID).state.word());
+            let mut cluster = cluster_in(state);
+            let generation = cluster.instance(ID).generation;
+            cluster.report(NODE, vec![observed(ID, seen, generation)]);
+            reached.insert(cluster.instance(ID).state.word());
         }
-        for wished in [Wish::Start, Wish::Stop, Wish::Reboot, Wish::Delete] {
-            let mut cell = cell_in(state);
-            cell.apply(None, wish(ID, wished, false));
-            reached.insert(cell.instance(ID).state.word());
+        for requested in [
+            PowerAction::Start,
+            PowerAction::Stop,
+            PowerAction::Reboot,
+            PowerAction::Delete,
+        ] {
+            let mut cluster = cluster_in(state);
+            cluster.apply(None, action(ID, requested, false));
+            reached.insert(cluster.instance(ID).state.word());
         }
     }
     assert!(reached.is_subset(&words), "{reached:?}");
@@ -202,16 +208,16 @@ fn no_event_leads_out_of_the_list_of_states() {
 #[test]
 fn every_state_but_deleted_has_a_way_back_to_running() {
     for state in ALL {
-        let mut cell = cell_in(state);
-        let outcome = cell.apply(None, wish(ID, Wish::Start, false));
+        let mut cluster = cluster_in(state);
+        let outcome = cluster.apply(None, action(ID, PowerAction::Start, false));
         let ends = matches!(state, InstanceState::Deleting | InstanceState::Deleted);
         let refused = matches!(outcome, nube_state::Outcome::Refused(_));
         assert_eq!(refused, ends, "{state:?}");
         if !ends {
-            let generation = cell.instance(ID).generation;
-            cell.report(NODE, vec![observed(ID, InstanceState::Running, generation)]);
+            let generation = cluster.instance(ID).generation;
+            cluster.report(NODE, vec![observed(ID, InstanceState::Running, generation)]);
             assert_eq!(
-                cell.instance(ID).state,
+                cluster.instance(ID).state,
                 InstanceState::Running,
                 "from {state:?}"
             );
@@ -221,52 +227,52 @@ fn every_state_but_deleted_has_a_way_back_to_running() {
 
 #[test]
 fn addresses_go_round_and_wait_before_they_are_given_again() {
-    let mut cell = Cell::with_nodes(&[NODE]);
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
     // Three usable addresses: .4, .5, .6.
-    let small = cell
+    let small = cluster
         .state
         .networks
         .get(&NETWORK)
         .expect("made at the start")
         .clone();
-    cell.state.networks.put(Network {
+    cluster.state.networks.put(Network {
         prefix_length: 29,
         ..small.clone()
     });
-    let given = |cell: &Cell, id| cell.instance(InstanceId(id)).address - small.base;
+    let given = |cluster: &TestCluster, id| cluster.instance(InstanceId(id)).address - small.base;
     for id in 1..=3 {
-        cell.done(launch_one(InstanceId(id), NODE));
-        assert_eq!(u64::from(given(&cell, id)), id + 3);
+        cluster.done(launch_one(InstanceId(id), NODE));
+        assert_eq!(u64::from(given(&cluster, id)), id + 3);
     }
-    let full = cell.apply(None, launch_one(InstanceId(4), NODE));
+    let full = cluster.apply(None, launch_one(InstanceId(4), NODE));
     assert_eq!(full, nube_state::Refusal::NoAddress.into());
     for id in [2, 1] {
-        cell.done(wish(InstanceId(id), Wish::Delete, false));
-        cell.report(
+        cluster.done(action(InstanceId(id), PowerAction::Delete, false));
+        cluster.report(
             NODE,
             vec![observed(InstanceId(id), InstanceState::Deleted, 2)],
         );
     }
-    let waiting = cell.apply(None, launch_one(InstanceId(4), NODE));
+    let waiting = cluster.apply(None, launch_one(InstanceId(4), NODE));
     assert_eq!(waiting, nube_state::Refusal::NoAddress.into());
     // No tick forgot the quarantine: its end counts, not the sweep.
-    cell.now_ms += 60_000;
+    cluster.now_ms += 60_000;
     let three = [5, 6, 7].map(|id| fixture::new_instance(InstanceId(id), &format!("x-{id}"), NODE));
-    let hash = nube_state::codec::state_hash(&cell.state);
+    let hash = nube_state::codec::state_hash(&cluster.state);
     let many = nube_state::Command::LaunchInstances(fixture::launch(three.to_vec()));
     assert_eq!(
-        cell.apply(None, many),
+        cluster.apply(None, many),
         nube_state::Refusal::NoAddress.into()
     );
     assert_eq!(
-        nube_state::codec::state_hash(&cell.state),
+        nube_state::codec::state_hash(&cluster.state),
         hash,
         "none is taken when one lacks"
     );
-    cell.done(launch_one(InstanceId(4), NODE));
-    cell.done(launch_one(InstanceId(5), NODE));
+    cluster.done(launch_one(InstanceId(4), NODE));
+    cluster.done(launch_one(InstanceId(5), NODE));
     assert_eq!(
-        (given(&cell, 4), given(&cell, 5)),
+        (given(&cluster, 4), given(&cluster, 5)),
         (4, 5),
         "behind the last one given"
     );
@@ -280,41 +286,41 @@ fn a_lost_host_leaves_no_state_without_an_end() {
     let other = NodeId(2);
     for state in ALL {
         for delete_at in 0..4 {
-            let mut cell = cell_in_with(state, fixture::launch_replaceable(ID, NODE));
-            cell.done(fixture::node(other, 1));
-            let delete = |cell: &mut Cell, now: u32| {
+            let mut cluster = cluster_in_with(state, fixture::launch_replaceable(ID, NODE));
+            cluster.done(fixture::node(other, 1));
+            let delete = |cluster: &mut TestCluster, now: u32| {
                 if now == delete_at {
-                    cell.done(wish(ID, Wish::Delete, false));
+                    cluster.done(action(ID, PowerAction::Delete, false));
                 }
             };
-            let ended = cell.instance(ID).desired == nube_state::DesiredState::Deleted;
-            cell.now_ms += 60_000;
-            cell.done(fixture::reachable(NODE, false, fixture::at_ms(1_000)));
-            delete(&mut cell, 0);
-            cell.done(fixture::fence(NODE, 1));
-            assert!(nothing_runs(&cell.state));
-            delete(&mut cell, 1);
-            let outcome = cell.apply(None, fixture::replace(ID, NODE, 1, other));
+            let ended = cluster.instance(ID).desired == nube_state::DesiredState::Deleted;
+            cluster.now_ms += 60_000;
+            cluster.done(fixture::reachable(NODE, false, fixture::at_ms(1_000)));
+            delete(&mut cluster, 0);
+            cluster.done(fixture::fence(NODE, 1));
+            assert!(nothing_runs(&cluster.state));
+            delete(&mut cluster, 1);
+            let outcome = cluster.apply(None, fixture::replace(ID, NODE, 1, other));
             let stays = ended || delete_at < 2;
             let refused = matches!(outcome, nube_state::Outcome::Refused(_));
             assert_eq!(refused, stays, "{state:?} {delete_at}");
-            delete(&mut cell, 2);
+            delete(&mut cluster, 2);
             // The host has cleared away what left, or never had it.
-            cell.done(fixture::node(NODE, 2));
+            cluster.done(fixture::node(NODE, 2));
             let epoch_of_host = 1;
             let mut gone = observed(ID, InstanceState::Deleted, 99);
             gone.epoch = nube_types::PlacementEpoch(epoch_of_host);
             let report = fixture::report(NODE, 2, 1, vec![gone]);
-            cell.done(nube_state::Command::ReportInstances(report));
-            assert!(cell.state.evictions.is_empty(), "{state:?} {delete_at}");
+            cluster.done(nube_state::Command::ReportInstances(report));
+            assert!(cluster.state.evictions.is_empty(), "{state:?} {delete_at}");
             assert_eq!(
-                cell.state.node_use(NODE),
+                cluster.state.node_use(NODE),
                 nube_state::node::NodeUse::default()
             );
-            delete(&mut cell, 3);
-            cell.pass(life::deadline_ms(InstanceState::Deleting).expect("deletes must end"));
-            assert_eq!(cell.instance(ID).state, InstanceState::Deleted);
-            assert!(nothing_runs(&cell.state));
+            delete(&mut cluster, 3);
+            cluster.pass(life::deadline_ms(InstanceState::Deleting).expect("deletes must end"));
+            assert_eq!(cluster.instance(ID).state, InstanceState::Deleted);
+            assert!(nothing_runs(&cluster.state));
         }
     }
 }
@@ -325,20 +331,20 @@ fn a_replaced_instance_has_the_whole_time_on_its_new_host() {
     let other = NodeId(2);
     let deadline = life::deadline_ms(InstanceState::Pending).expect("starts must end");
     let running = fixture::launch_replaceable(ID, NODE);
-    let mut cell = cell_in_with(InstanceState::Running, running);
-    cell.done(fixture::node(other, 1));
-    cell.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
-    cell.done(fixture::fence(NODE, 1));
-    cell.pass(3 * deadline);
+    let mut cluster = cluster_in_with(InstanceState::Running, running);
+    cluster.done(fixture::node(other, 1));
+    cluster.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
+    cluster.done(fixture::fence(NODE, 1));
+    cluster.pass(3 * deadline);
     assert!(
-        !cell.instance(ID).reason.is_empty(),
+        !cluster.instance(ID).reason.is_empty(),
         "it says what it waits for"
     );
-    cell.done(fixture::replace(ID, NODE, 1, other));
-    cell.pass(deadline - 1);
-    assert_eq!(cell.instance(ID).state, InstanceState::Pending);
-    cell.pass(1);
-    assert_eq!(cell.instance(ID).state, InstanceState::Failed);
+    cluster.done(fixture::replace(ID, NODE, 1, other));
+    cluster.pass(deadline - 1);
+    assert_eq!(cluster.instance(ID).state, InstanceState::Pending);
+    cluster.pass(1);
+    assert_eq!(cluster.instance(ID).state, InstanceState::Failed);
 }
 
 /// No instance is billed; images are there, and are.

@@ -2,11 +2,12 @@
 
 mod fixture;
 
-use fixture::Cell;
 use nube_state::hash_check::{self, CheckStateHash};
 use nube_state::{Command, Envelope, State, apply, codec};
 use nube_types::NodeId;
 use nube_types::limits::STATE_HASH_EVERY_ENTRIES as EVERY;
+
+use fixture::TestCluster;
 
 const NODE: NodeId = NodeId(1);
 
@@ -29,7 +30,7 @@ fn apply_all(state: &mut State, entries: &[(u64, Envelope)]) {
 
 /// Two replicas after a small history, and an entry behind the first mark.
 fn pair() -> (State, State) {
-    let leader = Cell::with_nodes(&[NODE]).state;
+    let leader = TestCluster::with_nodes(&[NODE]).state;
     let mut follower = leader.clone();
     follower.take_changes();
     (leader, follower)

@@ -2,14 +2,15 @@
 
 mod fixture;
 
-use fixture::recorded::record;
-use fixture::{Cell, IMAGE, OTHER, PROJECT, image, launch, new_instance, offer};
 use nube_state::command::{LaunchInstances, RegisterImage};
 use nube_state::image::{DeleteImageVersions, ExposedPort, find};
 use nube_state::security_group::Protocol;
 use nube_state::{Command, Outcome, Refusal};
 use nube_types::limits::IMAGE_SHARES_MAX;
 use nube_types::{ImageId, InstanceId, NodeId, ProjectId};
+
+use fixture::recorded::record;
+use fixture::{IMAGE, OTHER, PROJECT, TestCluster, image, launch, new_instance, offer};
 
 const NODE: NodeId = NodeId(1);
 const SPARE: ImageId = ImageId(8);
@@ -37,10 +38,10 @@ fn offers_are_recorded() {
 }
 
 /// A cell with the project `bee` beside the default one, which has an image `debian`.
-fn cell() -> Cell {
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(fixture::project(OTHER, "bee", None));
-    cell
+fn cluster() -> TestCluster {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(fixture::project(OTHER, "bee", None));
+    cluster
 }
 
 fn version(project: ProjectId, id: u64, text: &str, version: &str) -> Command {
@@ -73,93 +74,93 @@ fn refusal(outcome: Outcome) -> String {
 }
 
 /// What a project means by a name, as the number of the image.
-fn means(cell: &Cell, project: ProjectId, reference: &str) -> Option<u64> {
-    find(&cell.state, project, reference).map(|image| image.id.0)
+fn means(cluster: &TestCluster, project: ProjectId, reference: &str) -> Option<u64> {
+    find(&cluster.state, project, reference).map(|image| image.id.0)
 }
 
 #[test]
 fn a_name_means_what_one_has_a_right_to() {
-    let mut cell = cell();
+    let mut cluster = cluster();
     let everything = ["debian", "default/debian", "debian@13", &IMAGE.to_string()];
-    let seen = |cell: &Cell| everything.map(|text| means(cell, OTHER, text).is_some());
-    assert_eq!(seen(&cell), [false; 4]);
+    let seen = |cluster: &TestCluster| everything.map(|text| means(cluster, OTHER, text).is_some());
+    assert_eq!(seen(&cluster), [false; 4]);
     // A share gives no plain name: it could be one that somebody expects to be another's.
-    cell.done(offer(IMAGE, Some("bee"), true));
-    assert_eq!(seen(&cell), [false, true, false, true]);
-    cell.done(offer(IMAGE, None, true));
-    assert_eq!(seen(&cell), [true; 4]);
+    cluster.done(offer(IMAGE, Some("bee"), true));
+    assert_eq!(seen(&cluster), [false, true, false, true]);
+    cluster.done(offer(IMAGE, None, true));
+    assert_eq!(seen(&cluster), [true; 4]);
     // The own one goes before a public one, which has its full name still.
-    cell.done(version(OTHER, 5, "debian", "mine"));
-    assert_eq!(means(&cell, OTHER, "debian"), Some(5));
-    assert_eq!(means(&cell, OTHER, "bee/debian"), Some(5));
-    assert_eq!(means(&cell, OTHER, "default/debian"), Some(1));
-    assert_eq!(means(&cell, PROJECT, "debian"), Some(1));
-    cell.done(offer(IMAGE, None, false));
-    cell.done(offer(IMAGE, Some("bee"), false));
-    assert_eq!(means(&cell, OTHER, "default/debian"), None);
-    assert_eq!(means(&cell, OTHER, &IMAGE.to_string()), None);
+    cluster.done(version(OTHER, 5, "debian", "mine"));
+    assert_eq!(means(&cluster, OTHER, "debian"), Some(5));
+    assert_eq!(means(&cluster, OTHER, "bee/debian"), Some(5));
+    assert_eq!(means(&cluster, OTHER, "default/debian"), Some(1));
+    assert_eq!(means(&cluster, PROJECT, "debian"), Some(1));
+    cluster.done(offer(IMAGE, None, false));
+    cluster.done(offer(IMAGE, Some("bee"), false));
+    assert_eq!(means(&cluster, OTHER, "default/debian"), None);
+    assert_eq!(means(&cluster, OTHER, &IMAGE.to_string()), None);
     for text in ["", "@", "/", "/debian", "default/", "debian@", "a/b/c@d@e"] {
-        assert_eq!(means(&cell, OTHER, text), None, "{text}");
+        assert_eq!(means(&cluster, OTHER, text), None, "{text}");
     }
 }
 
 #[test]
 fn a_plain_name_means_the_newest_version() {
-    let mut cell = cell();
+    let mut cluster = cluster();
     // At the same moment: only their order tells them apart.
-    cell.done(version(PROJECT, 9, "debian", "14"));
-    cell.done(version(PROJECT, 2, "debian", "a/b@c"));
+    cluster.done(version(PROJECT, 9, "debian", "14"));
+    cluster.done(version(PROJECT, 2, "debian", "a/b@c"));
     let known = ["debian", "debian@13", "debian@14", "debian@a/b@c"];
     assert_eq!(
-        known.map(|text| means(&cell, PROJECT, text)),
+        known.map(|text| means(&cluster, PROJECT, text)),
         [Some(2), Some(1), Some(9), Some(2)]
     );
     for known_as in ["14", ""] {
-        let twin = cell.apply(None, version(PROJECT, 7, "debian", known_as));
+        let twin = cluster.apply(None, version(PROJECT, 7, "debian", known_as));
         assert_eq!(refusal(twin), "image `debian` exists already");
     }
     // What is offered is a version: others go on with it until a newer one is offered.
-    cell.done(offer(ImageId(9), None, true));
-    assert_eq!(means(&cell, OTHER, "debian"), Some(9));
-    assert_eq!(means(&cell, OTHER, "debian@a/b@c"), None);
-    cell.done(Command::DeleteImage(PROJECT, ImageId(2)));
-    assert_eq!(means(&cell, PROJECT, "debian"), Some(9));
+    cluster.done(offer(ImageId(9), None, true));
+    assert_eq!(means(&cluster, OTHER, "debian"), Some(9));
+    assert_eq!(means(&cluster, OTHER, "debian@a/b@c"), None);
+    cluster.done(Command::DeleteImage(PROJECT, ImageId(2)));
+    assert_eq!(means(&cluster, PROJECT, "debian"), Some(9));
 }
 
 #[test]
 fn a_launch_looks_again_when_the_name_means_another_image() {
-    let mut cell = cell();
-    cell.done(offer(IMAGE, None, true));
-    cell.done(launch_in(OTHER, 1, IMAGE, Some("debian")));
-    cell.done(version(OTHER, 5, "debian", "mine"));
-    let outcome = cell.apply(None, launch_in(OTHER, 2, IMAGE, Some("debian")));
+    let mut cluster = cluster();
+    cluster.done(offer(IMAGE, None, true));
+    cluster.done(launch_in(OTHER, 1, IMAGE, Some("debian")));
+    cluster.done(version(OTHER, 5, "debian", "mine"));
+    let outcome = cluster.apply(None, launch_in(OTHER, 2, IMAGE, Some("debian")));
     assert!(
         matches!(outcome, Outcome::Refused(Refusal::StaleName { .. })),
         "{outcome:?}"
     );
-    cell.done(launch_in(OTHER, 2, IMAGE, Some("default/debian")));
-    cell.done(launch_in(OTHER, 3, ImageId(5), Some("debian")));
+    cluster.done(launch_in(OTHER, 2, IMAGE, Some("default/debian")));
+    cluster.done(launch_in(OTHER, 3, ImageId(5), Some("debian")));
 }
 
 #[test]
 fn a_share_is_with_one_project_and_not_with_its_name() {
-    let mut cell = cell();
+    let mut cluster = cluster();
     // Nobody learns from the answer that there is no such project.
-    let there = cell.done(offer(IMAGE, Some("bee"), true));
-    assert_eq!(there, cell.done(offer(IMAGE, Some("cow"), true)));
-    cell.done(fixture::project(ProjectId(3), "cow", None));
-    assert_eq!(means(&cell, ProjectId(3), "default/debian"), None);
-    cell.done(offer(IMAGE, Some("cow"), true));
-    assert_eq!(means(&cell, ProjectId(3), "default/debian"), Some(1));
-    cell.done(Command::DeleteProject(OTHER));
-    cell.done(fixture::project(ProjectId(4), "bee", None));
-    assert_eq!(means(&cell, ProjectId(4), "default/debian"), None);
+    let there = cluster.done(offer(IMAGE, Some("bee"), true));
+    assert_eq!(there, cluster.done(offer(IMAGE, Some("cow"), true)));
+    cluster.done(fixture::project(ProjectId(3), "cow", None));
+    assert_eq!(means(&cluster, ProjectId(3), "default/debian"), None);
+    cluster.done(offer(IMAGE, Some("cow"), true));
+    assert_eq!(means(&cluster, ProjectId(3), "default/debian"), Some(1));
+    cluster.done(Command::DeleteProject(OTHER));
+    cluster.done(fixture::project(ProjectId(4), "bee", None));
+    assert_eq!(means(&cluster, ProjectId(4), "default/debian"), None);
 }
 
 #[test]
 fn what_cannot_be_offered_is_refused_with_a_reason() {
-    let mut cell = cell();
-    let mut refused = |command| refusal(cell.apply(None, command));
+    let mut cluster = cluster();
+    let mut refused = |command| refusal(cluster.apply(None, command));
     assert!(refused(offer(IMAGE, Some("default"), true)).contains("its own"));
     assert!(refused(offer(IMAGE, Some("bee"), false)).contains("not shared"));
     assert!(refused(offer(IMAGE, None, false)).contains("not public"));
@@ -171,24 +172,24 @@ fn what_cannot_be_offered_is_refused_with_a_reason() {
 
     let mut disk = image(SPARE, "clone-1");
     disk.clones_of = Some(InstanceId(1));
-    cell.done(Command::RegisterImage(disk));
-    let outcome = cell.apply(None, offer(SPARE, None, true));
+    cluster.done(Command::RegisterImage(disk));
+    let outcome = cluster.apply(None, offer(SPARE, None, true));
     assert!(refusal(outcome).contains("made for clones"));
 
     // A plain name means one image for all.
-    cell.done(version(OTHER, 5, "debian", "mine"));
-    cell.done(offer(IMAGE, None, true));
+    cluster.done(version(OTHER, 5, "debian", "mine"));
+    cluster.done(offer(IMAGE, None, true));
     let Command::OfferImage(mut theirs) = offer(ImageId(5), None, true) else {
         unreachable!("an offer");
     };
     theirs.project = OTHER;
-    let outcome = cell.apply(None, Command::OfferImage(theirs));
+    let outcome = cluster.apply(None, Command::OfferImage(theirs));
     assert!(refusal(outcome).contains("public already"));
 
     for number in 0..IMAGE_SHARES_MAX {
-        cell.done(offer(IMAGE, Some(&format!("p{number}")), true));
+        cluster.done(offer(IMAGE, Some(&format!("p{number}")), true));
     }
-    cell.done(offer(IMAGE, Some("p0"), true));
-    let outcome = cell.apply(None, offer(IMAGE, Some("more"), true));
+    cluster.done(offer(IMAGE, Some("p0"), true));
+    let outcome = cluster.apply(None, offer(IMAGE, Some("more"), true));
     assert!(refusal(outcome).contains("at most 32"));
 }

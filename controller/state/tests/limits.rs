@@ -2,10 +2,7 @@
 
 mod fixture;
 
-use fixture::{
-    ALICE, Cell, KEY, OTHER, PROJECT, launch, launch_one, new_instance, request, ssh_key,
-};
-use nube_state::command::Wish;
+use nube_state::command::PowerAction;
 use nube_state::request::RememberedRequest;
 use nube_state::{
     AccessRole, Command, Event, InstanceState, Kind, Outcome, Request, State, apply, codec, event,
@@ -16,14 +13,18 @@ use nube_types::limits::{
 };
 use nube_types::{InstanceId, Mib, NodeId, RequestId, SshKeyId};
 
+use fixture::{
+    ALICE, KEY, OTHER, PROJECT, TestCluster, launch, launch_one, new_instance, request, ssh_key,
+};
+
 const NODE: NodeId = NodeId(1);
 
-fn large_cell() -> Cell {
-    let mut cell = Cell::with_nodes(&[]);
+fn large_cluster() -> TestCluster {
+    let mut cluster = TestCluster::with_nodes(&[]);
     let mut facts = fixture::facts(NODE, 1);
     (facts.vcpus, facts.memory, facts.disk) = (1_000, Mib(1 << 20), Mib(1 << 20));
-    cell.done(Command::RegisterNode(facts));
-    cell
+    cluster.done(Command::RegisterNode(facts));
+    cluster
 }
 
 fn batch(count: u64) -> Command {
@@ -40,11 +41,11 @@ fn is_refused(outcome: &Outcome, text: &str) {
 
 #[test]
 fn a_launch_makes_one_to_a_hundred() {
-    let mut cell = large_cell();
+    let mut cluster = large_cluster();
     let most = u64::from(INSTANCES_PER_LAUNCH_MAX);
-    is_refused(&cell.apply(None, batch(0)), "1 to 100");
-    is_refused(&cell.apply(None, batch(most + 1)), "1 to 100");
-    let Outcome::Instances(ids) = cell.done(batch(most)) else {
+    is_refused(&cluster.apply(None, batch(0)), "1 to 100");
+    is_refused(&cluster.apply(None, batch(most + 1)), "1 to 100");
+    let Outcome::Instances(ids) = cluster.done(batch(most)) else {
         panic!("a launch answers ids");
     };
     assert_eq!(ids.len() as u64, most);
@@ -52,8 +53,8 @@ fn a_launch_makes_one_to_a_hundred() {
 
 #[test]
 fn keys_are_counted_per_project_and_per_instance() {
-    let mut cell = large_cell();
-    let mut state = cell.state.clone();
+    let mut cluster = large_cluster();
+    let mut state = cluster.state.clone();
     let mut import = |id: u64| {
         let command = ssh_key(SshKeyId(id), &format!("k-{id}"), &format!("m{id}"));
         let envelope = nube_state::Envelope {
@@ -74,16 +75,16 @@ fn keys_are_counted_per_project_and_per_instance() {
     let mut command = launch(vec![new_instance(InstanceId(1), "web", NODE)]);
     command.ssh_keys = vec![KEY; SSH_KEYS_PER_INSTANCE_MAX + 1];
     is_refused(
-        &cell.apply(None, Command::LaunchInstances(command.clone())),
+        &cluster.apply(None, Command::LaunchInstances(command.clone())),
         "at most 16",
     );
     command.ssh_keys.pop();
-    cell.done(Command::LaunchInstances(command));
+    cluster.done(Command::LaunchInstances(command));
 }
 
 #[test]
 fn the_oldest_request_is_forgotten_first() {
-    let mut cell = large_cell();
+    let mut cluster = large_cluster();
     let mut remembered = request(0, 0);
     for index in 0..REQUESTS_REMEMBERED_MAX as u64 {
         let mut id = [0; 16];
@@ -95,11 +96,11 @@ fn the_oldest_request_is_forgotten_first() {
             at: fixture::at_ms(0),
             index: index + 1_000,
         };
-        cell.state.requests.put(row);
+        cluster.state.requests.put(row);
     }
     // As after a restart: the order is found in the rows.
     let mut state =
-        codec::decode_snapshot(&codec::encode_snapshot(&cell.state)).expect("own bytes");
+        codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     state.index = 1_000_000;
     let mut first = remembered;
     first.id = RequestId([0; 16]);
@@ -131,40 +132,43 @@ fn the_oldest_request_is_forgotten_first() {
 
 #[test]
 fn two_answers_about_one_instance_in_one_report_are_one() {
-    let mut cell = large_cell();
+    let mut cluster = large_cluster();
     let id = InstanceId(1);
-    cell.done(launch_one(id, NODE));
+    cluster.done(launch_one(id, NODE));
     let twice = [InstanceState::Running, InstanceState::Failed];
-    cell.report(
+    cluster.report(
         NODE,
         twice.map(|state| fixture::observed(id, state, 1)).to_vec(),
     );
-    assert_eq!(cell.instance(id).state, InstanceState::Running);
+    assert_eq!(cluster.instance(id).state, InstanceState::Running);
     let own = nube_billing::Subject::from(id);
-    let transitions = cell.state.transitions.iter();
+    let transitions = cluster.state.transitions.iter();
     assert_eq!(transitions.filter(|one| one.subject == own).count(), 1);
-    let runs = cell.state.usage.iter();
+    let runs = cluster.state.usage.iter();
     assert_eq!(runs.filter(|run| run.subject == own).count(), 1);
 }
 
 #[test]
 fn an_id_that_was_billed_is_never_used_again() {
-    let mut cell = large_cell();
+    let mut cluster = large_cluster();
     let id = InstanceId(1);
-    cell.done(launch_one(id, NODE));
-    cell.report(NODE, vec![fixture::observed(id, InstanceState::Running, 1)]);
-    cell.done(fixture::wish(id, Wish::Delete, false));
-    cell.report(NODE, vec![fixture::observed(id, InstanceState::Deleted, 2)]);
-    cell.pass(2 * 3_600_000);
-    assert!(cell.state.instances.is_empty(), "the record is gone");
-    let ledger: Vec<_> = cell.state.usage.iter().cloned().collect();
-    is_refused(&cell.apply(None, launch_one(id, NODE)), "exists");
-    assert_eq!(cell.state.usage.iter().cloned().collect::<Vec<_>>(), ledger);
+    cluster.done(launch_one(id, NODE));
+    cluster.report(NODE, vec![fixture::observed(id, InstanceState::Running, 1)]);
+    cluster.done(fixture::action(id, PowerAction::Delete, false));
+    cluster.report(NODE, vec![fixture::observed(id, InstanceState::Deleted, 2)]);
+    cluster.pass(2 * 3_600_000);
+    assert!(cluster.state.instances.is_empty(), "the record is gone");
+    let ledger: Vec<_> = cluster.state.usage.iter().cloned().collect();
+    is_refused(&cluster.apply(None, launch_one(id, NODE)), "exists");
+    assert_eq!(
+        cluster.state.usage.iter().cloned().collect::<Vec<_>>(),
+        ledger
+    );
 }
 
 #[test]
 fn an_entry_is_never_applied_twice() {
-    let cell = large_cell();
+    let cluster = large_cluster();
     let envelope = nube_state::Envelope {
         source: None,
         request: None,
@@ -173,7 +177,7 @@ fn an_entry_is_never_applied_twice() {
         command: fixture::tick(),
     };
     let again = std::panic::catch_unwind(|| {
-        let mut state = cell.state.clone();
+        let mut state = cluster.state.clone();
         let index = state.index;
         apply(&mut state, index, &envelope)
     });
@@ -183,19 +187,25 @@ fn an_entry_is_never_applied_twice() {
 /// Finding 13: who floods the audit wipes out his own past, and not what it says of keys.
 #[test]
 fn a_greedy_project_pushes_nobody_out_of_the_audit() {
-    let mut cell = large_cell();
+    let mut cluster = large_cluster();
     let greedy = PROJECT;
-    cell.apply(Some(request(1, 1)), fixture::project(OTHER, "other", None));
-    cell.apply(Some(request(2, 2)), fixture::principal(ALICE, "alice"));
+    cluster.apply(Some(request(1, 1)), fixture::project(OTHER, "other", None));
+    cluster.apply(Some(request(2, 2)), fixture::principal(ALICE, "alice"));
     let role = fixture::role(ALICE, Some(greedy), Some(AccessRole::Member));
-    cell.apply(Some(request(3, 3)), role);
+    cluster.apply(Some(request(3, 3)), role);
     let told = |state: &State, action: &str| {
         let mut events = state.events.iter();
         events.any(|event| event.action == action)
     };
-    let first = cell.state.events.iter().next().expect("an event").clone();
+    let first = cluster
+        .state
+        .events
+        .iter()
+        .next()
+        .expect("an event")
+        .clone();
     for index in 0..EVENTS_MAX as u64 {
-        cell.state.events.put(Event {
+        cluster.state.events.put(Event {
             index: index + 1_000,
             project: Some(greedy),
             action: "network.gateway".to_owned(),
@@ -205,7 +215,7 @@ fn a_greedy_project_pushes_nobody_out_of_the_audit() {
     }
     // As after a restart: who has how many is found in the rows.
     let mut state =
-        codec::decode_snapshot(&codec::encode_snapshot(&cell.state)).expect("own bytes");
+        codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     state.index = 1_000_000;
     let envelope = nube_state::Envelope {
         source: None,
@@ -225,18 +235,18 @@ fn a_greedy_project_pushes_nobody_out_of_the_audit() {
 /// The same for answers that wait for a repetition.
 #[test]
 fn a_greedy_project_makes_nobody_repeat_an_effect() {
-    let mut cell = large_cell();
-    cell.done(fixture::project(OTHER, "other", None));
+    let mut cluster = large_cluster();
+    cluster.done(fixture::project(OTHER, "other", None));
     let quiet = Request {
         project: OTHER,
         ..request(1, 1)
     };
     let label = fixture::labels(NODE, &[("rack", "r1")], &[]);
-    assert_eq!(cell.apply(Some(quiet), label), Outcome::Done);
+    assert_eq!(cluster.apply(Some(quiet), label), Outcome::Done);
     for index in 0..REQUESTS_REMEMBERED_MAX as u64 {
         let mut id = [0xff; 16];
         id[..8].copy_from_slice(&index.to_be_bytes());
-        cell.state.requests.put(RememberedRequest {
+        cluster.state.requests.put(RememberedRequest {
             request: Request {
                 id: RequestId(id),
                 ..request(2, 2)
@@ -247,7 +257,7 @@ fn a_greedy_project_makes_nobody_repeat_an_effect() {
         });
     }
     let mut state =
-        codec::decode_snapshot(&codec::encode_snapshot(&cell.state)).expect("own bytes");
+        codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     state.index = 1_000_000;
     let envelope = nube_state::Envelope {
         source: None,

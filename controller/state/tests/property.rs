@@ -14,9 +14,8 @@ mod networks;
 
 use std::collections::BTreeMap;
 
-use fixture::{BEGIN_MS, Cell, IMAGE, KEY, NETWORK};
 use nube_billing::{UsageInterval, verify};
-use nube_state::command::{Command, Envelope, NewInstance, Observed, Wish};
+use nube_state::command::{Command, Envelope, NewInstance, Observed, PowerAction};
 use nube_state::hash_check::CheckStateHash;
 use nube_state::image::DeleteImageVersions;
 use nube_state::{
@@ -31,6 +30,8 @@ use nube_types::{
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+
+use fixture::{BEGIN_MS, IMAGE, KEY, NETWORK, TestCluster};
 
 // Few of each, so that stories meet.
 const NODES: std::ops::Range<u64> = 1..3;
@@ -175,14 +176,15 @@ fn launch() -> impl Strategy<Value = Command> {
     })
 }
 
-fn wish() -> impl Strategy<Value = Command> {
-    let wish = prop_oneof![
-        3 => Just(Wish::Start),
-        3 => Just(Wish::Stop),
-        2 => Just(Wish::Reboot),
-        2 => Just(Wish::Delete),
+fn action() -> impl Strategy<Value = Command> {
+    let action = prop_oneof![
+        3 => Just(PowerAction::Start),
+        3 => Just(PowerAction::Stop),
+        2 => Just(PowerAction::Reboot),
+        2 => Just(PowerAction::Delete),
     ];
-    (instance(), wish, any::<bool>()).prop_map(|(id, wish, force)| fixture::wish(id, wish, force))
+    (instance(), action, any::<bool>())
+        .prop_map(|(id, action, force)| fixture::action(id, action, force))
 }
 
 /// A second project and two people in it, made, changed and unmade.
@@ -380,7 +382,7 @@ fn command() -> impl Strategy<Value = Command> {
         4 => loss(),
         2 => membership(),
         8 => report(),
-        6 => wish(),
+        6 => action(),
         5 => launch(),
         2 => hello(),
         2 => (node(), instant()).prop_map(|(node, at)| fixture::tick_seen(node, at)),
@@ -461,9 +463,9 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
 }
 
 fn begun() -> State {
-    let mut cell = Cell::with_nodes(&NODES.map(NodeId).collect::<Vec<_>>());
-    networks::furnish(&mut cell);
-    let mut state = cell.state;
+    let mut cluster = TestCluster::with_nodes(&NODES.map(NodeId).collect::<Vec<_>>());
+    networks::furnish(&mut cluster);
+    let mut state = cluster.state;
     // Eleven addresses, so that they go round.
     let small = state
         .networks
@@ -611,7 +613,8 @@ fn deletes_end(mut state: State) -> Result<(), TestCaseError> {
     let deadline = TimestampMs(state.time.0 + STOPPING_DEADLINE_MS);
     let ids: Vec<_> = state.instances.iter().map(|i| (i.id, i.project)).collect();
     for (id, project) in ids {
-        let Command::ChangeInstance(mut command) = fixture::wish(id, Wish::Delete, false) else {
+        let Command::ChangeInstance(mut command) = fixture::action(id, PowerAction::Delete, false)
+        else {
             unreachable!("a wish");
         };
         command.project = project;

@@ -21,24 +21,24 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use fixture::networks as net;
-use fixture::{Cell, at_ms};
 use nube_billing::Subject;
-use nube_state::command::{ChangeInstance, NodeSeen, Tick, Wish};
+use nube_state::command::{ChangeInstance, NodeSeen, PowerAction, Tick};
 use nube_state::image::DeleteImageVersions;
 use nube_state::security_group::{Peer, Protocol};
-use nube_state::{AddressTarget, SecurityRule, load_balancer, operator, version};
 use nube_state::{
-    Command, DiskFormat, HostFailurePolicy, Image, Instance, InstanceStage, InstanceState,
-    JoinRole, Joined, Node, Outcome, Refusal, State, codec,
+    AddressTarget, Command, DiskFormat, HostFailurePolicy, Image, Instance, InstanceStage,
+    InstanceState, JoinRole, Joined, Node, Outcome, Refusal, SecurityRule, State, codec,
+    load_balancer, operator, version,
 };
 use nube_types::{
     AddressId, ImageId, InstanceId, Mib, NetworkId, NodeId, PlacementEpoch, ProjectId,
     SecurityGroupId, SshKeyId, SubnetId, TimestampMs,
 };
 
+use fixture::{TestCluster, at_ms, networks as net};
+
 #[test]
-fn every_story_goes_as_written() {
+fn every_scenario_goes_as_written() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/script");
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     let mut wrong = Vec::new();
@@ -82,7 +82,7 @@ fn difference(text: &str, played: &str) -> String {
 
 /// The same text with the outcomes that are so.
 fn play(text: &str) -> String {
-    let mut story = Story::default();
+    let mut scenario = Scenario::default();
     let mut played = String::new();
     let mut answers = false;
     for line in text.lines() {
@@ -94,10 +94,10 @@ fn play(text: &str) -> String {
         }
         let _ = writeln!(played, "{line}");
         if line == "----" {
-            played.push_str(&story.answer());
+            played.push_str(&scenario.answer());
             answers = true;
         } else if !line.is_empty() && !line.starts_with('#') {
-            line.clone_into(&mut story.line);
+            line.clone_into(&mut scenario.line);
         }
     }
     played
@@ -105,8 +105,8 @@ fn play(text: &str) -> String {
 
 /// A cell, and the names that its script gives to things.
 #[derive(Default)]
-struct Story {
-    cell: Cell,
+struct Scenario {
+    cluster: TestCluster,
     line: String,
     instances: BTreeMap<String, InstanceId>,
     instance_count: u64,
@@ -163,15 +163,15 @@ fn seconds(text: &str) -> TimestampMs {
     at_ms(number(text) * 1000)
 }
 
-impl Story {
+impl Scenario {
     fn answer(&mut self) -> String {
         let line = self.line.clone();
         let mut words = Words::of(&line);
         if let Some(at) = words.word(0).strip_prefix('@') {
-            self.cell.now_ms = number(at) * 1000;
+            self.cluster.now_ms = number(at) * 1000;
             words.plain.remove(0);
         }
-        let before = self.cell.state.clone();
+        let before = self.cluster.state.clone();
         let request = words.pairs.contains_key("request").then(|| {
             let parameters = words
                 .pairs
@@ -183,14 +183,15 @@ impl Story {
             )
         });
         let command = self.command(&words);
-        let outcome = self.cell.apply(request, command);
+        let outcome = self.cluster.apply(request, command);
         // A name means its newest instance; a refused launch leaves it alone.
-        let created = |(_, id): &(String, InstanceId)| self.cell.state.instances.get(id).is_some();
+        let created =
+            |(_, id): &(String, InstanceId)| self.cluster.state.instances.get(id).is_some();
         self.instances.extend(self.asked.drain(..).filter(created));
         let mut answer = shown_outcome(&outcome);
-        changes(&before, &self.cell.state, &mut answer);
+        changes(&before, &self.cluster.state, &mut answer);
         if let Outcome::Refused(_) = outcome {
-            let hash = codec::state_hash(&self.cell.state);
+            let hash = codec::state_hash(&self.cluster.state);
             assert_eq!(
                 codec::state_hash(&before),
                 hash,
@@ -244,15 +245,15 @@ impl Story {
                 let at = words
                     .pairs
                     .get("seen")
-                    .map_or(at_ms(self.cell.now_ms), |at| seconds(at));
+                    .map_or(at_ms(self.cluster.now_ms), |at| seconds(at));
                 fixture::reachable(node_id(words.word(1)), words.word(0) == "reachable", at)
             }
             "drain" => Command::SetNodeDrained(node_id(words.word(1)), !words.has("no")),
             "launch" => self.launch(words),
-            "start" => self.wish(words, Wish::Start),
-            "stop" => self.wish(words, Wish::Stop),
-            "reboot" => self.wish(words, Wish::Reboot),
-            "delete" => self.wish(words, Wish::Delete),
+            "start" => self.action(words, PowerAction::Start),
+            "stop" => self.action(words, PowerAction::Stop),
+            "reboot" => self.action(words, PowerAction::Reboot),
+            "delete" => self.action(words, PowerAction::Delete),
             "report" => self.report(words),
             "token" => {
                 let role = match words.word(1) {
@@ -427,13 +428,13 @@ impl Story {
         Command::LaunchInstances(command)
     }
 
-    fn wish(&self, words: &Words<'_>, wish: Wish) -> Command {
+    fn action(&self, words: &Words<'_>, action: PowerAction) -> Command {
         let id = self.instance(words.word(1));
-        let owner = self.cell.state.instances.get(&id).map(|one| one.project);
+        let owner = self.cluster.state.instances.get(&id).map(|one| one.project);
         Command::ChangeInstance(ChangeInstance {
             project: owner.unwrap_or(fixture::PROJECT),
             instance: id,
-            wish,
+            action,
             force: words.has("force"),
             by_name: false,
         })
@@ -797,11 +798,11 @@ fn shown_instance(instance: &Instance) -> String {
     if instance.stage != InstanceStage::None {
         let _ = write!(row, " ({:?})", instance.stage);
     }
-    let wish = format!("{:?}", instance.desired).to_lowercase();
+    let action = format!("{:?}", instance.desired).to_lowercase();
     let (applied, generation) = (instance.applied_generation, instance.generation);
     let _ = write!(
         row,
-        ", wants {wish} {applied}/{generation}, on n{}",
+        ", wants {action} {applied}/{generation}, on n{}",
         instance.node.0
     );
     let _ = write!(row, ", {}", Ipv4Addr::from(instance.address));

@@ -14,8 +14,8 @@
 )]
 
 mod fixture;
-#[path = "upgrade/story.rs"]
-mod story;
+#[path = "upgrade/scenario.rs"]
+mod scenario;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -159,8 +159,8 @@ fn old_logs_and_snapshots_lead_to_their_recorded_hashes() {
 }
 
 #[test]
-fn the_story_of_the_next_release_uses_every_command() {
-    let text = written(&story::entries());
+fn the_scenario_of_the_next_release_uses_every_command() {
+    let text = written(&scenario::entries());
     let (state, used) = replayed("story", &text);
     assert_eq!(used, (0..=codec::COMMAND_MAX).collect());
     assert!(
@@ -188,7 +188,7 @@ fn the_story_of_the_next_release_uses_every_command() {
 
 #[test]
 fn a_golden_that_was_changed_is_noticed() {
-    let text = written(&story::entries()[..40]);
+    let text = written(&scenario::entries()[..40]);
     let hash = text
         .lines()
         .find(|line| line.starts_with("hash "))

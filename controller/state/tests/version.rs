@@ -2,10 +2,11 @@
 
 mod fixture;
 
-use fixture::recorded::record;
-use fixture::{Cell, launch_one, observed, raise_version, revoke_operators};
 use nube_state::{Command, InstanceStage, InstanceState, codec, operator, version};
 use nube_types::{InstanceId, NodeId};
+
+use fixture::recorded::record;
+use fixture::{TestCluster, launch_one, observed, raise_version, revoke_operators};
 
 const NODE: NodeId = NodeId(1);
 const VM: InstanceId = InstanceId(1);
@@ -43,12 +44,12 @@ fn only_new_entries_need_version_1() {
 
 #[test]
 fn a_snapshot_keeps_the_version_the_revocation_and_the_pause() {
-    let mut cell = Cell::with_nodes(&[NODE]);
-    cell.done(launch_one(VM, NODE));
-    cell.done(raise_version(1));
-    cell.done(revoke_operators(Some(9)));
-    cell.done(running(InstanceStage::Paused));
-    let read = codec::decode_snapshot(&codec::encode_snapshot(&cell.state)).expect("own bytes");
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(launch_one(VM, NODE));
+    cluster.done(raise_version(1));
+    cluster.done(revoke_operators(Some(9)));
+    cluster.done(running(InstanceStage::Paused));
+    let read = codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     assert_eq!(version::of(&read), 1);
     assert!(operator::is_valid(&read, 9) && !operator::is_valid(&read, 8));
     assert!(read.instances.get(&VM).expect("launched").is_paused());
@@ -56,11 +57,11 @@ fn a_snapshot_keeps_the_version_the_revocation_and_the_pause() {
 
 #[test]
 fn a_revocation_covers_every_earlier_renewal_within_the_same_second() {
-    let mut cell = Cell::with_nodes(&[NODE]);
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
     for random in [0, 7, u32::MAX] {
-        let issued = operator::next_number(&cell.state, random);
-        assert!(operator::is_valid(&cell.state, issued));
-        cell.done(revoke_operators(None));
-        assert!(!operator::is_valid(&cell.state, issued));
+        let issued = operator::next_number(&cluster.state, random);
+        assert!(operator::is_valid(&cluster.state, issued));
+        cluster.done(revoke_operators(None));
+        assert!(!operator::is_valid(&cluster.state, issued));
     }
 }

@@ -7,12 +7,13 @@ mod collector;
 
 use std::path::Path;
 
-use cloud::{Cloud, get};
-use collector::Collector;
 use nube_telemetry::names;
 
+use cloud::{Cloud, get};
+use collector::Collector;
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_launch_is_seen_in_figures_lines_and_spans() {
+async fn a_launch_is_seen_in_measurements_lines_and_spans() {
     let collector = Collector::start().await;
     let mut cloud = Cloud::start(&collector.endpoint).await;
     let request_id = cloud.launch().await;
@@ -26,7 +27,7 @@ async fn a_launch_is_seen_in_figures_lines_and_spans() {
     let inner = collector.span_below(&span, "propose").await;
     assert_eq!(inner.0.trace_id, span.0.trace_id);
 
-    figures(&cloud).await;
+    collect(&cloud).await;
     let health = get(cloud.metrics, "/healthz").await;
     assert!(health.starts_with("HTTP/1.1 200 "), "{health}");
 
@@ -44,7 +45,7 @@ async fn a_launch_is_seen_in_figures_lines_and_spans() {
     assert!(!log.contains("ListInstances"), "reads are not in the log");
 }
 
-async fn figures(cloud: &Cloud) {
+async fn collect(cloud: &Cloud) {
     let page = get(cloud.metrics, "/metrics").await;
     let exported = names::exported(&page);
     for file in ["nube.json", "alerts.yml"] {

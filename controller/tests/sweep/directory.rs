@@ -12,10 +12,12 @@ use nube_consensus::{
     Core, DiskStorage, EntryKind, OutgoingSnapshot, Recovered, Sent, SimulatedDisk, SnapshotStore,
     StateMachine, Transport,
 };
-use nube_controller::clock::Clock;
 use nube_controller::config::Config;
-use nube_controller::machine::Machine;
-use nube_controller::{bootstrap, server, store, view, watch};
+use nube_controller::replica::clock::Clock;
+use nube_controller::replica::state_machine::Machine;
+use nube_controller::replica::{store, view, watch};
+use nube_controller::server;
+use nube_controller::setup::bootstrap;
 use nube_state::command::{ImportSshKey, InitCluster, Tick};
 use nube_state::{Command, Envelope, State, codec};
 use nube_types::{Name, NetworkId, ProjectId, SshKeyId, TimestampMs};
@@ -261,10 +263,10 @@ fn replay(
 }
 
 /// What `cloudctl up` makes of the first controller.
-fn founded(cell: &Path) -> PathBuf {
+fn founded(cluster: &Path) -> PathBuf {
     let address = "127.0.0.1".parse().expect("an address");
     let args = bootstrap::Args {
-        dir: cell.to_owned(),
+        dir: cluster.to_owned(),
         controllers: 1,
         nodes: 1,
         base_port: 7101,
@@ -278,8 +280,8 @@ fn founded(cell: &Path) -> PathBuf {
         certificate_minutes: 60,
     };
     bootstrap::run(&args).expect("a fresh directory");
-    let dir = cell.join("controller-1");
-    let alone = cell.join("controller");
+    let dir = cluster.join("controller-1");
+    let alone = cluster.join("controller");
     if dir.exists() { dir } else { alone }
 }
 

@@ -18,7 +18,7 @@ use directory::{Directory, Known};
 struct Outcomes(BTreeMap<(Kind, &'static str), [u32; 2]>);
 
 impl Outcomes {
-    fn judge(&mut self, sound: &Known, damage: &Damage, found: Result<Known, String>) {
+    fn checker(&mut self, sound: &Known, damage: &Damage, found: Result<Known, String>) {
         let outcome = match found {
             Err(reason) => {
                 let name = damage.path.file_name().unwrap_or_default();
@@ -54,7 +54,7 @@ fn sweep(kinds: &[Kind]) {
         let sound = sound.expect("it is sound");
         assert_eq!(sound.index, directory.last_index);
         for damage in damages(&directory, *kind) {
-            outcomes.judge(&sound, &damage, directory.recover(&damage));
+            outcomes.checker(&sound, &damage, directory.recover(&damage));
         }
     }
     outcomes.print();

@@ -12,7 +12,7 @@ mod report;
 
 use crate::{process, workspace};
 use anyhow::{Context, Result};
-use report::{Figure, Part, Report, SCHEMA, Spread};
+use report::{Measurement, Part, Report, SCHEMA, Spread};
 use std::env;
 use std::ffi::OsString;
 use std::fs;
@@ -180,7 +180,7 @@ impl Bench {
     fn part(&self, name: Name) -> Result<Part> {
         let (floor_before, load_before) = (self.floor()?, machine::load()?);
         let begun = Instant::now();
-        let figures = match name {
+        let measurements = match name {
             Name::Placement => self.placement()?,
             other => self.measure(other.word())?,
         };
@@ -192,29 +192,29 @@ impl Bench {
             load_after: machine::load()?,
             floor_before,
             floor_after: self.floor()?,
-            figures,
+            measurements,
         })
     }
 
-    fn placement(&self) -> Result<Vec<Figure>> {
+    fn placement(&self) -> Result<Vec<Measurement>> {
         let program = self.release.join("examples/place_rate");
         let text = process::capture_text(Command::new(program).arg("--json"))?;
         let answer: placement::Answer =
             serde_json::from_str(&text).with_context(|| format!("not figures: {text}"))?;
-        Ok(answer.figures())
+        Ok(answer.measurements())
     }
 
     fn floor(&self) -> Result<Spread> {
-        let figures = self.measure("floor")?;
-        let floor = figures.into_iter().next();
+        let measurements = self.measure("floor")?;
+        let floor = measurements.into_iter().next();
         Ok(floor.context("the floor has no figure")?.ours)
     }
 
-    fn measure(&self, part: &str) -> Result<Vec<Figure>> {
-        self.figures(Command::new(self.release.join("nube-bench")).arg(part))
+    fn measure(&self, part: &str) -> Result<Vec<Measurement>> {
+        self.measurements(Command::new(self.release.join("nube-bench")).arg(part))
     }
 
-    fn figures(&self, command: &mut Command) -> Result<Vec<Figure>> {
+    fn measurements(&self, command: &mut Command) -> Result<Vec<Measurement>> {
         command.arg("--json").arg(&self.answer);
         if self.quick {
             command.arg("--quick");

@@ -117,5 +117,4 @@ fn committed_at(root: &Path) -> Result<String> {
 }
 
 #[cfg(test)]
-#[path = "deb/test.rs"]
 mod test;

@@ -8,7 +8,7 @@ mod check;
 mod deb;
 mod fuzz;
 mod image;
-mod museum;
+mod mutants;
 mod release;
 mod sim;
 mod tests;
@@ -43,7 +43,7 @@ enum Command {
     /// Play the whole control plane under faults, from seeds
     Sim(sim::Args),
     /// Hunt known bugs with the simulator: are its judges awake?
-    Museum(museum::Args),
+    Mutants(mutants::Args),
     /// Build a guest image from Debian's packages
     Image(image::Args),
     /// Build the Debian package
@@ -75,7 +75,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Bench(args) => bench::run(&args),
         Command::Fuzz(args) => fuzz::run(&args),
         Command::Sim(args) => sim::run(&args),
-        Command::Museum(args) => museum::run(&args),
+        Command::Mutants(args) => mutants::run(&args),
         Command::Image(args) => image::run(&args),
         Command::Deb(args) => deb::run(&args),
         Command::ReleaseFixtures(args) => release::run(&args),

@@ -29,6 +29,23 @@ pub struct Error {
     pub hint: Option<String>,
 }
 
+impl From<Error> for nube_client::error::Error {
+    fn from(error: Error) -> Self {
+        use nube_client::error::Exit;
+        let exit = match error.kind {
+            Kind::Failed | Kind::MissingOption => Exit::Failed,
+            Kind::Usage => Exit::Usage,
+            Kind::NotFound => Exit::NotFound,
+            Kind::Unavailable => Exit::Unavailable,
+            Kind::Conflict => Exit::Conflict,
+            Kind::Forbidden => Exit::Forbidden,
+        };
+        let details = error.details.into_iter();
+        let converted = details.fold(Self::new(exit, error.message), Self::detail);
+        error.hint.into_iter().fold(converted, Self::hint)
+    }
+}
+
 /// The next step for a truncated or corrupted file.
 pub(crate) const COPY_AGAIN: &str = "copy or download the file again";
 

@@ -158,5 +158,4 @@ pub fn check(wanted: &str, found: &str, what: impl std::fmt::Display) -> Result<
 }
 
 #[cfg(test)]
-#[path = "layers/test.rs"]
 mod test;

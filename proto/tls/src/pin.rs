@@ -35,14 +35,14 @@ impl ServerCertVerifier for Pinned {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let stranger = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let outsider = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let pinned = |der: &&CertificateDer<'_>| Sha256::digest(der)[..] == self.fingerprint;
-        let ca = chain.iter().find(pinned).ok_or_else(stranger)?;
+        let ca = chain.iter().find(pinned).ok_or_else(outsider)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
-            .map_err(|_| stranger())?
+            .map_err(|_| outsider())?
             .verify_server_cert(leaf, chain, name, ocsp, now)
     }
 

@@ -28,7 +28,9 @@ const NODES: [u64; 3] = [100, 1_000, 10_000];
 fn main() {
     let rates: Vec<Rate> = NODES
         .into_iter()
-        .flat_map(|nodes| [Strategy::Spread, Strategy::Pack].map(|wish| rate::measure(nodes, wish)))
+        .flat_map(|nodes| {
+            [Strategy::Spread, Strategy::Pack].map(|request| rate::measure(nodes, request))
+        })
         .collect();
     let densities: Vec<Density> = Mix::all().iter().map(density::measure).collect();
     if std::env::args().any(|argument| argument == "--json") {

@@ -136,7 +136,7 @@ fn churn(hosts: &[Host], load: &[Request], strategy: Strategy) -> u64 {
     let mut round = || {
         // The requests are made before the clock starts, because their strings are not
         // what is measured.
-        let wishes: Vec<(usize, Request)> = (0..CHURNED_PER_ROUND)
+        let requests: Vec<(usize, Request)> = (0..CHURNED_PER_ROUND)
             .map(|_| {
                 (
                     random.below(placed.len()),
@@ -145,7 +145,7 @@ fn churn(hosts: &[Host], load: &[Request], strategy: Strategy) -> u64 {
             })
             .collect();
         let start = Clock::start();
-        for (victim, request) in wishes {
+        for (victim, request) in requests {
             let (id, gone) = &placed[victim];
             fleet.release(*id, gone);
             // Sometimes the zone is full and refuses. The old instance then comes back.

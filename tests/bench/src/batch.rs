@@ -12,9 +12,9 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use tonic::transport::Channel;
 
-use crate::doors::Doors;
-use crate::figure::{Aim, Figure};
+use crate::endpoints::Endpoints;
 use crate::load;
+use crate::measurement::{Aim, Measurement};
 use crate::mutations::Pair;
 use crate::simulated;
 use crate::write::Target;
@@ -23,14 +23,14 @@ const CLIENTS: usize = 16;
 const NODES: u32 = 8;
 
 /// Uses the peer of another pair; has a cloud of its own.
-pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(NODES)?;
-    let doors = Doors::read(&cloud)?;
+    let endpoints = Endpoints::read(&cloud)?;
     let (rounds, launches) = if quick { (3, 16) } else { (3, 32) };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
-        let addresses = doors.addresses(&cloud, true)?;
-        ours.push(rate(&doors, &addresses, round, launches).await?);
+        let addresses = endpoints.addresses(&cloud, true)?;
+        ours.push(rate(&endpoints, &addresses, round, launches).await?);
         if let Some(etcd) = &pair.etcd {
             let length = Duration::from_secs(2);
             let (target, addresses) = (Target::Etcd(etcd), etcd.addresses());
@@ -38,27 +38,29 @@ pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Figure>> {
         }
     }
     let name = format!("instances by count={INSTANCES_PER_LAUNCH_MAX}, {CLIENTS} clients");
-    let figure = match theirs.is_empty() {
-        true => Figure::alone(&name, "1/s", &ours)?,
-        false => Figure::beside(&name, "1/s", &ours, "etcd puts", &theirs)?.aim(Aim::AtLeast(20.0)),
+    let measurement = match theirs.is_empty() {
+        true => Measurement::alone(&name, "1/s", &ours)?,
+        false => {
+            Measurement::beside(&name, "1/s", &ours, "etcd puts", &theirs)?.aim(Aim::AtLeast(20.0))
+        }
     };
     let note = format!(
         "{} launches a round, placed on {NODES} simulated hosts that start them meanwhile",
         launches
     );
-    Ok(vec![figure.note(note)])
+    Ok(vec![measurement.note(note)])
 }
 
 /// A fixed number of launches by all clients together.
 async fn rate(
-    doors: &Doors,
+    endpoints: &Endpoints,
     addresses: &[String],
     round: usize,
     launches: usize,
 ) -> anyhow::Result<f64> {
     let mut channels = Vec::new();
     for address in addresses {
-        channels.push(doors.connect(address).await?);
+        channels.push(endpoints.connect(address).await?);
     }
     let next = Arc::new(AtomicUsize::new(0));
     let begun = Instant::now();

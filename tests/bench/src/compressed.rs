@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 
-use crate::figure::{Aim, Figure};
+use crate::measurement::{Aim, Measurement};
 
 /// The extension, the compressor, and the format inside.
 const KINDS: [(&str, &str, &str); 2] = [("qcow2.xz", "xz", "qcow2"), ("raw.zst", "zstd", "raw")];
@@ -24,11 +24,11 @@ struct Cost {
     peak_mib: f64,
 }
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (rounds, small_mib) = if quick { (5, 16) } else { (9, 64) };
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
-    let mut figures = Vec::new();
+    let mut measurements = Vec::new();
     for (ending, tool, format) in KINDS {
         let [small, large] = ["small", "large"].map(|size| format!("{size}.{ending}"));
         publish(dir, &small, small_mib, (tool, format))?;
@@ -42,16 +42,16 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
         let name = |what| format!("import of .{ending}, {} MiB in use, {what}", 10 * small_mib);
         let compare = |what, unit, (peer, costs): (&str, &[Cost]), of: fn(&Cost) -> f64| {
             let [ours, theirs] = [&ours[..], costs].map(|it| it.iter().map(of).collect::<Vec<_>>());
-            Figure::beside(&name(what), unit, &ours, peer, &theirs)
+            Measurement::beside(&name(what), unit, &ours, peer, &theirs)
         };
         let tenth = ("a tenth of the size", &smaller[..]);
-        figures.extend([
+        measurements.extend([
             compare("time", "s", (PEER, &theirs), |it| it.wall_seconds)?.aim(Aim::AtMost(1.2)),
             compare("CPU", "s", (PEER, &theirs), |it| it.cpu_seconds)?,
             compare("memory", "MiB", tenth, |it| it.peak_mib)?.aim(Aim::AtMost(1.1)),
         ]);
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 fn cloudctl() -> anyhow::Result<PathBuf> {

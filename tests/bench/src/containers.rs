@@ -10,42 +10,42 @@ mod hand;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Room, Size, keeper_of};
+use nube_harness::{Cloud, Scratch, Size, shim_of};
 
-use crate::figure::{Aim, Figure};
+use crate::measurement::{Aim, Measurement};
 use hand::Hand;
 
 /// On one host at the same time.
 const CROWD: u32 = 100;
 const IMAGE: &str = "micro-container";
 /// For a hundred disks. The cloud promises no more than there is, and few machines have that.
-const ROOM: &str = "300G";
+const SCRATCH: &str = "300G";
 /// The kernel clears a container away in the background, and the next one is not to pay for it.
 const REST: Duration = Duration::from_millis(300);
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pairs = if quick { 5 } else { 11 };
-    let room = Room::make(ROOM)?;
+    let room = Scratch::make(SCRATCH)?;
     let cloud = host_for_a_crowd(&room)?;
     launch(&cloud, "warm", 1)?;
     let record = cloud.json(&["show", "warm"])?;
-    let keeper = keeper_of(record["id"].as_str().context("an id")?)?;
-    let hand = Hand::like(keeper.pid, &cloud.scratch().join("hand"))?;
+    let shim = shim_of(record["id"].as_str().context("an id")?)?;
+    let hand = Hand::like(shim.pid, &cloud.scratch().join("hand"))?;
     let beside = in_turns(&cloud, &hand, pairs, "container to SSH banner")?;
     delete(&cloud, &["warm".to_owned()])?;
     let alone = in_turns(&cloud, &hand, pairs, "the same, first of its network")?;
-    let mut figures = vec![
+    let mut measurements = vec![
         beside
             .aim(Aim::AtMost(1.10))
             .note("on both sides the network is there already"),
         alone.note("the host makes the network too; by hand it is there already"),
     ];
-    figures.extend(crowds(&cloud, &hand)?);
-    Ok(figures)
+    measurements.extend(crowds(&cloud, &hand)?);
+    Ok(measurements)
 }
 
 /// Starts one container at a time, by the cloud and by hand.
-fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Result<Figure> {
+fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Result<Measurement> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=pairs {
         let name = format!("bench-{pair}");
@@ -60,11 +60,11 @@ fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Resu
             }
         }
     }
-    Figure::beside(title, "s", &ours, "crun", &theirs)
+    Measurement::beside(title, "s", &ours, "crun", &theirs)
 }
 
 /// Both crowds one after the other: together they would not fit.
-fn crowds(cloud: &Cloud, hand: &Hand) -> anyhow::Result<[Figure; 2]> {
+fn crowds(cloud: &Cloud, hand: &Hand) -> anyhow::Result<[Measurement; 2]> {
     let each = |before: f64| anyhow::Ok((before - available_mib()?) / f64::from(CROWD));
     let before = available_mib()?;
     let hand_s = hand.crowd(CROWD)?;
@@ -76,15 +76,15 @@ fn crowds(cloud: &Cloud, hand: &Hand) -> anyhow::Result<[Figure; 2]> {
     let names: Vec<String> = (1..=CROWD).map(|n| format!("crowd-{n}")).collect();
     delete(cloud, &names)?;
     let name = |what: &str| format!("{CROWD} containers on one host: {what}");
-    let time = Figure::beside(&name("all answer"), "s", &[ours_s], "crun", &[hand_s])?;
-    let memory = Figure::beside(&name("each"), "MiB", &[ours_mib], "crun", &[hand_mib])?;
+    let time = Measurement::beside(&name("all answer"), "s", &[ours_s], "crun", &[hand_s])?;
+    let memory = Measurement::beside(&name("each"), "MiB", &[ours_mib], "crun", &[hand_mib])?;
     Ok([
         time.note("by hand one after the other, until each says that SSH is ready"),
         memory.note("what the host has less afterwards, with all that the kernel keeps"),
     ])
 }
 
-fn host_for_a_crowd(room: &Room) -> anyhow::Result<Cloud> {
+fn host_for_a_crowd(room: &Scratch) -> anyhow::Result<Cloud> {
     let size = Size {
         controllers: 1,
         nodes: 1,

@@ -14,14 +14,14 @@ use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually, guest_of, run as finish};
 use serde_json::Value;
 
-use crate::figure::{Aim, Figure};
+use crate::measurement::{Aim, Measurement};
 
 /// An emulated Debian on a busy machine.
 const LIMIT: Duration = Duration::from_secs(900);
 /// More than the seed's other files, less than its volume.
 const VOLUME_BYTES_MIN: u64 = 64 << 10;
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let rounds = if quick { 3 } else { 10 };
     let cloud = Cloud::empty(Size {
         controllers: 1,
@@ -50,10 +50,10 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
         hand.push(twin.login()?);
     }
     Ok(vec![
-        Figure::beside("debian-12 to a login, booted", "s", &cold, "by hand", &hand)?
+        Measurement::beside("debian-12 to a login, booted", "s", &cold, "by hand", &hand)?
             .aim(Aim::AtMost(1.10)),
-        Figure::alone("debian-12 to a login, instant", "s", &instant)?.aim(Aim::AtMost(2.0)),
-        Figure::beside("the same over a boot", "s", &instant, "booted", &cold)?
+        Measurement::alone("debian-12 to a login, instant", "s", &instant)?.aim(Aim::AtMost(2.0)),
+        Measurement::beside("the same over a boot", "s", &instant, "booted", &cold)?
             .aim(Aim::AtMost(0.10)),
     ])
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use nube_harness::eventually;
 use tokio::sync::mpsc;
 
-use crate::figure::{Aim, Figure};
 use crate::launch::LIMIT;
+use crate::measurement::{Aim, Measurement};
 use crate::mutations::Pair;
 use crate::write::{Target, Writer};
 
@@ -20,7 +20,7 @@ const ATTEMPTS_MAX: usize = 6_000;
 /// Between a full cluster and the next kill: followers catch up.
 const REST: Duration = Duration::from_millis(1_500);
 
-pub async fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let mut pair = Pair::up().await?;
     let peer = pair.peer().await?;
     let kills = if quick { 3 } else { 7 };
@@ -32,21 +32,21 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
         }
     }
     let name = "leader kill -9 to the next write";
-    let figure = match theirs.is_empty() {
-        true => Figure::alone(name, "s", &ours)?,
-        false => Figure::beside(name, "s", &ours, &peer, &theirs)?.aim(Aim::AtMost(0.2)),
+    let measurement = match theirs.is_empty() {
+        true => Measurement::alone(name, "s", &ours)?,
+        false => Measurement::beside(name, "s", &ours, &peer, &theirs)?.aim(Aim::AtMost(0.2)),
     };
-    Ok(vec![figure.note(format!("{kills} kills each"))])
+    Ok(vec![measurement.note(format!("{kills} kills each"))])
 }
 
 async fn kill_ours(pair: &Pair) -> anyhow::Result<f64> {
     let cloud = &pair.cloud;
     tokio::time::sleep(REST).await;
-    let leads = pair.doors.addresses(cloud, false)?;
-    let mut survivors = pair.doors.addresses(cloud, true)?;
+    let leads = pair.endpoints.addresses(cloud, false)?;
+    let mut survivors = pair.endpoints.addresses(cloud, true)?;
     survivors.retain(|address| !leads.contains(address));
     let process = cloud.process(&format!("controller-{}", cloud.leader()?))?;
-    let target = Target::Nube(&pair.doors, pair.node.clone());
+    let target = Target::Nube(&pair.endpoints, pair.node.clone());
     let writers = connect(&target, &survivors).await?;
     let begun = Instant::now();
     process.kill()?;

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::figure::Figure;
+use crate::measurement::Measurement;
 
 /// The disk's own speed.
 pub struct Floor(File);
@@ -30,11 +30,11 @@ impl Floor {
 }
 
 /// The floor as a part of its own, before and after the others.
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let dir = tempfile::tempdir()?;
     let length = Duration::from_millis(if quick { 500 } else { 2_000 });
     let times = Floor::open(dir.path())?.run(length)?;
-    Ok(vec![Figure::alone(
+    Ok(vec![Measurement::alone(
         "512 B append + fdatasync",
         "ms",
         &times,

@@ -8,12 +8,12 @@ use std::time::Instant;
 use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually, run as finish};
 
-use crate::figure::{Aim, Figure};
 use crate::launch::LIMIT;
+use crate::measurement::{Aim, Measurement};
 
 const CROWD: u32 = 20;
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let rounds = if quick { 3 } else { 9 };
     let cloud = Cloud::empty(Size {
         controllers: 1,
@@ -37,7 +37,7 @@ fn seconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64())
 }
 
-fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
+fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let image = nube_harness::image("debian-12")?;
     let files = ["disk.qcow2", "vmlinuz", "initrd.img", "container/root.tar"];
     let files = files.map(|file| image.join(file));
@@ -63,14 +63,14 @@ fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
         })?);
     }
     let name = "import of debian-12";
-    let figure = Figure::beside(name, "s", &ours, "cp, sync, sha256sum", &theirs)?;
-    Ok(figure.note(
+    let measurement = Measurement::beside(name, "s", &ours, "cp, sync, sha256sum", &theirs)?;
+    Ok(measurement.note(
         "ours reads the files for their digests, sends them, and has them checked and synced",
     ))
 }
 
 /// Until the copied disk is stored and the clone has a host.
-fn clones(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
+fn clones(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let base = nube_harness::micro_image()?.join("disk.qcow2");
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
@@ -85,8 +85,9 @@ fn clones(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
         theirs.push(seconds(|| create(&base, &disk))?);
     }
     let name = "clone of a running micro, placed";
-    let figure = Figure::beside(name, "s", &ours, "qemu-img create", &theirs)?;
-    Ok(figure.note("by hand an empty disk on the image; ours copies what the guest has written"))
+    let measurement = Measurement::beside(name, "s", &ours, "qemu-img create", &theirs)?;
+    Ok(measurement
+        .note("by hand an empty disk on the image; ours copies what the guest has written"))
 }
 
 fn create(base: &Path, disk: &Path) -> anyhow::Result<()> {
@@ -96,7 +97,7 @@ fn create(base: &Path, disk: &Path) -> anyhow::Result<()> {
 }
 
 /// Until SSH answers in all of them.
-fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
+fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let launch = |name: &str, more: &[&str]| {
         let count = CROWD.to_string();
         let launch = ["launch", "micro", "--name", name, "--count", &count];
@@ -120,6 +121,6 @@ fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Figure> {
         cold.push(launch(&format!("cold-{round}"), &["--cold"])?);
     }
     let name = format!("{CROWD} launches of micro at once, instant");
-    let figure = Figure::beside(&name, "s", &instant, "--cold", &cold)?;
-    Ok(figure.aim(Aim::AtMost(1.0)))
+    let measurement = Measurement::beside(&name, "s", &instant, "--cold", &cold)?;
+    Ok(measurement.aim(Aim::AtMost(1.0)))
 }

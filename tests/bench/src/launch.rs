@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use nube_harness::{Cloud, Size, guest_of};
 
-use crate::figure::{Aim, Figure};
+use crate::measurement::{Aim, Measurement};
 use hand::Recipe;
 
 pub use hand::banner;
@@ -31,7 +31,7 @@ const STAGES: [(&str, &str); 6] = [
     ("ssh", "stage: guest boots to its banner"),
 ];
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pairs = if quick { 5 } else { 11 };
     let cloud = Cloud::up(Size::default())?;
     let recipe = warm_up(&cloud)?;
@@ -48,7 +48,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
         }
         times.client_ms.push(client_start(&cloud)?);
     }
-    times.figures()
+    times.measurements()
 }
 
 /// One place for each pair.
@@ -82,9 +82,9 @@ impl Times {
         Ok(())
     }
 
-    fn figures(&self) -> anyhow::Result<Vec<Figure>> {
-        let mut figures = vec![
-            Figure::beside(
+    fn measurements(&self) -> anyhow::Result<Vec<Measurement>> {
+        let mut measurements = vec![
+            Measurement::beside(
                 "launch to SSH banner",
                 "s",
                 &self.banner,
@@ -92,18 +92,18 @@ impl Times {
                 &self.hand,
             )?
             .aim(Aim::AtMost(1.10)),
-            Figure::alone("control plane's part", "ms", &self.control_ms)?
+            Measurement::alone("control plane's part", "ms", &self.control_ms)?
                 .aim(Aim::AtMost(40.0))
                 .note("exec of cloudctl to the host's first word"),
-            Figure::alone("stage: start of cloudctl alone", "ms", &self.client_ms)?
+            Measurement::alone("stage: start of cloudctl alone", "ms", &self.client_ms)?
                 .note("`cloudctl --version`; part of the next line"),
         ];
         for ((_, name), times) in STAGES.iter().zip(&self.stages_ms) {
             if !times.is_empty() {
-                figures.push(Figure::alone(name, "ms", times)?);
+                measurements.push(Measurement::alone(name, "ms", times)?);
             }
         }
-        Ok(figures)
+        Ok(measurements)
     }
 }
 

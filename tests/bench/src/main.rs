@@ -6,18 +6,18 @@
 //! floor, in turns. Nothing here passes or fails: figures belong to a machine.
 
 mod batch;
-mod cell;
+mod cluster;
 mod compressed;
 mod containers;
 mod debian;
-mod doors;
+mod endpoints;
 mod etcd;
 mod failover;
-mod figure;
 mod floor;
 mod images;
 mod launch;
 mod load;
+mod measurement;
 mod memory;
 mod mutations;
 mod network;
@@ -61,7 +61,7 @@ fn main() -> anyhow::Result<()> {
     let installed = rustls::crypto::ring::default_provider().install_default();
     anyhow::ensure!(installed.is_ok(), "a TLS provider was installed before");
     let runtime = tokio::runtime::Runtime::new()?;
-    let figures = match args.part {
+    let measurements = match args.part {
         Part::Floor => floor::run(args.quick)?,
         Part::Launch => launch::run(args.quick)?,
         Part::Containers => containers::run(args.quick)?,
@@ -74,5 +74,5 @@ fn main() -> anyhow::Result<()> {
         Part::Memory => memory::run(args.quick)?,
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
     };
-    figure::write(&figures, args.json.as_deref())
+    measurement::write(&measurements, args.json.as_deref())
 }

@@ -8,47 +8,47 @@ use std::fs;
 
 use anyhow::Context;
 
-use crate::cell::Cell;
-use crate::figure::{Aim, Figure};
+use crate::cluster::Cluster;
+use crate::measurement::{Aim, Measurement};
 
 const NODES: u64 = 1_000;
 const BYTES_MAX: f64 = 264.0;
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let sizes: &[u64] = if quick {
         &[100_000]
     } else {
         &[100_000, 1_000_000]
     };
-    let mut cell = Cell::new(NODES)?;
-    cell.fill_histories()?;
+    let mut cluster = Cluster::new(NODES)?;
+    cluster.fill_histories()?;
     let empty = resident_bytes()?;
-    let mut figures = Vec::new();
+    let mut measurements = Vec::new();
     for &size in sizes {
-        cell.launch_to(size)?;
-        cell.run_all()?;
+        cluster.launch_to(size)?;
+        cluster.run_all()?;
         let grown = resident_bytes()?.saturating_sub(empty) as f64 / size as f64;
-        let stored = row_bytes(&cell) as f64 / size as f64;
+        let stored = row_bytes(&cluster) as f64 / size as f64;
         let name = format!("memory per idle instance, {size} of them");
         // The aim is in bytes; the ratio tells how far the floor is.
-        let figure = Figure::alone(&name, "B", &[grown])?.aim(Aim::AtMost(BYTES_MAX));
-        let floor = Figure::beside(&name, "B", &[grown], "stored rows", &[stored])?;
-        figures.push(Figure {
+        let measurement = Measurement::alone(&name, "B", &[grown])?.aim(Aim::AtMost(BYTES_MAX));
+        let floor = Measurement::beside(&name, "B", &[grown], "stored rows", &[stored])?;
+        measurements.push(Measurement {
             peer: floor.peer,
             ratio: floor.ratio,
-            ..figure
+            ..measurement
         });
     }
     let inline = std::mem::size_of::<nube_state::Instance>();
     let note = format!("the record alone is {inline} B before what it points to");
-    Ok(figures
+    Ok(measurements
         .into_iter()
-        .map(|figure| figure.note(note.clone()))
+        .map(|measurement| measurement.note(note.clone()))
         .collect())
 }
 
-fn row_bytes(cell: &Cell) -> u64 {
-    let state = &cell.state;
+fn row_bytes(cluster: &Cluster) -> u64 {
+    let state = &cluster.state;
     let rows = state.instances.rows().chain(state.usage.rows());
     rows.chain(state.transitions.rows())
         .map(|(key, value)| (key.len() + value.len()) as u64)

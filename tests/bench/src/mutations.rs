@@ -9,11 +9,11 @@ use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually};
 
 use crate::batch;
-use crate::doors::Doors;
+use crate::endpoints::Endpoints;
 use crate::etcd::Etcd;
-use crate::figure::{Aim, Figure};
 use crate::floor::Floor;
 use crate::load;
+use crate::measurement::{Aim, Measurement};
 use crate::write::Target;
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
@@ -23,7 +23,7 @@ const AIMS: [f64; 3] = [1.0, 1.0, 2.0];
 /// A cloud with one node, the ways into it, and the peer.
 pub struct Pair {
     pub cloud: Cloud,
-    pub doors: Doors,
+    pub endpoints: Endpoints,
     pub node: String,
     pub etcd: Option<Etcd>,
 }
@@ -39,7 +39,7 @@ impl Pair {
             Ok(list["nodes"][0]["id"].as_str().context("none")?.to_owned())
         })?;
         Ok(Self {
-            doors: Doors::read(&cloud)?,
+            endpoints: Endpoints::read(&cloud)?,
             cloud,
             node,
             etcd: Etcd::up().await?,
@@ -55,26 +55,26 @@ impl Pair {
     }
 }
 
-pub async fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pair = Pair::up().await?;
     let peer = pair.peer().await?;
     let (rounds, length) = match quick {
         true => (3, Duration::from_secs(2)),
         false => (5, Duration::from_secs(4)),
     };
-    let mut figures = Vec::new();
+    let mut measurements = Vec::new();
     for (clients, aim) in CLIENTS.into_iter().zip(AIMS) {
         let mut row = Row::default();
         for round in 0..rounds {
             row.round(&pair, clients, length, round % 2 == 0).await?;
         }
         let name = format!("mutations, {clients} clients");
-        figures.push(row.figure(&name, &peer, aim)?);
+        measurements.push(row.measurement(&name, &peer, aim)?);
     }
-    figures.extend(latency(&pair, rounds, length).await?);
+    measurements.extend(latency(&pair, rounds, length).await?);
     let batches = batch::run(&pair, quick).await?;
-    figures.extend(batches);
-    Ok(figures)
+    measurements.extend(batches);
+    Ok(measurements)
 }
 
 /// Rates of one number of clients, round by round.
@@ -109,8 +109,8 @@ impl Row {
     }
 
     async fn ours(&mut self, pair: &Pair, clients: usize, length: Duration) -> anyhow::Result<()> {
-        let addresses = pair.doors.addresses(&pair.cloud, true)?;
-        let target = Target::Nube(&pair.doors, pair.node.clone());
+        let addresses = pair.endpoints.addresses(&pair.cloud, true)?;
+        let target = Target::Nube(&pair.endpoints, pair.node.clone());
         let before = commit_index(&pair.cloud)?;
         let sum = load::run(&target, &addresses, clients, length).await?;
         let entries = commit_index(&pair.cloud)?.saturating_sub(before);
@@ -125,16 +125,15 @@ impl Row {
         Ok(())
     }
 
-    fn figure(&self, name: &str, peer: &str, aim: f64) -> anyhow::Result<Figure> {
-        let figure = match self.theirs.is_empty() {
-            true => Figure::alone(name, "1/s", &self.ours)?,
-            false => {
-                Figure::beside(name, "1/s", &self.ours, peer, &self.theirs)?.aim(Aim::AtLeast(aim))
-            }
+    fn measurement(&self, name: &str, peer: &str, aim: f64) -> anyhow::Result<Measurement> {
+        let measurement = match self.theirs.is_empty() {
+            true => Measurement::alone(name, "1/s", &self.ours)?,
+            false => Measurement::beside(name, "1/s", &self.ours, peer, &self.theirs)?
+                .aim(Aim::AtLeast(aim)),
         };
         let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
         let [ours, theirs] = &self.p99_ms;
-        Ok(figure.note(format!(
+        Ok(measurement.note(format!(
             "worst p99 {:.1} ms, the peer's {:.1} ms; {} errors",
             worst(ours),
             worst(theirs),
@@ -144,13 +143,13 @@ impl Row {
 }
 
 /// One client at the leader, over what the disk does in the same seconds.
-async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result<Vec<Figure>> {
+async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result<Vec<Measurement>> {
     let mut floor = Floor::open(pair.cloud.scratch())?;
     let (mut ours, mut theirs, mut disk) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         let mut sorted = floor.run(length / 4)?;
-        let addresses = pair.doors.addresses(&pair.cloud, false)?;
-        let target = Target::Nube(&pair.doors, pair.node.clone());
+        let addresses = pair.endpoints.addresses(&pair.cloud, false)?;
+        let target = Target::Nube(&pair.endpoints, pair.node.clone());
         let sum = load::run(&target, &addresses, 1, length / 2).await?;
         ours.push(sum.permille(500));
         if let Some(etcd) = &pair.etcd {
@@ -164,10 +163,11 @@ async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result
         disk.push(sorted[sorted.len() / 2]);
     }
     let name = "commit latency, 1 client at the leader";
-    let figure = Figure::beside(name, "ms", &ours, "fdatasync floor", &disk)?.aim(Aim::AtMost(3.0));
+    let measurement =
+        Measurement::beside(name, "ms", &ours, "fdatasync floor", &disk)?.aim(Aim::AtMost(3.0));
     let beside: Vec<f64> = theirs.iter().zip(&disk).map(|(t, d)| t / d).collect();
-    let beside = crate::figure::Spread::of(&beside).map_or(f64::NAN, |spread| spread.median);
-    Ok(vec![figure.note(format!("etcd's ratio: {beside:.1}"))])
+    let beside = crate::measurement::Spread::of(&beside).map_or(f64::NAN, |spread| spread.median);
+    Ok(vec![measurement.note(format!("etcd's ratio: {beside:.1}"))])
 }
 
 fn commit_index(cloud: &Cloud) -> anyhow::Result<u64> {

@@ -11,8 +11,8 @@ use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually, run as execute};
 use serde_json::Value;
 
-use crate::figure::Figure;
 use crate::launch::LIMIT;
+use crate::measurement::Measurement;
 use ways::{Way, Ways};
 
 const SIZE: Size = Size {
@@ -23,7 +23,7 @@ const PORT: &str = "7000";
 /// Of one connection.
 const SECONDS: &str = "4";
 
-pub fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pairs = if quick { 3 } else { 9 };
     let cloud = Cloud::up(SIZE)?;
     let image = nube_harness::image("micro-container")?;
@@ -89,7 +89,7 @@ impl<'a> Guests<'a> {
         Ok(node["accelerator"] == "tcg")
     }
 
-    fn compare(&self, name: &str, ways: &Ways, pairs: u32) -> anyhow::Result<Figure> {
+    fn compare(&self, name: &str, ways: &Ways, pairs: u32) -> anyhow::Result<Measurement> {
         let (mut encrypted, mut clear) = (Vec::new(), Vec::new());
         for pair in 0..pairs {
             // Each way is the first of a pair equally often.
@@ -105,7 +105,7 @@ impl<'a> Guests<'a> {
                 speeds.push(self.speed(ways, way)?);
             }
         }
-        Figure::beside(name, "Mbit/s", &encrypted, "in clear", &clear)
+        Measurement::beside(name, "Mbit/s", &encrypted, "in clear", &clear)
     }
 
     /// Of one connection, which must have taken this way and not the other.

@@ -14,10 +14,10 @@ use nube_types::InstanceId;
 use nube_types::limits::{INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, PAGE_SIZE_DEFAULT};
 use tonic::transport::Channel;
 
-use crate::cell::{Cell, PROJECT};
-use crate::doors::Doors;
-use crate::figure::{Aim, Figure, Spread};
+use crate::cluster::{Cluster, PROJECT};
+use crate::endpoints::Endpoints;
 use crate::launch::LIMIT;
+use crate::measurement::{Aim, Measurement, Spread};
 use crate::{batch, simulated};
 
 const NODES: u64 = 1_000;
@@ -29,51 +29,54 @@ const RATIO_MAX: f64 = 1.1;
 /// Calls in one sample: single ones are as short as the clock's own noise.
 const CALLS: u32 = 50;
 
-pub async fn run(quick: bool) -> anyhow::Result<Vec<Figure>> {
+pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (large, rounds) = if quick { (100_000, 21) } else { (LARGE, 41) };
-    let mut figures = in_process(large, rounds)?;
-    figures.extend(real(if quick { 4_000 } else { 10_000 }, rounds).await?);
-    Ok(figures)
+    let mut measurements = in_process(large, rounds)?;
+    measurements.extend(real(if quick { 4_000 } else { 10_000 }, rounds).await?);
+    Ok(measurements)
 }
 
-fn in_process(large: u64, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let mut cells = [Cell::new(NODES)?, Cell::new(NODES)?];
-    for (cell, size) in cells.iter_mut().zip([SMALL, large]) {
-        cell.launch_to(size)?;
-        cell.run_all()?;
+fn in_process(large: u64, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
+    let mut clusters = [Cluster::new(NODES)?, Cluster::new(NODES)?];
+    for (cluster, size) in clusters.iter_mut().zip([SMALL, large]) {
+        cluster.launch_to(size)?;
+        cluster.run_all()?;
     }
     let (mut launches, mut lists) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
     for _ in 0..rounds {
-        for (place, cell) in cells.iter_mut().enumerate() {
-            launches[place].push(launch_us(cell)?);
-            lists[place].push(list_us(cell));
+        for (place, cluster) in clusters.iter_mut().enumerate() {
+            launches[place].push(launch_us(cluster)?);
+            lists[place].push(list_us(cluster));
         }
     }
-    let figure = |name: &str, [small, big]: &[Vec<f64>; 2]| {
+    let measurement = |name: &str, [small, big]: &[Vec<f64>; 2]| {
         let name = format!("{name}, {large} instances, in process");
         let peer = format!("{SMALL} instances");
-        Figure::beside(&name, "us", big, &peer, small).map(|f| f.aim(Aim::AtMost(RATIO_MAX)))
+        Measurement::beside(&name, "us", big, &peer, small).map(|f| f.aim(Aim::AtMost(RATIO_MAX)))
     };
-    Ok(vec![figure("launch", &launches)?, figure("page", &lists)?])
+    Ok(vec![
+        measurement("launch", &launches)?,
+        measurement("page", &lists)?,
+    ])
 }
 
-fn launch_us(cell: &mut Cell) -> anyhow::Result<f64> {
-    let commands: Result<Vec<_>, _> = (0..CALLS).map(|_| cell.launch_command(1)).collect();
+fn launch_us(cluster: &mut Cluster) -> anyhow::Result<f64> {
+    let commands: Result<Vec<_>, _> = (0..CALLS).map(|_| cluster.launch_command(1)).collect();
     let commands = commands?;
     let begun = Instant::now();
     for command in commands {
-        cell.commit(command)?;
+        cluster.commit(command)?;
     }
     Ok(begun.elapsed().as_secs_f64() * 1e6 / f64::from(CALLS))
 }
 
 /// A page from the middle of all ids, each record looked at.
-fn list_us(cell: &Cell) -> f64 {
+fn list_us(cluster: &Cluster) -> f64 {
     let begun = Instant::now();
     let mut seen = 0;
     for _ in 0..CALLS {
         let after = Some(InstanceId(u64::MAX / 2));
-        let page = cell.state.instances_of(PROJECT, after);
+        let page = cluster.state.instances_of(PROJECT, after);
         let living = page.filter(|instance| instance.holds_place());
         seen += std::hint::black_box(living.take(PAGE_SIZE_DEFAULT as usize).count());
     }
@@ -82,11 +85,11 @@ fn list_us(cell: &Cell) -> f64 {
 }
 
 /// The same through gRPC. One cloud that grows: the pairs are not in turns.
-async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Figure>> {
+async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(HOSTS)?;
-    let doors = Doors::read(&cloud)?;
-    let leader = doors.addresses(&cloud, false)?;
-    let channel = doors.connect(&leader[0]).await?;
+    let endpoints = Endpoints::read(&cloud)?;
+    let leader = endpoints.addresses(&cloud, false)?;
+    let channel = endpoints.connect(&leader[0]).await?;
     let mut made = 0;
     let (mut launches, mut lists) = (Vec::new(), Vec::new());
     for size in [usize::try_from(SMALL)?, large] {
@@ -108,21 +111,27 @@ async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Figure>> {
         launches.push(launch);
         lists.push(list);
     }
-    let figure = |name: &str, times: &[Vec<f64>]| {
+    let measurement = |name: &str, times: &[Vec<f64>]| {
         let name = format!("{name}, {large} instances, three controllers");
         let peer = format!("{SMALL} instances");
-        let figure = Figure::beside(&name, "ms", &times[1], &peer, &times[0])?;
+        let measurement = Measurement::beside(&name, "ms", &times[1], &peer, &times[0])?;
         // Not pairs: the medians are compared, not each with a stranger.
-        let ratio = figure
+        let ratio = measurement
             .peer
             .as_ref()
-            .map(|p| figure.ours.median / p.spread.median);
+            .map(|p| measurement.ours.median / p.spread.median);
         let ratio = ratio.and_then(|ratio| Spread::of(&[ratio]));
-        anyhow::Ok(Figure { ratio, ..figure }.aim(Aim::AtMost(RATIO_MAX)))
+        anyhow::Ok(
+            Measurement {
+                ratio,
+                ..measurement
+            }
+            .aim(Aim::AtMost(RATIO_MAX)),
+        )
     };
     Ok(vec![
-        figure("launch", &launches)?,
-        figure("middle page", &lists)?,
+        measurement("launch", &launches)?,
+        measurement("middle page", &lists)?,
     ])
 }
 

@@ -10,7 +10,7 @@ use nube_proto::v1::node_service_client::NodeServiceClient;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::doors::Doors;
+use crate::endpoints::Endpoints;
 use crate::etcd::Etcd;
 use crate::etcd::api::PutRequest;
 use crate::etcd::api::kv_client::KvClient;
@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 100;
 /// Where writes go.
 pub enum Target<'a> {
     /// Ours, and the node that is drained and uncordoned.
-    Nube(&'a Doors, String),
+    Nube(&'a Endpoints, String),
     /// The peer's.
     Etcd(&'a Etcd),
 }
@@ -30,7 +30,7 @@ impl Target<'_> {
     /// A connection of its own.
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         match self {
-            Self::Nube(doors, _) => doors.connect(address).await,
+            Self::Nube(endpoints, _) => endpoints.connect(address).await,
             Self::Etcd(etcd) => etcd.connect(address).await,
         }
     }

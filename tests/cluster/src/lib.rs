@@ -2,5 +2,5 @@
 //! and when its clients mean no good. Each module of the test program is one guarantee;
 //! `door` speaks to controllers as any identity, `raw` in any message.
 
-pub mod door;
+pub mod api;
 pub mod raw;

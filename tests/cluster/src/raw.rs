@@ -9,7 +9,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::door::Door;
+use crate::api::Api;
 
 /// Streams that say nothing are quiet, not refused.
 const PATIENCE: Duration = Duration::from_millis(1_500);
@@ -53,7 +53,7 @@ impl Decoder for BytesCodec {
 }
 
 /// The contract.
-pub fn contract() -> DescriptorPool {
+pub fn api() -> DescriptorPool {
     DescriptorPool::decode(nube_proto::DESCRIPTORS).expect("built with the contract")
 }
 
@@ -75,18 +75,18 @@ pub fn path(method: &MethodDescriptor) -> String {
 /// the same on the wire: a stream of one message up, messages down.
 pub async fn call(
     channel: &Channel,
-    door: &Door,
+    api: &Api,
     path: &str,
     message: Bytes,
 ) -> Result<Option<Bytes>, Status> {
-    call_within(PATIENCE, channel, door, path, message).await
+    call_within(PATIENCE, channel, api, path, message).await
 }
 
 /// The same for calls that have much to do before they answer.
 pub async fn call_within(
     patience: Duration,
     channel: &Channel,
-    door: &Door,
+    api: &Api,
     path: &str,
     message: Bytes,
 ) -> Result<Option<Bytes>, Status> {
@@ -94,7 +94,7 @@ pub async fn call_within(
     let fault = |error: &dyn std::fmt::Display| Status::new(Code::Unknown, error.to_string());
     grpc.ready().await.map_err(|error| fault(&error))?;
     let up = futures::stream::iter([message]);
-    let request = door.request(up).map_err(|error| fault(&error))?;
+    let request = api.request(up).map_err(|error| fault(&error))?;
     let uri = path.parse().map_err(|error| fault(&error))?;
     let answer = tokio::time::timeout(patience, async {
         let response = grpc.streaming(request, uri, BytesCodec).await?;

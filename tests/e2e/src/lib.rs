@@ -1,12 +1,12 @@
 //! Code that several of the end-to-end tests share.
 
+pub mod boot_snapshot;
 pub mod disk;
 pub mod doctor;
 pub mod layout;
 pub mod mirror;
-pub mod moment;
+pub mod outsider;
 pub mod registry;
-pub mod stranger;
 pub mod user_data;
 
 use std::io::{Read, Write};

@@ -1,8 +1,10 @@
 //! Disk files and archives from strangers.
 
 use nube_disk::records::Stream;
-use nube_disk::{Format, Pieces, TAIL_BYTES_MAX, architecture, boot, checksums, format, inspect};
-use nube_disk::{ovf, sparse, tables, vbox, vmdk, vmx, xva};
+use nube_disk::{
+    Format, Pieces, TAIL_BYTES_MAX, architecture, boot, checksums, format, inspect, ovf, sparse,
+    tables, vbox, vmdk, vmx, xva,
+};
 
 const FORMATS: [Format; 6] = [
     Format::Raw,
@@ -16,7 +18,7 @@ const BYTES_MAX: u64 = 1 << 40;
 
 /// Every reader of headers over the same bytes.
 pub fn disk(bytes: &[u8]) {
-    judge(bytes);
+    checker(bytes);
     // A VHDX has its tables far apart: bytes that hit them by chance would be large.
     let mut vhdx = vec![0; (256 << 10) + bytes.len()];
     vhdx[..8].copy_from_slice(b"vhdxfile");
@@ -66,7 +68,7 @@ fn pieces(bytes: &[u8]) -> Pieces<'_> {
     }
 }
 
-fn judge(bytes: &[u8]) {
+fn checker(bytes: &[u8]) {
     let _ = format::detect(pieces(bytes));
     for format in FORMATS {
         let _ = tables::check(format, &bytes);

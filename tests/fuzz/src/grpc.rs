@@ -57,12 +57,12 @@ fn convert(bytes: &[u8]) {
         assert!(command.observed.len() <= report.instances.len());
     }
     if let Ok(desired) = agent::Desired::decode(bytes) {
-        for wish in desired.instances {
-            let _ = nube_agent::convert::wish(wish);
+        for desired in desired.instances {
+            let _ = nube_agent::reconciler::convert::desired_instance(desired);
         }
     }
     if let Ok(labels) = v1::SetNodeLabelsRequest::decode(bytes) {
-        let _ = nube_controller::api::field::labels("labels", &labels.labels);
+        let _ = nube_controller::wire::field::labels("labels", &labels.labels);
     }
     if let Ok(frame) = peer::PeerMessages::decode(bytes) {
         nube_consensus::probe::peer_bytes(&frame.hello);

@@ -1,16 +1,16 @@
 //! What a guest's QEMU says, and what users' texts become in a guest's seed.
 
-use nube_agent::convert;
-use nube_agent::driver::GuestSpec;
-use nube_agent::driver::qemu::probe;
-use nube_agent::instance::Desire;
+use nube_agent::guest::GuestSpec;
+use nube_agent::reconciler::convert;
+use nube_agent::reconciler::instance::Desire;
+use nube_agent::runtime::qemu::fuzzing;
 use nube_proto::agent::v1::DesiredInstance;
 use prost::Message;
 
 /// Lines of the control channel.
 pub fn qmp(bytes: &[u8]) {
     for line in bytes.split(|byte| *byte == b'\n') {
-        probe::qmp_line(line);
+        fuzzing::qmp_line(line);
     }
 }
 
@@ -20,10 +20,10 @@ pub fn seed(bytes: &[u8]) {
     let Ok(desired) = DesiredInstance::decode(bytes) else {
         return;
     };
-    let Ok(wish) = convert::wish(desired) else {
+    let Ok(desired) = convert::desired_instance(desired) else {
         return;
     };
-    let Desire::Running(spec) = wish.desire else {
+    let Desire::Running(spec) = desired.desire else {
         return;
     };
     direct(&spec);
@@ -31,7 +31,7 @@ pub fn seed(bytes: &[u8]) {
 }
 
 fn direct(spec: &GuestSpec) {
-    for (name, contents) in probe::seed_files(spec) {
+    for (name, contents) in fuzzing::seed_files(spec) {
         let text = String::from_utf8_lossy(&contents);
         match name {
             "meta-data" => assert_eq!(text.lines().count(), 2, "{text:?}"),
@@ -58,7 +58,7 @@ fn direct(spec: &GuestSpec) {
 }
 
 fn cloud(spec: &GuestSpec) {
-    let [meta, network, vendor] = probe::cloud_texts(spec);
+    let [meta, network, vendor] = fuzzing::cloud_texts(spec);
     let meta = yaml("meta-data", &meta);
     assert_eq!(meta["local-hostname"], spec.hostname.as_str());
     assert_eq!(

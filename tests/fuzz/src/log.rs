@@ -48,9 +48,9 @@ pub fn peer(bytes: &[u8]) {
 }
 
 /// Cells to meet: none yet, a fresh one, one with a history.
-fn cells() -> &'static [State] {
-    static CELLS: OnceLock<Vec<State>> = OnceLock::new();
-    CELLS.get_or_init(|| {
+fn clusters() -> &'static [State] {
+    static CLUSTERS: OnceLock<Vec<State>> = OnceLock::new();
+    CLUSTERS.get_or_init(|| {
         let history = crate::seeds::history();
         let mut states = vec![State::default()];
         let mut state = State::default();
@@ -72,8 +72,8 @@ pub fn apply(bytes: &[u8]) {
     let Ok(envelope) = codec::decode_envelope(bytes) else {
         return;
     };
-    for cell in cells() {
-        let mut state = cell.clone();
+    for cluster in clusters() {
+        let mut state = cluster.clone();
         met(&mut state, &envelope);
         // And its repetition, a moment later.
         met(&mut state, &envelope);

@@ -66,7 +66,7 @@ fn outcomes() -> Vec<Vec<u8>> {
     outcomes.iter().map(codec::encode_outcome).collect()
 }
 
-pub(crate) fn wish() -> agent::v1::DesiredInstance {
+pub(crate) fn desired() -> agent::v1::DesiredInstance {
     let blob = |size_bytes| {
         let sha256 = DIGEST.to_owned();
         Some(v1::Blob { sha256, size_bytes })
@@ -150,7 +150,7 @@ fn messages() -> Vec<Vec<u8>> {
     };
     let desired = agent::v1::Desired {
         revision: 9,
-        instances: vec![wish()],
+        instances: vec![desired()],
         ..agent::v1::Desired::default()
     };
     let launch = v1::LaunchInstancesRequest {
@@ -196,7 +196,7 @@ fn backups() -> Vec<Vec<u8>> {
     let Ok(state) = codec::decode_snapshot(&data) else {
         return Vec::new();
     };
-    let (header, data) = nube_controller::backup::take(&state, DIGEST, 4);
+    let (header, data) = nube_controller::setup::backup::take(&state, DIGEST, 4);
     let written = backup::Writer::new(Vec::new(), &header).and_then(|mut writer| {
         writer.write(&data)?;
         writer.finish()
@@ -291,12 +291,12 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
             "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAyNTYAAABBBHwf2HMM5TRXvo2SQJjsNkiDD5KqiiNjrGVv3UUh+mMT5RHxiRtOnlqvjhQtBq0VpmpCV/PwUdhOig4vkbqAcEc= x",
         ]),
         "seed" => {
-            let mut plain = wish();
+            let mut plain = desired();
             if let Some(spec) = &mut plain.spec {
                 spec.authorized_keys.clear();
                 spec.user_data = bytes_of(b"\0\xff");
             }
-            vec![wish().encode_to_vec(), plain.encode_to_vec()]
+            vec![desired().encode_to_vec(), plain.encode_to_vec()]
         }
         "qmp" => texts(&[
             "{\"QMP\": {\"version\": {\"qemu\": {\"micro\": 2}}, \"capabilities\": []}}\r\n",

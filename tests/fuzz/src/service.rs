@@ -3,9 +3,10 @@
 
 use std::sync::{Arc, LazyLock};
 
-use nube_agent::driver::GuestSpec;
-use nube_agent::instance::Desire;
-use nube_agent::{convert, service::probe};
+use nube_agent::guest::GuestSpec;
+use nube_agent::network::service::fuzzing;
+use nube_agent::reconciler::convert;
+use nube_agent::reconciler::instance::Desire;
 
 use crate::seeds;
 
@@ -13,8 +14,8 @@ const ETHERNET_BYTES: usize = 1_500;
 
 /// The guest that asks.
 static GUEST: LazyLock<Arc<GuestSpec>> = LazyLock::new(|| {
-    let wish = convert::wish(seeds::wish()).expect("a valid wish");
-    let Desire::Running(spec) = wish.desire else {
+    let desired = convert::desired_instance(seeds::desired()).expect("a valid wish");
+    let Desire::Running(spec) = desired.desire else {
         panic!("a wish to run");
     };
     spec
@@ -22,7 +23,7 @@ static GUEST: LazyLock<Arc<GuestSpec>> = LazyLock::new(|| {
 
 /// One connection to the metadata service.
 pub fn metadata(bytes: &[u8]) {
-    let answer = probe::metadata(bytes, &GUEST);
+    let answer = fuzzing::metadata(bytes, &GUEST);
     assert!(
         answer.is_empty() || answer.starts_with(b"HTTP/1."),
         "{answer:?}"
@@ -43,7 +44,7 @@ fn holds(bytes: &[u8], part: &[u8]) -> bool {
 /// One datagram to the servers of addresses: answers are to this question, and
 /// give this guest's address or none.
 pub fn addresses(bytes: &[u8]) {
-    let [v4, v6] = probe::addresses(bytes, &GUEST);
+    let [v4, v6] = fuzzing::addresses(bytes, &GUEST);
     let port = &GUEST.port;
     if let Some(answer) = v4 {
         assert!((240..=ETHERNET_BYTES).contains(&answer.len()));
@@ -66,7 +67,7 @@ pub fn addresses(bytes: &[u8]) {
 /// One question about a name: with and without a way to the internet.
 pub fn names(bytes: &[u8]) {
     for internet_gateway in [false, true] {
-        let Some(answer) = probe::names(bytes, &GUEST, internet_gateway) else {
+        let Some(answer) = fuzzing::names(bytes, &GUEST, internet_gateway) else {
             continue;
         };
         assert!(answer.len() >= 12, "{answer:?}");
@@ -77,7 +78,7 @@ pub fn names(bytes: &[u8]) {
 
 /// What these targets begin with.
 pub mod seed {
-    use super::{GUEST, probe};
+    use super::{GUEST, fuzzing};
 
     /// Requests; the token is one that this guest was given.
     #[must_use]
@@ -89,7 +90,7 @@ pub mod seed {
             "PUT /latest/api/token",
             "X-aws-ec2-metadata-token-ttl-seconds: 60\r\n",
         );
-        let answer = String::from_utf8(probe::metadata(&put, &GUEST)).expect("text");
+        let answer = String::from_utf8(fuzzing::metadata(&put, &GUEST)).expect("text");
         let (_, token) = answer.split_once("\r\n\r\n").expect("a body");
         let token = format!("X-aws-ec2-metadata-token: {token}\r\n");
         let mut all = vec![put];

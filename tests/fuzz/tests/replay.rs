@@ -92,14 +92,14 @@ replays!(
 );
 
 #[test]
-fn every_message_of_the_contract_is_decoded() {
+fn every_message_of_the_api_is_decoded() {
     let files = prost_types::FileDescriptorSet::decode(DESCRIPTORS).expect("descriptors");
-    let mut contract = Vec::new();
+    let mut api = Vec::new();
     let own = |file: &prost_types::FileDescriptorProto| file.package().starts_with("nube.");
     for file in files.file.into_iter().filter(own) {
         let package = file.package().to_owned();
         for message in file.message_type {
-            contract.push(format!("{package}.{}", message.name()));
+            api.push(format!("{package}.{}", message.name()));
             let maps = |nested: &prost_types::DescriptorProto| {
                 nested
                     .options
@@ -112,10 +112,10 @@ fn every_message_of_the_contract_is_decoded() {
             );
         }
     }
-    contract.sort();
+    api.sort();
     let mut known: Vec<String> = grpc::MESSAGES.iter().map(|(name, _)| name()).collect();
     known.sort();
-    assert_eq!(known, contract);
+    assert_eq!(known, api);
 }
 
 #[test]

@@ -105,7 +105,7 @@ pub fn guest_of(instance_id: &str) -> anyhow::Result<Process> {
 }
 
 /// The process that stands in a machine's place for a container.
-pub fn keeper_of(instance_id: &str) -> anyhow::Result<Process> {
+pub fn shim_of(instance_id: &str) -> anyhow::Result<Process> {
     let hex = instance_id.trim_start_matches("i-");
     for entry in fs::read_dir("/proc")?.flatten() {
         let read = |file| fs::read_to_string(entry.path().join(file)).unwrap_or_default();

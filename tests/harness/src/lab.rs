@@ -148,13 +148,13 @@ impl Lab {
         let address = self.network.address(name)?;
         let port = PORT.to_string();
         let mut command = Command::new(bin("cloud-controller")?);
-        command.arg("bootstrap").arg("--dir").arg(self.cell());
+        command.arg("bootstrap").arg("--dir").arg(self.cluster());
         command.args(["--controllers", "1", "--nodes", "0"]);
         command.args(["--address", &address, "--underlay", &address]);
         command.args(["--base-port", &port]);
         command.args(["--memory-mib-per-node", "1024", "--vcpus-per-node", "1"]);
         run(&mut command)?.ok()?;
-        fs::rename(self.cell().join(name), self.dir(name))?;
+        fs::rename(self.cluster().join(name), self.dir(name))?;
         self.settle_controller(name)?;
         self.remember(1)?;
         self.start(name)?;
@@ -163,7 +163,7 @@ impl Lab {
 
     /// A context that knows the first controllers.
     fn remember(&self, controllers: u8) -> anyhow::Result<()> {
-        let pki = self.cell().join("pki");
+        let pki = self.cluster().join("pki");
         let mut command = Command::new(bin("cloudctl")?);
         command.args(["context", "add", CONTEXT, "--use", "--replace"]);
         for number in 1..=controllers {
@@ -259,7 +259,7 @@ impl Lab {
 impl Lab {
     /// The operator's directory: CA and certificate.
     #[must_use]
-    pub fn cell(&self) -> PathBuf {
+    pub fn cluster(&self) -> PathBuf {
         self.home.path().join("cell")
     }
 

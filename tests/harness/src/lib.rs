@@ -7,12 +7,12 @@ mod host;
 mod internet;
 mod isolated;
 pub mod lab;
-mod room;
 mod run;
+mod scratch;
 
 pub use cloud::{Cloud, Size, image, micro_image};
-pub use host::{Leftovers, Process, guest_of, keeper_of, machines};
+pub use host::{Leftovers, Process, guest_of, machines, shim_of};
 pub use internet::Internet;
 pub use isolated::{isolated, shell};
-pub use room::Room;
 pub use run::{Finished, eventually, run};
+pub use scratch::Scratch;

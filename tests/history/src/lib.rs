@@ -26,7 +26,7 @@ mod watch;
 pub use effects::{Ack, Effect, EffectError};
 pub use event::Event;
 pub use linear::{Model, Violation};
-pub use revisions::{RevisionError, Sight};
+pub use revisions::{Observation, RevisionError};
 pub use watch::{Item, Reference, Stream, WatchError};
 
 /// The checks, to be called as `check::linear(&model, &events)`.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// An answer with a revision. If a mutation was sent several times, this covers the
 /// time from its first attempt to its last answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sight {
+pub struct Observation {
     pub client: u64,
     /// When the request was sent.
     pub called_at: u64,
@@ -28,50 +28,63 @@ pub struct Sight {
 pub enum RevisionError {
     /// A client saw an older revision after a newer one.
     #[error("a client's revision went back: {earlier:?}, then {later:?}")]
-    WentBack { earlier: Sight, later: Sight },
+    WentBack {
+        earlier: Observation,
+        later: Observation,
+    },
     /// An operation began after another one was answered, and saw an older revision.
     #[error("stale: {earlier:?} had ended before {later:?} began")]
-    Stale { earlier: Sight, later: Sight },
+    Stale {
+        earlier: Observation,
+        later: Observation,
+    },
     /// A mutation began after an answer, but its log index is not higher than the
     /// revision in that answer.
     #[error("written into the past: {earlier:?} had ended before {later:?} began")]
     WrittenBehind {
-        earlier: Sight,
+        earlier: Observation,
         /// The mutation.
-        later: Sight,
+        later: Observation,
     },
     /// Two mutations got the same log index.
     #[error("one revision for two mutations: {first:?} and {second:?}")]
-    Twice { first: Sight, second: Sight },
+    Twice {
+        first: Observation,
+        second: Observation,
+    },
 }
 
 /// Checks the answers of all clients, which may be in any order.
 ///
 /// # Errors
 /// The first contradicting pair, by the time of its later operation.
-pub fn check(sights: &[Sight]) -> Result<(), RevisionError> {
-    let mut writers: BTreeMap<u64, &Sight> = BTreeMap::new();
-    for sight in sights.iter().filter(|sight| sight.wrote) {
-        if let Some(first) = writers.insert(sight.revision, sight) {
+pub fn check(observations: &[Observation]) -> Result<(), RevisionError> {
+    let mut writers: BTreeMap<u64, &Observation> = BTreeMap::new();
+    for observation in observations.iter().filter(|observation| observation.wrote) {
+        if let Some(first) = writers.insert(observation.revision, observation) {
             return Err(RevisionError::Twice {
                 first: first.clone(),
-                second: sight.clone(),
+                second: observation.clone(),
             });
         }
     }
-    let mut by_call: Vec<&Sight> = sights.iter().collect();
-    by_call.sort_by_key(|sight| sight.called_at);
+    let mut by_call: Vec<&Observation> = observations.iter().collect();
+    by_call.sort_by_key(|observation| observation.called_at);
     let mut by_return = by_call.clone();
-    by_return.sort_by_key(|sight| sight.returned_at);
+    by_return.sort_by_key(|observation| observation.returned_at);
     let mut ended = by_return.iter().peekable();
     // The highest revision among all answers that came before the current operation
     // began.
-    let mut highest: Option<&Sight> = None;
+    let mut highest: Option<&Observation> = None;
     // A single client does one thing after the other, so for its own answers an equal
     // time counts as earlier.
     let mut clients: BTreeMap<u64, Own> = BTreeMap::new();
-    for sight in &by_return {
-        clients.entry(sight.client).or_default().ended.push(sight);
+    for observation in &by_return {
+        clients
+            .entry(observation.client)
+            .or_default()
+            .ended
+            .push(observation);
     }
     for later in by_call {
         while let Some(earlier) = ended.next_if(|ended| ended.returned_at < later.called_at) {
@@ -103,7 +116,7 @@ pub fn check(sights: &[Sight]) -> Result<(), RevisionError> {
     Ok(())
 }
 
-fn higher<'a>(held: Option<&'a Sight>, new: &'a Sight) -> &'a Sight {
+fn higher<'a>(held: Option<&'a Observation>, new: &'a Observation) -> &'a Observation {
     held.filter(|held| held.revision >= new.revision)
         .unwrap_or(new)
 }
@@ -111,13 +124,13 @@ fn higher<'a>(held: Option<&'a Sight>, new: &'a Sight) -> &'a Sight {
 /// The answers of one client in order of time.
 #[derive(Default)]
 struct Own<'a> {
-    ended: Vec<&'a Sight>,
+    ended: Vec<&'a Observation>,
     passed: usize,
-    highest: Option<&'a Sight>,
+    highest: Option<&'a Observation>,
 }
 
 impl<'a> Own<'a> {
-    fn until(&mut self, later: &Sight) {
+    fn until(&mut self, later: &Observation) {
         while let Some(earlier) = self.ended.get(self.passed)
             && earlier.returned_at <= later.called_at
             && !std::ptr::eq(*earlier, later)

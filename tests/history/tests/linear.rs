@@ -6,7 +6,7 @@ use nube_history::{Event, Model, Violation, check};
 
 type Register = register::Register<&'static str, u64>;
 
-fn judge<M: Model>(model: &M, events: &[Event<M::Op, M::Outcome>]) -> Result<(), Violation> {
+fn checker<M: Model>(model: &M, events: &[Event<M::Op, M::Outcome>]) -> Result<(), Violation> {
     check::linear(model, events)
 }
 
@@ -100,7 +100,7 @@ fn good_registers() {
         ),
     ];
     for (name, events) in good {
-        assert_eq!(judge(&Register::new(), events), Ok(()), "{name}");
+        assert_eq!(checker(&Register::new(), events), Ok(()), "{name}");
     }
 }
 
@@ -164,13 +164,13 @@ fn bad_registers() {
         ),
     ];
     for (name, at, events) in bad {
-        let violation = judge(&Register::new(), events).expect_err(name);
+        let violation = checker(&Register::new(), events).expect_err(name);
         assert_eq!(violation.at, *at, "{name}: {violation}");
     }
 }
 
 #[test]
-fn keys_are_judged_apart_and_the_first_bad_answer_is_named() {
+fn keys_are_checked_apart_and_the_first_bad_answer_is_named() {
     let on = |key, value, from, to| {
         Event::done(
             1,
@@ -180,7 +180,7 @@ fn keys_are_judged_apart_and_the_first_bad_answer_is_named() {
             register::Outcome::Value(Some(value)),
         )
     };
-    let violation = judge(
+    let violation = checker(
         &Register::new(),
         &[on("b", 1, 0, 9), on("a", 2, 3, 4), write(1, 1, 0, 1)],
     )
@@ -198,7 +198,7 @@ fn a_violation_names_only_what_is_needed_to_see_it() {
     // The value 150 was overwritten long before.
     events.push(read(3, Some(150), 1905, 1907));
     events.push(write(4, 1000, 5000, 5001));
-    let violation = judge(&Register::new(), &events).expect_err("150 is stale");
+    let violation = checker(&Register::new(), &events).expect_err("150 is stale");
     assert_eq!(violation.at, 1907);
     assert_eq!(
         violation.prefix_len,
@@ -300,7 +300,7 @@ fn compare_and_set_with_revisions() {
         ),
     ];
     for (name, events) in good {
-        assert_eq!(judge(&Cas::new(), events), Ok(()), "{name}");
+        assert_eq!(checker(&Cas::new(), events), Ok(()), "{name}");
     }
     let bad: &[(&str, Vec<CasEvent>)] = &[
         (
@@ -350,7 +350,7 @@ fn compare_and_set_with_revisions() {
         ),
     ];
     for (name, events) in bad {
-        assert!(judge(&Cas::new(), events).is_err(), "{name}");
+        assert!(checker(&Cas::new(), events).is_err(), "{name}");
     }
 }
 
@@ -383,7 +383,7 @@ fn sets() {
         ],
     ];
     for events in good {
-        assert_eq!(judge(&model, &events), Ok(()));
+        assert_eq!(checker(&model, &events), Ok(()));
     }
     let bad: &[(&str, Vec<_>)] = &[
         (
@@ -417,7 +417,7 @@ fn sets() {
         ),
     ];
     for (name, events) in bad {
-        assert!(judge(&model, events).is_err(), "{name}");
+        assert!(checker(&model, events).is_err(), "{name}");
     }
 }
 
@@ -456,7 +456,7 @@ fn quotas() {
         ],
     ];
     for events in good {
-        assert_eq!(judge(&model, &events), Ok(()));
+        assert_eq!(checker(&model, &events), Ok(()));
     }
     let bad: &[(&str, Vec<_>)] = &[
         (
@@ -489,6 +489,6 @@ fn quotas() {
         ),
     ];
     for (name, events) in bad {
-        assert!(judge(&model, events).is_err(), "{name}");
+        assert!(checker(&model, events).is_err(), "{name}");
     }
 }

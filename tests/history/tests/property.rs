@@ -126,21 +126,21 @@ fn quotas() -> impl Strategy<Value = (counter::Op<u8>, counter::Outcome)> + Clon
 }
 
 #[test]
-fn registers_are_judged_as_by_trying_all_orders() {
+fn registers_are_checked_as_by_trying_all_orders() {
     agree(&register::Register::new(), &0, history(registers()));
 }
 
 #[test]
-fn records_are_judged_as_by_trying_all_orders() {
+fn records_are_checked_as_by_trying_all_orders() {
     agree(&cas::Cas::new(), &0, history(records()));
 }
 
 #[test]
-fn sets_are_judged_as_by_trying_all_orders() {
+fn sets_are_checked_as_by_trying_all_orders() {
     agree(&set::Set::new(), &0, history(sets()));
 }
 
 #[test]
-fn quotas_are_judged_as_by_trying_all_orders() {
+fn quotas_are_checked_as_by_trying_all_orders() {
     agree(&counter::Counter::new(4), &0, history(quotas()));
 }

@@ -1,9 +1,9 @@
 //! Hand-written answers, correct and incorrect ones, for the check of revisions.
 
-use nube_history::{RevisionError, Sight, check};
+use nube_history::{Observation, RevisionError, check};
 
-fn saw(client: u64, called_at: u64, returned_at: u64, revision: u64) -> Sight {
-    Sight {
+fn saw(client: u64, called_at: u64, returned_at: u64, revision: u64) -> Observation {
+    Observation {
         client,
         called_at,
         returned_at,
@@ -12,16 +12,16 @@ fn saw(client: u64, called_at: u64, returned_at: u64, revision: u64) -> Sight {
     }
 }
 
-fn wrote(client: u64, called_at: u64, returned_at: u64, revision: u64) -> Sight {
-    Sight {
+fn wrote(client: u64, called_at: u64, returned_at: u64, revision: u64) -> Observation {
+    Observation {
         wrote: true,
         ..saw(client, called_at, returned_at, revision)
     }
 }
 
 #[test]
-fn good_sights() {
-    let good: &[(&str, Vec<Sight>)] = &[
+fn good_observations() {
+    let good: &[(&str, Vec<Observation>)] = &[
         ("nothing", vec![]),
         (
             "forward",
@@ -45,19 +45,19 @@ fn good_sights() {
         ),
         ("unsorted", vec![saw(2, 2, 3, 5), wrote(1, 0, 1, 5)]),
     ];
-    for (name, sights) in good {
-        assert_eq!(check::revisions(sights), Ok(()), "{name}");
+    for (name, observations) in good {
+        assert_eq!(check::revisions(observations), Ok(()), "{name}");
     }
 }
 
 #[test]
-fn a_client_that_goes_back_is_found_even_at_one_moment() {
+fn a_client_that_goes_back_is_found_even_at_one_snapshot() {
     for later in [saw(1, 2, 3, 6), saw(1, 9, 10, 6)] {
-        let sights = [saw(1, 0, 2, 7), later.clone()];
+        let observations = [saw(1, 0, 2, 7), later.clone()];
         assert_eq!(
-            check::revisions(&sights),
+            check::revisions(&observations),
             Err(RevisionError::WentBack {
-                earlier: sights[0].clone(),
+                earlier: observations[0].clone(),
                 later
             })
         );
@@ -66,35 +66,35 @@ fn a_client_that_goes_back_is_found_even_at_one_moment() {
 
 #[test]
 fn a_stale_answer_to_another_client_is_found() {
-    let sights = [
+    let observations = [
         wrote(1, 0, 1, 5),
         wrote(1, 2, 3, 9),
         saw(2, 2, 3, 5),
         saw(3, 4, 5, 8),
     ];
     assert_eq!(
-        check::revisions(&sights),
+        check::revisions(&observations),
         Err(RevisionError::Stale {
-            earlier: sights[1].clone(),
-            later: sights[3].clone()
+            earlier: observations[1].clone(),
+            later: observations[3].clone()
         })
     );
 }
 
 #[test]
 fn a_mutation_at_a_revision_that_was_seen_before_is_found() {
-    let sights = [saw(1, 0, 1, 5), wrote(2, 2, 3, 5)];
+    let observations = [saw(1, 0, 1, 5), wrote(2, 2, 3, 5)];
     assert!(matches!(
-        check::revisions(&sights),
+        check::revisions(&observations),
         Err(RevisionError::WrittenBehind { .. })
     ));
 }
 
 #[test]
 fn two_mutations_of_one_revision_are_found() {
-    let sights = [wrote(1, 0, 9, 5), wrote(2, 0, 9, 5)];
+    let observations = [wrote(1, 0, 9, 5), wrote(2, 0, 9, 5)];
     assert!(matches!(
-        check::revisions(&sights),
+        check::revisions(&observations),
         Err(RevisionError::Twice { .. })
     ));
 }

@@ -74,7 +74,7 @@ pub fn explore<M: Model>(model: &M) -> Explored {
         explored.depth = ways[at].depth;
         if let Some(what) = model.broken(&state) {
             explored.states = ways.len();
-            explored.broken = Some((story(&ways, at), what));
+            explored.broken = Some((scenario(&ways, at), what));
             return explored;
         }
         steps.clear();
@@ -124,12 +124,12 @@ impl Hasher for Fingerprint {
     }
 }
 
-fn story<S: Debug>(ways: &[Way<S>], mut at: usize) -> Vec<String> {
-    let mut story = Vec::new();
+fn scenario<S: Debug>(ways: &[Way<S>], mut at: usize) -> Vec<String> {
+    let mut scenario = Vec::new();
     while let Some(step) = &ways[at].step {
-        story.push(format!("{step:?}"));
+        scenario.push(format!("{step:?}"));
         at = ways[at].from;
     }
-    story.reverse();
-    story
+    scenario.reverse();
+    scenario
 }

@@ -80,8 +80,8 @@ fn walk(name: &str, rules: Rules, bounds: Bounds) -> Explored {
     let explored = explore(&Model { rules, bounds });
     let (states, steps, depth) = (explored.states, explored.steps, explored.depth);
     println!("{name}: {states} states, {steps} steps, {depth} deep");
-    if let Some((story, what)) = &explored.broken {
-        println!("  {}\n  {what}", story.join(", "));
+    if let Some((scenario, what)) = &explored.broken {
+        println!("  {}\n  {what}", scenario.join(", "));
     }
     explored
 }

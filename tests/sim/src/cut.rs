@@ -7,7 +7,7 @@ use crate::run::{Broken, run};
 use crate::scenario::{Faults, Mode, Scenario};
 
 /// Plays that one failure is worth. More: shorter plays are found, later.
-const PLAYS_MAX: u32 = 300;
+const RUNS_MAX: u32 = 300;
 /// A smaller cell draws other random numbers from where it differs on, so a failure that needs
 /// some luck may need another try.
 const ROLLS: u64 = 3;
@@ -96,13 +96,13 @@ impl fmt::Display for Cut {
 /// can be cut.
 #[must_use]
 pub fn cut_down(seed: u64, cut: &Cut, broken: Broken) -> (Cut, Broken) {
-    let play = |scenario| run(scenario, false).err();
+    let simulate = |scenario| run(scenario, false).err();
     let mut search = Search {
         seed,
         cut: cut.clone(),
         broken,
-        plays: 0,
-        play,
+        runs: 0,
+        simulate,
     };
     search.search();
     (search.cut, search.broken)
@@ -112,9 +112,9 @@ struct Search<F> {
     seed: u64,
     cut: Cut,
     broken: Broken,
-    plays: u32,
+    runs: u32,
     /// Plays a scenario; gives the law that it broke.
-    play: F,
+    simulate: F,
 }
 
 impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
@@ -140,10 +140,10 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
     /// Keeps a change when the same law breaks with it.
     fn attempt(&mut self, change: impl Fn(&mut Cut)) -> bool {
         for roll in 0..ROLLS {
-            if self.plays >= PLAYS_MAX {
+            if self.runs >= RUNS_MAX {
                 return false;
             }
-            self.plays += 1;
+            self.runs += 1;
             let mut cut = self.cut.clone();
             change(&mut cut);
             if roll > 0 && cut.only_faults.is_some() {
@@ -151,8 +151,9 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
                 return false;
             }
             cut.roll += roll;
-            let broken = (self.play)(Scenario::draw(self.seed, &cut));
-            if let Some(broken) = broken.filter(|broken| broken.law == self.broken.law) {
+            let broken = (self.simulate)(Scenario::draw(self.seed, &cut));
+            if let Some(broken) = broken.filter(|broken| broken.invariant == self.broken.invariant)
+            {
                 (self.cut, self.broken) = (cut, broken);
                 return true;
             }
@@ -237,7 +238,7 @@ mod test {
         let happens = |number: &u64| scenario.only.as_ref().is_none_or(|o| o.contains(number));
         let fails = happens(&7) && happens(&12) && scenario.faults.slow_disks;
         fails.then(|| Broken {
-            law: "A1".to_owned(),
+            invariant: "A1".to_owned(),
             text: String::new(),
             at_ms: 12_000,
             happened: (1..=15).filter(happens).collect(),
@@ -254,15 +255,15 @@ mod test {
                 seed,
                 cut: Cut::default(),
                 broken: fails(whole).expect("it fails"),
-                plays: 0,
-                play: fails,
+                runs: 0,
+                simulate: fails,
             };
             search.search();
             let left = Scenario::draw(seed, &search.cut);
             assert_eq!(search.cut.only_faults, Some(vec![0, 7, 12]), "seed {seed}");
             assert_eq!(left.faults.on().collect::<Vec<_>>(), ["slow_disks"]);
             assert_eq!((left.agents, left.clients, left.watchers), (1, 1, 1));
-            assert!(left.trouble_ms < 12_001 && search.plays < PLAYS_MAX);
+            assert!(left.trouble_ms < 12_001 && search.runs < RUNS_MAX);
         }
     }
 

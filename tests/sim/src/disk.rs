@@ -8,7 +8,7 @@ use nube_consensus::{
     Config, DiskStorage, Error, LogStorage, Recovered, SimulatedDisk, SnapshotMeta, SnapshotStore,
 };
 
-use crate::judge::{fail, hold};
+use crate::checker::{fail, hold};
 
 /// The storage of a controller, which survives its process.
 pub struct MemberDisk {

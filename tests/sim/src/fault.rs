@@ -1,6 +1,6 @@
 //! Faults: at random intervals one of the kinds that this seed allows happens.
 
-use nube_agent::driver::GuestExit;
+use nube_agent::sandbox::watch::GuestExit;
 use nube_consensus::Input;
 use rand::Rng;
 
@@ -117,7 +117,7 @@ impl World {
             self.network.side(self.controllers[at].id, side);
         }
         let ms = self.random.random_range(300..8_000);
-        self.after(ms, Event::Mend);
+        self.after(ms, Event::Repair);
     }
 
     fn one_way(&mut self) {
@@ -128,17 +128,17 @@ impl World {
         self.mark("fault: one-way cut", from);
         self.network.cut(from, to);
         let ms = self.random.random_range(300..8_000);
-        self.after(ms, Event::Mend);
+        self.after(ms, Event::Repair);
     }
 
-    pub(crate) fn mend(&mut self) {
-        self.network.mend();
+    pub(crate) fn repair(&mut self) {
+        self.network.repair();
         self.note("mend", 0, 0);
     }
 
     fn crash(&mut self, at: usize) {
         if self.leader() == Some(at) {
-            self.judge.marks.hit("the leader crashed");
+            self.check.marks.hit("the leader crashed");
         }
         self.mark("fault: controller crash", self.controllers[at].id);
         self.kill(at);
@@ -300,7 +300,7 @@ impl World {
     /// Ends all faults: every machine runs and reaches every other.
     pub fn heal(&mut self) {
         self.calm = true;
-        self.mend();
+        self.repair();
         for at in 0..self.controllers.len() {
             self.controllers[at].clock.wall_offset_ms = 0;
             self.space(at);

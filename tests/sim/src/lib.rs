@@ -13,23 +13,23 @@
 //! can be replayed exactly: `cargo xtask sim --seed N`.
 
 pub mod agent;
+pub mod checker;
 pub mod client;
 pub mod clock;
 pub mod controller;
 pub mod cut;
 pub mod disk;
 pub mod fault;
-pub mod judge;
 pub mod marks;
 pub mod membership;
 pub mod network;
 pub mod numbers;
 pub mod pause;
-pub mod play;
 pub mod queue;
 pub mod report;
 pub mod run;
 pub mod scenario;
 pub mod seeds;
+pub mod simulate;
 pub mod trace;
 pub mod world;

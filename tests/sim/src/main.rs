@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use nube_sim::cut::Cut;
-use nube_sim::play::{Manner, play};
 use nube_sim::run::run;
 use nube_sim::scenario::Scenario;
+use nube_sim::simulate::{Manner, simulate};
 use nube_sim::{report, seeds};
 
 /// One seed in this many is run again in another process.
@@ -61,10 +61,10 @@ fn main() -> ExitCode {
     // A broken law causes a panic, which is caught and reported at the end.
     std::panic::set_hook(Box::new(|_| {}));
     if args.fingerprint {
-        let played = run(Scenario::draw(args.seed.unwrap_or(1), &args.cut), false);
+        let simulated = run(Scenario::draw(args.seed.unwrap_or(1), &args.cut), false);
         println!(
             "{}",
-            played.map(|summary| summary.trace).unwrap_or_default()
+            simulated.map(|summary| summary.trace).unwrap_or_default()
         );
         return ExitCode::SUCCESS;
     }
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
         }
     };
     let begun = Instant::now();
-    let total = play(seeds, &manner(&args, begun));
+    let total = simulate(seeds, &manner(&args, begun));
     report::print(&total, begun.elapsed());
     match total.failures.is_empty() {
         true => ExitCode::SUCCESS,
@@ -108,7 +108,7 @@ fn choose(args: &Args) -> Result<Seeds, String> {
     }
     let fresh = || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let first = seeds::of_moment(now.unwrap_or_default());
+        let first = seeds::of_instant(now.unwrap_or_default());
         println!("begins at seed {first}, which nobody has played before");
         first
     };

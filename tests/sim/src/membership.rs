@@ -2,7 +2,7 @@
 //! consensus (A7).
 
 use nube_consensus::Status;
-use nube_controller::peer::directory;
+use nube_controller::replica::peer::directory;
 use nube_state::join_token::{CreateJoinToken, Joined, RedeemJoinToken};
 use nube_state::member::RemoveMember;
 use nube_state::{Command, JoinRole, Outcome, member};

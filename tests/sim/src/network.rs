@@ -51,7 +51,7 @@ impl Network {
     }
 
     /// Removes all sides and cuts. Machines that are cut off from all others stay so.
-    pub fn mend(&mut self) {
+    pub fn repair(&mut self) {
         self.sides.clear();
         self.cuts.clear();
     }

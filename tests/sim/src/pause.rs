@@ -25,7 +25,7 @@ pub struct Waiting {
 /// The machine that an event concerns, and whether the event is a timer of that machine.
 pub(crate) fn concerns(event: &Event) -> Option<(Machine, bool)> {
     let found = match event {
-        Event::Tick { at, .. } | Event::Look { at, .. } | Event::LookMembers { at, .. } => {
+        Event::Tick { at, .. } | Event::LeaderView { at, .. } | Event::CheckMembers { at, .. } => {
             (Machine::Controller(*at), true)
         }
         Event::Peer { at, .. }

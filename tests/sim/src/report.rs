@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::marks::SOMETIMES;
-use crate::play::{Failure, Total};
 use crate::scenario::Scenario;
+use crate::simulate::{Failure, Total};
 
 /// Prints everything. Failures come last, where they are noticed.
 pub fn print(total: &Total, took: Duration) {
@@ -72,7 +72,10 @@ fn explain(failure: &Failure) {
         broken,
         shortest: (cut, short),
     } = failure;
-    println!("\n{} broken by seed {seed}: {}", broken.law, broken.text);
+    println!(
+        "\n{} broken by seed {seed}: {}",
+        broken.invariant, broken.text
+    );
     println!("  the whole play:     cargo xtask sim --seed {seed}");
     println!("  the shortest found: cargo xtask sim --seed {seed}{cut}");
     let scenario = Scenario::draw(*seed, cut);

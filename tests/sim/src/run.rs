@@ -8,7 +8,7 @@ use nube_state::{DesiredState, Instance, InstanceState, State, member};
 
 use crate::agent::Agent;
 use crate::agent::host::Guest;
-use crate::judge::{Violation, fail, hold};
+use crate::checker::{Violation, fail, hold};
 use crate::marks::Marks;
 use crate::scenario::{Mode, Scenario};
 use crate::world::World;
@@ -48,7 +48,7 @@ pub struct Summary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
     /// Number of the law in tests/invariants.md, or `panic` if the product itself panicked.
-    pub law: String,
+    pub invariant: String,
     pub text: String,
     /// Simulated time of the failure.
     pub at_ms: u64,
@@ -62,11 +62,11 @@ pub struct Broken {
 pub fn run(scenario: Scenario, tell: bool) -> Result<Summary, Broken> {
     let mut world = World::new(scenario, tell);
     // After a panic only the clock and the notes of the simulation are used.
-    let played = std::panic::catch_unwind(AssertUnwindSafe(|| play(&mut world)));
-    played.map_err(|payload| {
-        let (law, text) = reason(payload.as_ref());
+    let simulated = std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&mut world)));
+    simulated.map_err(|payload| {
+        let (invariant, text) = reason(payload.as_ref());
         Broken {
-            law,
+            invariant,
             text,
             at_ms: world.now_ms,
             happened: std::mem::take(&mut world.happened),
@@ -77,7 +77,7 @@ pub fn run(scenario: Scenario, tell: bool) -> Result<Summary, Broken> {
 
 fn reason(payload: &(dyn Any + Send)) -> (String, String) {
     if let Some(broken) = payload.downcast_ref::<Violation>() {
-        return (broken.law.to_owned(), broken.text.clone());
+        return (broken.invariant.to_owned(), broken.text.clone());
     }
     let text = payload.downcast_ref::<String>().cloned();
     let text = text.or_else(|| Some((*payload.downcast_ref::<&str>()?).to_owned()));
@@ -85,25 +85,25 @@ fn reason(payload: &(dyn Any + Send)) -> (String, String) {
     ("panic".to_owned(), text)
 }
 
-fn play(world: &mut World) -> Summary {
+fn simulate(world: &mut World) -> Summary {
     let mode = world.scenario.mode;
     world.run_for(world.scenario.trouble_ms);
     let converged_ms = match mode {
         Mode::Repairable => Some(converge(world)),
         Mode::Unlimited => None,
     };
-    judge(world);
+    check(world);
     Summary {
         seed: world.scenario.seed,
         trace: world.trace.hash(),
         events: world.trace.events(),
         simulated_ms: world.now_ms,
-        entries: world.judge.reference.entries() as u64,
-        writes: world.judge.calls.acknowledged() as u64,
-        reads: world.judge.calls.reads() as u64,
-        unknown: world.judge.calls.unknown,
+        entries: world.check.reference.entries() as u64,
+        writes: world.check.calls.acknowledged() as u64,
+        reads: world.check.calls.reads() as u64,
+        unknown: world.check.calls.unknown,
         converged_ms,
-        marks: world.judge.marks.clone(),
+        marks: world.check.marks.clone(),
     }
 }
 
@@ -126,18 +126,18 @@ fn converge(world: &mut World) -> u64 {
     let took_ms = world.now_ms - begun_ms;
     let newest = world.scenario.controllers as u64;
     if world.controllers.iter().any(|c| c.id > newest && !c.over) {
-        world.judge.marks.hit("a newcomer became a voter");
+        world.check.marks.hit("a newcomer became a voter");
     }
     if world
         .agents
         .iter()
         .any(|agent| !agent.host.paused.is_empty())
     {
-        world.judge.marks.hit("a VM stayed paused to the end");
+        world.check.marks.hit("a VM stayed paused to the end");
     }
     let effects = world.effects();
     world.note("settled", took_ms, effects.iter().sum());
-    for i in world.judge.reference.state().instances.iter() {
+    for i in world.check.reference.state().instances.iter() {
         world.trace.tell(|| {
             format!(
                 "{} {:?} wished {:?}, {} of {}, {:?}",
@@ -161,15 +161,15 @@ fn converge(world: &mut World) -> u64 {
     took_ms
 }
 
-fn judge(world: &mut World) {
+fn check(world: &mut World) {
     world.note_open_calls();
-    let judge = &mut world.judge;
-    judge.calls.judge(&judge.reference);
-    judge.registers.judge();
-    judge.watch.judge(&judge.reference);
-    judge.reference.judge_laws();
-    judge.reference.judge_bill();
-    let wrote = judge.calls.acknowledged();
+    let check = &mut world.check;
+    check.calls.check(&check.reference);
+    check.registers.check();
+    check.watch.check(&check.reference);
+    check.reference.check_invariants();
+    check.reference.check_bill();
+    let wrote = check.calls.acknowledged();
     hold(
         "A10",
         world.scenario.mode == Mode::Unlimited || wrote > 0,
@@ -249,7 +249,7 @@ impl World {
         if let Some(lack) = self.agents.iter().find_map(|agent| self.lease_ends(agent)) {
             return Some(lack);
         }
-        let state = self.judge.reference.state();
+        let state = self.check.reference.state();
         let silent = state.hosts().find(|node| !node.reachable);
         if let Some(node) = silent {
             return Some(format!("{} is not reachable", node.facts.name));
@@ -323,7 +323,7 @@ impl World {
     /// The newest step of each host that has carried out more than `before`, and the state of its
     /// instance in the cell.
     fn newest_effects(&self, before: &[u64]) -> String {
-        let state = self.judge.reference.state();
+        let state = self.check.reference.state();
         let hosts = self.agents.iter().zip(before);
         let newest = hosts
             .filter_map(|(agent, before)| agent.host.last.filter(|_| effects(agent) > *before));

@@ -17,7 +17,7 @@ const CLOCK_BEGINS: u64 = 1_577_836_800 * PER_SECOND;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Archived {
     pub seed: u64,
-    pub law: &'static str,
+    pub invariant: &'static str,
     pub cause: &'static str,
 }
 
@@ -35,10 +35,10 @@ pub fn archive() -> impl Iterator<Item = Archived> {
 
 fn read(line: &'static str) -> Option<Archived> {
     let (seed, rest) = line.split_once(' ')?;
-    let (law, cause) = rest.trim_start().split_once(' ')?;
+    let (invariant, cause) = rest.trim_start().split_once(' ')?;
     Some(Archived {
         seed: seed.parse().ok()?,
-        law,
+        invariant,
         cause: cause.trim(),
     })
 }
@@ -54,7 +54,7 @@ pub fn of_commit(hash: &str, count: u64) -> Range<u64> {
 
 /// The first number for the current moment. `since_epoch` is the time of the wall clock.
 #[must_use]
-pub fn of_moment(since_epoch: Duration) -> u64 {
+pub fn of_instant(since_epoch: Duration) -> u64 {
     since_epoch.as_secs().max(CLOCK_BEGINS / PER_SECOND) * PER_SECOND
 }
 
@@ -65,12 +65,20 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_archive_names_each_seed_once_with_its_law_and_cause() {
+    fn the_archive_names_each_seed_once_with_its_invariant_and_cause() {
         let mut seen = BTreeSet::new();
-        for Archived { seed, law, cause } in archive() {
+        for Archived {
+            seed,
+            invariant,
+            cause,
+        } in archive()
+        {
             assert!(seen.insert(seed), "{seed} is there twice");
-            let number = law.strip_prefix(['A', 'B', 'C', 'D', 'E', 'F', 'H']);
-            assert!(number.is_some() && cause.len() > 10, "{seed} {law} {cause}");
+            let number = invariant.strip_prefix(['A', 'B', 'C', 'D', 'E', 'F', 'H']);
+            assert!(
+                number.is_some() && cause.len() > 10,
+                "{seed} {invariant} {cause}"
+            );
         }
         assert!(seen.len() >= 14, "{} seeds", seen.len());
     }
@@ -81,8 +89,11 @@ mod test {
         assert_eq!(one, of_commit("042676a", 300));
         assert_eq!(one.clone().count(), 300);
         assert!(!one.contains(&other.start) && !other.contains(&one.start));
-        let today = of_moment(Duration::from_secs(1_800_000_000));
+        let today = of_instant(Duration::from_secs(1_800_000_000));
         assert!(one.end <= today && other.end <= today);
-        assert_eq!(of_moment(Duration::from_secs(1_800_000_001)), today + 1_000);
+        assert_eq!(
+            of_instant(Duration::from_secs(1_800_000_001)),
+            today + 1_000
+        );
     }
 }

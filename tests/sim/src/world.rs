@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use nube_agent::driver::GuestEnded;
+use nube_agent::sandbox::watch::GuestEnded;
 use nube_consensus::{Outgoing, SnapshotMeta};
-use nube_controller::secret::Secret;
+use nube_controller::auth::secret::Secret;
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
 use nube_state::Quota;
 use rand::Rng;
@@ -14,11 +14,11 @@ use rand::rngs::StdRng;
 
 use crate::agent::Agent;
 use crate::agent::process::Step;
+use crate::checker::Checker;
 use crate::client::{Call, Client, Reply};
 use crate::controller::Controller;
 use crate::controller::calls::{Forward, Forwarded};
 use crate::controller::leader::PROJECT;
-use crate::judge::Judge;
 use crate::network::Network;
 use crate::numbers::{Numbers, Owner};
 use crate::pause::{Machine, Waiting};
@@ -34,12 +34,12 @@ pub enum Event {
         life: u64,
     },
     /// The leader's loop runs.
-    Look {
+    LeaderView {
         at: usize,
         life: u64,
     },
     /// The membership loop runs.
-    LookMembers {
+    CheckMembers {
         at: usize,
         life: u64,
     },
@@ -180,7 +180,7 @@ pub enum Event {
     /// Time for a fault, which may or may not happen.
     Trouble,
     /// All cuts of the network end.
-    Mend,
+    Repair,
 }
 
 /// The whole simulation.
@@ -215,7 +215,7 @@ pub struct World {
     /// Guests whose power button was pressed and that are still running.
     pub(crate) ends_due: u64,
     pub(crate) secret: Secret,
-    pub judge: Judge,
+    pub check: Checker,
     pub trace: Trace,
 }
 
@@ -245,14 +245,14 @@ impl World {
             happened: Vec::new(),
             ends_due: 0,
             secret: Secret::new([7; 32]),
-            judge: Judge::default(),
+            check: Checker::default(),
             trace: Trace::new(tell),
             scenario,
         };
-        let first = world.judge.registers.stamp();
+        let first = world.check.registers.stamp();
         let unlimited = Some(Quota::UNLIMITED.instances);
         world
-            .judge
+            .check
             .registers
             .wrote((0, first), PROJECT, unlimited, true);
         world.form();
@@ -267,7 +267,7 @@ impl World {
         for watcher in 0..world.scenario.watchers {
             // Every second one is a tenant's.
             if watcher % 2 == 1 {
-                world.judge.watch.follow(watcher, PROJECT);
+                world.check.watch.follow(watcher, PROJECT);
             }
             world.after(2_000, Event::Watch { watcher });
         }
@@ -298,7 +298,7 @@ impl World {
 
     /// Counts a fault or remarkable event, and remembers it.
     pub(crate) fn mark(&mut self, name: &'static str, a: u64) {
-        self.judge.marks.hit(name);
+        self.check.marks.hit(name);
         self.note(name, a, 0);
         self.trace.remember(self.now_ms, name, a);
     }
@@ -313,8 +313,8 @@ impl World {
     pub(crate) fn handle(&mut self, event: Event) {
         match event {
             Event::Tick { at, life } => self.tick(at, life),
-            Event::Look { at, life } => self.look(at, life),
-            Event::LookMembers { at, life } => self.look_members(at, life),
+            Event::LeaderView { at, life } => self.look(at, life),
+            Event::CheckMembers { at, life } => self.check_members(at, life),
             event @ (Event::Peer { .. } | Event::PeerSnapshot { .. }) => self.peer(event),
             Event::SnapshotReport {
                 at,
@@ -364,7 +364,7 @@ impl World {
             Event::Space { at } => self.space(at),
             Event::Awake { machine } => self.awake(machine),
             Event::Trouble => self.trouble(),
-            Event::Mend => self.mend(),
+            Event::Repair => self.repair(),
             _ => {}
         }
     }

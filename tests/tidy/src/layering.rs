@@ -10,7 +10,7 @@ use crate::finding::Finding;
 use crate::packages::{Package, Packages, reachable};
 
 /// One room's rules.
-pub struct Room {
+pub struct Crate {
     /// Package name.
     pub package: &'static str,
     /// Members of the workspace it may depend on, tests included.
@@ -50,71 +50,71 @@ const IMPURE: &[&str] = &[
 const NO_REPLICA: &[&str] = &["raft", "sled", "nube-state", "nube-consensus"];
 
 /// The rooms.
-pub const ROOMS: &[Room] = &[
-    Room {
+pub const CRATES: &[Crate] = &[
+    Crate {
         package: "nube-types",
         may_know: &[],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-scheduler",
         may_know: &["nube-types"],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-billing",
         may_know: &["nube-types"],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-state",
         may_know: &["nube-types", "nube-billing"],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-consensus",
         may_know: &["nube-failpoint"],
         // raft brings prost 0.11 and rand; ours must stay out.
         must_not_reach: &["tonic", "hyper", "sled", "prost@0.14", "rustls"],
     },
-    Room {
+    Crate {
         package: "nube-failpoint",
         may_know: &[],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-telemetry",
         may_know: &[],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-proto",
         may_know: &["nube-types", "nube-os"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         // Reads what strangers wrote: from bytes to a verdict.
         package: "nube-disk",
         may_know: &[],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-image",
         may_know: &["nube-types", "nube-proto", "nube-os", "nube-disk"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         // Asks the machine, and knows nothing of clouds.
         package: "nube-os",
         may_know: &[],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         package: "nube-tls",
         may_know: &["nube-types"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-controller",
         may_know: &[
             "nube-os",
@@ -130,7 +130,7 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: &[],
     },
-    Room {
+    Crate {
         package: "nube-agent",
         may_know: &[
             "nube-types",
@@ -143,7 +143,7 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-cli",
         may_know: &[
             "nube-types",
@@ -156,22 +156,22 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-images",
         may_know: &["nube-os"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "xtask",
         may_know: &["nube-os", "nube-images"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-harness",
         may_know: &["nube-types", "nube-proto"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         // Measures clouds from outside, and the pure rooms in its own process.
         package: "nube-bench",
         may_know: &[
@@ -183,7 +183,7 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: &["raft", "sled", "nube-consensus"],
     },
-    Room {
+    Crate {
         package: "nube-cluster-tests",
         may_know: &[
             "nube-types",
@@ -194,17 +194,17 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-release-tests",
         may_know: &["nube-harness"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-e2e",
         may_know: &["nube-types", "nube-proto", "nube-harness"],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         // Drives the cores of every room directly, without their shells.
         package: "nube-sim",
         may_know: &[
@@ -220,13 +220,13 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: &[],
     },
-    Room {
+    Crate {
         // The judges: no I/O, and nothing of what they judge.
         package: "nube-history",
         may_know: &[],
         must_not_reach: IMPURE,
     },
-    Room {
+    Crate {
         // Feeds hostile bytes to every room that reads any.
         package: "nube-fuzz",
         may_know: &[
@@ -241,19 +241,19 @@ pub const ROOMS: &[Room] = &[
         ],
         must_not_reach: &[],
     },
-    Room {
+    Crate {
         // Explores protocols, with the pure pieces of both sides in them.
         package: "nube-model",
         may_know: &["nube-types", "nube-agent", "nube-controller"],
         must_not_reach: &[],
     },
-    Room {
+    Crate {
         // Sees Nube only as an operator does: through the package and a shell.
         package: "nube-stock-tests",
         may_know: &[],
         must_not_reach: NO_REPLICA,
     },
-    Room {
+    Crate {
         package: "nube-tidy",
         may_know: &[],
         must_not_reach: IMPURE,
@@ -287,10 +287,10 @@ pub fn check(
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for (id, package) in packages.iter().filter(|(_, package)| package.own) {
-        match ROOMS.iter().find(|room| room.package == package.name) {
-            Some(room) => {
-                findings.extend(knows(packages, package, room));
-                findings.extend(reaches(packages, id, room, &built)?);
+        match CRATES.iter().find(|krate| krate.package == package.name) {
+            Some(krate) => {
+                findings.extend(knows(packages, package, krate));
+                findings.extend(reaches(packages, id, krate, &built)?);
             }
             None => {
                 let advice = "give it a row in `ROOMS` of tests/tidy/src/layering.rs";
@@ -308,15 +308,18 @@ pub fn check(
     Ok(findings)
 }
 
-fn knows(packages: &Packages, package: &Package, room: &Room) -> Vec<Finding> {
+fn knows(packages: &Packages, package: &Package, krate: &Crate) -> Vec<Finding> {
     let needs = package.needs.iter().chain(&package.needs_in_tests);
     let own = needs
         .filter_map(|id| packages.get(id))
         .filter(|needed| needed.own);
-    own.filter(|needed| !room.may_know.contains(&needed.name.as_str()))
+    own.filter(|needed| !krate.may_know.contains(&needed.name.as_str()))
         .map(|needed| {
             let what = format!("knows `{}`", needed.name);
-            let advice = format!("it may know {:?}; pass plain values instead", room.may_know);
+            let advice = format!(
+                "it may know {:?}; pass plain values instead",
+                krate.may_know
+            );
             Finding::new(&package.name, 0, "layering", what, advice)
         })
         .collect()
@@ -325,15 +328,15 @@ fn knows(packages: &Packages, package: &Package, room: &Room) -> Vec<Finding> {
 fn reaches(
     packages: &Packages,
     id: &str,
-    room: &Room,
+    krate: &Crate,
     built: impl Fn(&str) -> Result<BTreeSet<(String, String)>>,
 ) -> Result<Vec<Finding>> {
     let mut suspects = reachable(packages, id);
-    suspects.retain(|(found, _)| room.must_not_reach.iter().any(|rule| matches(rule, found)));
+    suspects.retain(|(found, _)| krate.must_not_reach.iter().any(|rule| matches(rule, found)));
     if suspects.is_empty() {
         return Ok(Vec::new());
     }
-    let built = built(room.package)?;
+    let built = built(krate.package)?;
     suspects.retain(|(found, _)| built.contains(&(found.name.clone(), found.version.clone())));
     let finding = |(found, way): (&Package, Vec<&str>)| {
         let what = format!("reaches `{} {}`", found.name, found.version);
@@ -341,7 +344,7 @@ fn reaches(
             "drop it, or the dependency that brings it: {}",
             way.join(" > ")
         );
-        Finding::new(room.package, 0, "layering", what, advice)
+        Finding::new(krate.package, 0, "layering", what, advice)
     };
     Ok(suspects.into_iter().map(finding).collect())
 }

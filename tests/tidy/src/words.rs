@@ -6,7 +6,7 @@ use crate::rust_text::{RustText, is_test_file, production_lines};
 use crate::tree::TextFile;
 
 /// Rooms whose result depends on their arguments alone.
-pub const PURE_ROOMS: &[&str] = &[
+pub const PURE_CRATES: &[&str] = &[
     "proto/types/src/",
     "scheduler/src/",
     "controller/billing/src/",
@@ -16,7 +16,7 @@ pub const PURE_ROOMS: &[&str] = &[
 pub const PURE_FILES: &[&str] = &["controller/src/clock/cluster.rs"];
 /// Consensus writes files and owns a task; what it must not do is ask the world
 /// for time of day or luck: a seed has to replay.
-pub const SEEDED_ROOMS: &[&str] = &["controller/consensus/src/"];
+pub const SEEDED_CRATES: &[&str] = &["controller/consensus/src/"];
 
 const CLOCK: &str = "time comes in with the command: take a `TimestampMs` argument";
 const LUCK: &str = "ids and entropy come in with the command; a simulator must replay from a seed";
@@ -71,10 +71,10 @@ const SEEDED_BANNED: &[(&str, &str)] = &[
 /// Checks one Rust file against the list of its room.
 #[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
-    let within = |rooms: &[&str]| rooms.iter().any(|room| file.path.starts_with(room));
+    let within = |crates: &[&str]| crates.iter().any(|krate| file.path.starts_with(krate));
     let banned = match (
-        within(PURE_ROOMS) || within(PURE_FILES),
-        within(SEEDED_ROOMS),
+        within(PURE_CRATES) || within(PURE_FILES),
+        within(SEEDED_CRATES),
     ) {
         (true, _) => PURE_BANNED,
         (_, true) => SEEDED_BANNED,

@@ -12,10 +12,10 @@ fn files_and_functions_keep_their_shape() -> Result<()> {
 #[test]
 fn pure_rooms_use_no_banned_word() -> Result<()> {
     let files = tree::rust_files()?;
-    let rooms = words::PURE_ROOMS.iter().chain(words::SEEDED_ROOMS);
-    for room in rooms.chain(words::PURE_FILES) {
-        let found = files.iter().any(|file| file.path.starts_with(room));
-        assert!(found, "no Rust file in {room}: has the room moved?");
+    let crates = words::PURE_CRATES.iter().chain(words::SEEDED_CRATES);
+    for krate in crates.chain(words::PURE_FILES) {
+        let found = files.iter().any(|file| file.path.starts_with(krate));
+        assert!(found, "no Rust file in {krate}: has the room moved?");
     }
     assert_clean(files.iter().flat_map(words::check).collect());
     Ok(())
@@ -30,8 +30,8 @@ fn no_stray_notes_shells_or_machine_paths() -> Result<()> {
 #[test]
 fn pure_rooms_have_their_own_clippy_file() -> Result<()> {
     let files = tree::text_files()?;
-    for room in words::PURE_ROOMS.iter().chain(words::SEEDED_ROOMS) {
-        let path = room.replace("src/", ".clippy.toml");
+    for krate in words::PURE_CRATES.iter().chain(words::SEEDED_CRATES) {
+        let path = krate.replace("src/", ".clippy.toml");
         assert!(
             files.iter().any(|file| file.path == path),
             "{path} is missing"

@@ -14,11 +14,11 @@ use nube_types::net::GATEWAY_V6;
 use rtnetlink::RouteMessageBuilder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::driver::PortSpec;
+use crate::guest::PortSpec;
 use crate::host::link::Links;
 use crate::host::namespace::Namespace;
-use crate::host::port::Networks;
 use crate::host::tap;
+use crate::network::port::Networks;
 
 /// Long enough for an answer on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -168,7 +168,7 @@ pub fn passes(from: &mut TcpStream, to: &mut TcpStream, within: Duration) -> boo
 }
 
 /// Whether bytes arrive both ways.
-pub fn talk(one: &mut TcpStream, other: &mut TcpStream) -> bool {
+pub fn exchange(one: &mut TcpStream, other: &mut TcpStream) -> bool {
     passes(one, other, PATIENCE) && passes(other, one, PATIENCE)
 }
 

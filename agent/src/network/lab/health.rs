@@ -9,7 +9,7 @@ use super::wire::balancer;
 async fn verdicts_and_last_totals_reach_the_leader() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
-    let network = lab.wishes.get_mut(&3).expect("network");
+    let network = lab.desired_list.get_mut(&3).expect("network");
     network.load_balancers = vec![balancer(&[(guest.instance, true)])];
     lab.tell().await;
     let task = lab.hosts[0].task.take().expect("an agent");

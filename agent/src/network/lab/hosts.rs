@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use nube_types::net::transit_mac;
 use socket2::{Domain, Socket, Type};
 
-use super::guest::{RealGuest, SILENCE, passes, talk};
+use super::guest::{RealGuest, SILENCE, exchange, passes};
 use super::{Lab, LabHost};
-use crate::host::firewall::{OVERLAY_PORT, OVERLAY_TABLE};
 use crate::host::link::Links;
 use crate::host::namespace::Namespace;
-use crate::host::network::host_table;
+use crate::network::firewall::{OVERLAY_PORT, OVERLAY_TABLE};
+use crate::network::tenant::host_table;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const DAY_S: u64 = 24 * 60 * 60;
@@ -100,7 +100,7 @@ async fn keys_change_under_a_connection() {
         follow(&mut lab.hosts[1]).await;
     }
     lab.tell().await;
-    assert!(talk(&mut near, &mut far), "the old key is gone");
+    assert!(exchange(&mut near, &mut far), "the old key is gone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,7 +117,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
     let changed = lab.hosts[0].task.as_ref().expect("an agent").changed();
     assert!(changed.is_empty(), "{changed:?}");
     // The end of the process is the end of its device, and the other way round.
-    let device = crate::host::wireguard::device_name(lab._scratch.node_of(0));
+    let device = crate::network::wireguard::device_name(lab._scratch.node_of(0));
     let inside = lab.hosts[0].between_hosts().clone();
     inside
         .run_async(move || async move { Links::open()?.delete(&device).await })
@@ -130,7 +130,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
         assert!(begun.elapsed() < PATIENCE, "it is not made anew");
         follow(&mut lab.hosts[0]).await;
     }
-    assert!(talk(&mut near, &mut far));
+    assert!(exchange(&mut near, &mut far));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,20 +144,20 @@ async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     let listener = two.listen(7000).await;
     let mut near = three.connect(two.v4(), 7000).await;
     let (mut far, _) = listener.accept();
-    assert!(talk(&mut near, &mut far), "it has joined");
+    assert!(exchange(&mut near, &mut far), "it has joined");
     let before = lab.hosts[newcomer].keys.borrow().expect("keys");
     lab.hosts[newcomer].forget_keys();
     lab.restart(newcomer);
     lab.tell().await;
     let after = lab.hosts[newcomer].keys.borrow().expect("keys");
     assert_ne!(before.current, after.current);
-    assert!(talk(&mut near, &mut far), "it has another key");
+    assert!(exchange(&mut near, &mut far), "it has another key");
     // Agents start anew at both ends of the steady packets.
     for host in 0..newcomer {
         lab.restart(host);
     }
     lab.tell().await;
-    assert!(talk(&mut near, &mut far), "their agents are new");
+    assert!(exchange(&mut near, &mut far), "their agents are new");
     // It goes on as it was told before, and knows all keys of the others.
     lab.hosts[newcomer].is_removed = true;
     lab.tell().await;

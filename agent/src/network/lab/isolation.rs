@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use nube_types::net::transit_address;
 
-use super::Lab;
 use super::guest::dial;
-use super::wire;
+use super::{Lab, wire};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn networks_with_equal_ranges_never_meet() {
@@ -57,7 +56,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     }
     // It runs elsewhere now; its old host has not heard of it.
     let elsewhere = lab.outside_address.to_string();
-    lab.wishes.get_mut(&3).expect("network").ports[0].host_address = elsewhere;
+    lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = elsewhere;
     lab.tell_one(1).await;
     let inside = lab.hosts[1].inside(3);
     for (address, fenced) in [(peer.v4(), 1), (peer.v6(), 2)] {
@@ -72,7 +71,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     let _ = listener.accept();
     // Back again: the host it is on counts, nothing else.
     let host = lab.hosts[0].overlay.to_string();
-    lab.wishes.get_mut(&3).expect("network").ports[0].host_address = host;
+    lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = host;
     lab.tell().await;
     drop(moved.connect(peer.v4(), 7000).await);
 }
@@ -83,7 +82,11 @@ async fn a_port_without_a_policy_passes_nothing_but_its_hosts_tunnel() {
     let known = lab.guest(3, 0, 11, &[1]).await;
     let _listener = known.listen(7000).await;
     let unknown = lab.guest(3, 0, 12, &[1]).await;
-    lab.wishes.get_mut(&3).expect("network").ports.truncate(1);
+    lab.desired_list
+        .get_mut(&3)
+        .expect("network")
+        .ports
+        .truncate(1);
     lab.tell().await;
     unknown.fails(known.v4(), 7000).await;
     let listener = unknown.listen(22).await;

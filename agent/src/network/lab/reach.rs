@@ -1,7 +1,7 @@
 //! Who reaches whom inside of the cloud, and what an agent's restart changes.
 
 use super::Lab;
-use super::guest::{SILENCE, passes, talk};
+use super::guest::{SILENCE, exchange, passes};
 use super::wire::{self, group, members, range, rule};
 use crate::network::kernel::Changes;
 
@@ -22,7 +22,7 @@ async fn guests_of_a_network_reach_each_other_across_hosts() {
                 from.v6()
             };
             assert_eq!(source, expected, "as itself");
-            assert!(talk(&mut stream, &mut other), "{address}");
+            assert!(exchange(&mut stream, &mut other), "{address}");
         }
     }
     // More than one packet's worth, through the smaller packets of the overlay.
@@ -42,7 +42,11 @@ async fn guests_of_a_network_reach_each_other_across_hosts() {
 async fn rules_take_effect_at_once_and_cut_both_directions() {
     let mut lab = Lab::new(&[3]).await;
     let web = |lab: &mut Lab, rules| {
-        let groups = &mut lab.wishes.get_mut(&3).expect("network").security_groups;
+        let groups = &mut lab
+            .desired_list
+            .get_mut(&3)
+            .expect("network")
+            .security_groups;
         groups.truncate(1);
         groups.push(group(2, rules));
     };
@@ -60,13 +64,13 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
         let (on_80, on_81) = (server.listen(80).await, server.listen(81).await);
         let mut stream = client.connect(server.v4(), 80).await;
         let (mut other, _) = on_80.accept();
-        assert!(talk(&mut stream, &mut other));
+        assert!(exchange(&mut stream, &mut other));
         client.fails(server.v4(), 81).await;
         client.fails(server.v6(), 81).await;
         // Another rule than the flow's: it stands.
         web(&mut lab, open(80, 81));
         lab.tell().await;
-        assert!(talk(&mut stream, &mut other), "established flows go on");
+        assert!(exchange(&mut stream, &mut other), "established flows go on");
         drop(client.connect(server.v4(), 81).await);
         let _ = on_81.accept();
         // The flow's own: it ends, whoever speaks.
@@ -89,12 +93,19 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
 async fn what_may_leave_is_a_rule_as_well() {
     let mut lab = Lab::new(&[3]).await;
     let only_80 = rule(false, "tcp", (80, 80), members(1));
-    let groups = &mut lab.wishes.get_mut(&3).expect("network").security_groups;
+    let groups = &mut lab
+        .desired_list
+        .get_mut(&3)
+        .expect("network")
+        .security_groups;
     groups.push(group(2, vec![only_80]));
     let confined = lab.guest(3, 0, 11, &[2]).await;
     let free = lab.guest(3, 1, 13, &[1]).await;
     let every = rule(true, "any", (0, 0), range("10.0.0.0/24"));
-    lab.wishes.get_mut(&3).expect("network").security_groups[0]
+    lab.desired_list
+        .get_mut(&3)
+        .expect("network")
+        .security_groups[0]
         .rules
         .push(every);
     lab.tell().await;
@@ -110,7 +121,7 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
-    let network = lab.wishes.get_mut(&3).expect("network");
+    let network = lab.desired_list.get_mut(&3).expect("network");
     let (host, instance) = (lab.hosts[0].overlay, wire::instance(3, 11));
     network
         .addresses
@@ -128,7 +139,7 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
         let task = lab.hosts[host].task.as_mut().expect("an agent");
         assert!(task.settle().await);
         assert_eq!(task.changed(), &Changes::new(), "host {host}");
-        assert!(talk(&mut stream, &mut other));
+        assert!(exchange(&mut stream, &mut other));
     }
     // The same word again: nothing to do.
     lab.tell().await;
@@ -136,6 +147,6 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
         let task = host.task.as_ref().expect("an agent");
         assert_eq!(task.changed(), &Changes::new());
     }
-    assert!(talk(&mut stream, &mut other));
+    assert!(exchange(&mut stream, &mut other));
     drop(one.connect(two.v4(), 7000).await);
 }

@@ -9,8 +9,8 @@ use nube_types::net::Ipv4Prefix;
 
 use super::guest::listen;
 use super::{Lab, WORLD};
-use crate::host::port::Networks;
 use crate::network::meter::Meter;
+use crate::network::port::Networks;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_has_a_share_of_the_table_of_connections() {

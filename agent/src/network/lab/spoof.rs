@@ -9,9 +9,9 @@ use nube_types::net::GATEWAY_V6;
 use serde_json::json;
 
 use super::Lab;
-use crate::host::network::{GATEWAY_MAC, tap_name};
 use crate::host::nft;
 use crate::network::rules::spoof::{REASONS, TABLE};
+use crate::network::tenant::{GATEWAY_MAC, tap_name};
 
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 11);
 const FOREIGN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 99);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nube_types::net::transit_address;
 
-use super::guest::{SILENCE, dial, listen, passes, talk};
+use super::guest::{SILENCE, dial, exchange, listen, passes};
 use super::wire::{self, balancer, range, rule};
 use super::{ELASTIC, Lab, WORLD};
 
@@ -15,7 +15,7 @@ const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 200);
 
 /// Everybody may begin flows with members of the default group.
 fn open(lab: &mut Lab) {
-    let network = lab.wishes.get_mut(&3).expect("network");
+    let network = lab.desired_list.get_mut(&3).expect("network");
     let all = rule(true, "any", (0, 0), range("0.0.0.0/0"));
     network.security_groups[0].rules.push(all);
 }
@@ -28,13 +28,19 @@ async fn the_world_is_reached_through_a_gateway_only() {
     let mut stream = guest.connect(WORLD.into(), 7000).await;
     let (mut other, source) = server.accept();
     assert_eq!(source, lab.hosts[0].overlay, "as its host");
-    assert!(talk(&mut stream, &mut other));
-    lab.wishes.get_mut(&3).expect("network").internet_gateway = false;
+    assert!(exchange(&mut stream, &mut other));
+    lab.desired_list
+        .get_mut(&3)
+        .expect("network")
+        .internet_gateway = false;
     lab.tell().await;
     assert!(!passes(&mut other, &mut stream, SILENCE), "inward");
     assert!(!passes(&mut stream, &mut other, SILENCE), "outward");
     guest.fails(WORLD.into(), 7000).await;
-    lab.wishes.get_mut(&3).expect("network").internet_gateway = true;
+    lab.desired_list
+        .get_mut(&3)
+        .expect("network")
+        .internet_gateway = true;
     lab.tell().await;
     drop(guest.connect(WORLD.into(), 7000).await);
 }
@@ -46,7 +52,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     let two = lab.guest(3, 1, 12, &[1]).await;
     let point = |lab: &mut Lab, host: usize, last: u8| {
         let announcer = lab.hosts[host].overlay;
-        let network = lab.wishes.get_mut(&3).expect("network");
+        let network = lab.desired_list.get_mut(&3).expect("network");
         network.addresses = vec![wire::elastic(ELASTIC, announcer, wire::instance(3, last))];
     };
     let (at_one, at_two) = (one.listen(7000).await, two.listen(7000).await);
@@ -61,7 +67,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
         .expect("in");
     let (mut other, source) = at_one.accept();
     assert_eq!(source, lab.outside_address, "who asks is seen");
-    assert!(talk(&mut stream, &mut other));
+    assert!(exchange(&mut stream, &mut other));
     // Out, it is the guest's address; other guests have the host's.
     let server = listen(&lab.outside, 7001).await;
     drop(one.connect(WORLD.into(), 7001).await);
@@ -87,7 +93,11 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     drop(one.connect(WORLD.into(), 7001).await);
     assert_eq!(server.accept().1, lab.hosts[0].overlay);
     // And goes.
-    lab.wishes.get_mut(&3).expect("network").addresses.clear();
+    lab.desired_list
+        .get_mut(&3)
+        .expect("network")
+        .addresses
+        .clear();
     lab.tell().await;
     assert!(
         dial(&lab.outside, ELASTIC.into(), 7000, SILENCE)
@@ -101,14 +111,17 @@ async fn a_balancer_spreads_drains_and_refuses() {
     let mut lab = Lab::new(&[3]).await;
     let client = lab.guest(3, 0, 11, &[1]).await;
     // Their group has no rule that lets anybody in.
-    let network = lab.wishes.get_mut(&3).expect("network");
+    let network = lab.desired_list.get_mut(&3).expect("network");
     network.security_groups.push(wire::group(2, Vec::new()));
     let near = lab.guest(3, 0, 12, &[2]).await;
     let far = lab.guest(3, 1, 13, &[2]).await;
     let (at_near, at_far) = (near.listen(8080).await, far.listen(8080).await);
     let targets = |lab: &mut Lab, near_takes: bool, far_takes: bool| {
         let both = [(near.instance, near_takes), (far.instance, far_takes)];
-        lab.wishes.get_mut(&3).expect("network").load_balancers = vec![balancer(&both)];
+        lab.desired_list
+            .get_mut(&3)
+            .expect("network")
+            .load_balancers = vec![balancer(&both)];
     };
     targets(&mut lab, true, true);
     lab.tell().await;
@@ -144,13 +157,13 @@ async fn a_balancer_spreads_drains_and_refuses() {
         drop(at_near.accept_from(asker));
     }
     assert_eq!(at_far.calls_from(asker), 0);
-    assert!(talk(&mut stream, &mut other), "drained, not cut");
+    assert!(exchange(&mut stream, &mut other), "drained, not cut");
     // Through an elastic address, from outside, to a target on another host.
     let host = lab.hosts[0].overlay;
     let mut elastic = wire::elastic(ELASTIC, host, near.instance);
     elastic.instance_id.clear();
     elastic.load_balancer_id = balancer(&[]).load_balancer_id;
-    lab.wishes
+    lab.desired_list
         .get_mut(&3)
         .expect("network")
         .addresses
@@ -161,7 +174,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
         .await
         .expect("in");
     let mut other = at_far.accept_from(asker);
-    assert!(talk(&mut world, &mut other));
+    assert!(exchange(&mut world, &mut other));
     // None is left: who asks is told at once.
     targets(&mut lab, false, false);
     lab.tell().await;

@@ -2,16 +2,16 @@
 
 use std::net::Ipv4Addr;
 
+use nube_proto::agent::v1::desired_security_rule::Peer;
 use nube_proto::agent::v1::{
     DesiredListener, DesiredLoadBalancer, DesiredNetwork, DesiredSecurityGroup,
     DesiredSecurityRule, DesiredSubnet, DesiredTarget, ElasticAddress, NetworkPort,
-    desired_security_rule::Peer,
 };
 use nube_types::net::address_v6;
 use nube_types::{InstanceId, LoadBalancerId, SecurityGroupId, SecurityRuleId};
 
 use super::network_id;
-use crate::driver::PortSpec;
+use crate::guest::PortSpec;
 
 /// Who may talk with whom, as a group says.
 pub fn rule(ingress: bool, protocol: &str, ports: (u32, u32), peer: Peer) -> DesiredSecurityRule {

@@ -123,18 +123,18 @@ fn ip6(frames: &mut Frames, port: &GuardedPort) {
 fn neighbours(frames: &mut Frames, port: &GuardedPort) {
     let from = |address: &[u8]| holds(Network, 8, address);
     let about = |address: &[u8]| holds(Transport, 8, address);
-    let nobody = Ipv6Addr::UNSPECIFIED.octets();
+    let anonymous = Ipv6Addr::UNSPECIFIED.octets();
     frames.refuse("nd", [from(&GATEWAY_V6.octets())]);
     let gateway = || about(&GATEWAY_V6.octets());
     frames.refuse("nd", message(136).into_iter().chain([gateway()]));
     // Whether an address is taken may not be asked of the gateway's.
-    let takes = [from(&nobody), gateway()];
+    let takes = [from(&anonymous), gateway()];
     frames.refuse("nd", message(135).into_iter().chain(takes));
     let own = port.address_v6.map(|address| address.octets());
     let own: Vec<&[u8]> = own.iter().map(<[u8; 16]>::as_slice).collect();
     let sources = || own.iter().copied().chain([LINK_LOCAL.as_slice()]);
     for kind in [133, 135] {
-        for source in sources().chain([nobody.as_slice()]) {
+        for source in sources().chain([anonymous.as_slice()]) {
             frames.accept(message(kind).into_iter().chain([from(source)]));
         }
     }

@@ -11,8 +11,8 @@ use super::super::spec::{
     ElasticSpec, ElasticTarget, NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec, SubnetSpec,
 };
 use super::{Policy, overlay, table};
-use crate::driver::PortSpec;
-use crate::host::network::tap_name;
+use crate::guest::PortSpec;
+use crate::network::tenant::tap_name;
 
 const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const FAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use nube_types::InstanceId;
 
-use crate::driver::GuestEnded;
-use crate::instance::record::Record;
-use crate::instance::{Done, Verb, Wish};
-use crate::lease::Held;
-use crate::report::Change;
+use crate::reconciler::instance::record::Record;
+use crate::reconciler::instance::{DesiredInstance, Done, Verb};
+use crate::reconciler::lease::Held;
+use crate::reconciler::report::Change;
+use crate::sandbox::watch::GuestEnded;
 
 /// What happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub enum Input {
     /// The leader's list, complete.
     Desired {
         /// One for each instance of this node.
-        wishes: Vec<Wish>,
+        desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
@@ -76,7 +76,7 @@ pub enum Output {
         /// The step.
         verb: Verb,
         /// The wish it serves.
-        wish: Box<Wish>,
+        desired: Box<DesiredInstance>,
     },
     /// The leader may be told.
     Show(Change),

@@ -9,9 +9,10 @@ use nube_types::InstanceId;
 use super::slot::Slot;
 use super::{Core, Output};
 use crate::image;
-use crate::instance::Desire;
-use crate::plan::Leave;
-use crate::report::{self, Change};
+use crate::reconciler::instance::Desire;
+use crate::reconciler::plan::LeasePermit;
+use crate::reconciler::report;
+use crate::reconciler::report::Change;
 
 impl Core {
     /// Publishes the state of an instance once it is on disk, so that a crash cannot take
@@ -25,7 +26,7 @@ impl Core {
             return;
         }
         let mut observed = report::observe(&slot.machine);
-        if self.leave(slot) != Leave::Start && slot.waits_for_lease() {
+        if self.permit(slot) != LeasePermit::Start && slot.waits_for_lease() {
             observed.reason = "it starts when a leader grants this host a lease".to_owned();
             // Otherwise the leader would believe that the guest switched itself off.
             observed.found_dead |= observed.state() == InstanceState::Stopped;
@@ -41,7 +42,7 @@ impl Core {
     /// Publishes what the driver cannot explain, and instances that the leader does not list.
     pub(super) fn show_unknown(&mut self) {
         let mut unknown = self.unexplained.clone();
-        let unlisted = |slot: &&Slot| slot.wish.is_none() && !slot.is_being_dropped();
+        let unlisted = |slot: &&Slot| slot.desired.is_none() && !slot.is_being_dropped();
         unknown.extend(self.slots.values().filter(unlisted).map(|slot| {
             format!(
                 "instance {} is not in the controllers' list; it is left alone",
@@ -62,10 +63,13 @@ impl Core {
     pub(super) fn pin_images(&mut self) {
         let mut pinned = BTreeSet::new();
         for slot in self.slots.values() {
-            let desired = slot.wish.as_ref().and_then(|wish| match &wish.desire {
-                Desire::Running(spec) => Some(&spec.image),
-                _ => None,
-            });
+            let desired = slot
+                .desired
+                .as_ref()
+                .and_then(|desired| match &desired.desire {
+                    Desire::Running(spec) => Some(&spec.image),
+                    _ => None,
+                });
             for image in slot.image.iter().chain(desired) {
                 pinned.extend(image::digests(image).cloned());
             }

@@ -2,15 +2,15 @@
 
 use nube_types::InstanceId;
 
-use crate::driver::{GuestSpec, ImageSpec};
-use crate::instance::record::{Found, Record};
-use crate::instance::{Desire, Ending, Machine, Phase, Verb, Wish};
+use crate::guest::{GuestSpec, ImageSpec};
+use crate::reconciler::instance::record::{Found, Record};
+use crate::reconciler::instance::{Desire, DesiredInstance, Ending, LocalInstance, Phase, Verb};
 
 /// One instance here and what is wanted of it.
 #[derive(Debug)]
 pub struct Slot {
-    pub machine: Machine,
-    pub wish: Option<Wish>,
+    pub machine: LocalInstance,
+    pub desired: Option<DesiredInstance>,
     /// What is on disk.
     pub durable: Option<Record>,
     /// It may run only under a lease; so it stays while it runs.
@@ -42,7 +42,11 @@ pub enum Next {
     /// Another look.
     Look,
     /// The step that the record announces.
-    Begin { verb: Verb, wish: Wish, token: u64 },
+    Begin {
+        verb: Verb,
+        desired: DesiredInstance,
+        token: u64,
+    },
     /// The instance is forgotten.
     Drop,
 }
@@ -50,8 +54,8 @@ pub enum Next {
 impl Slot {
     pub fn new(id: InstanceId) -> Self {
         Self {
-            machine: Machine::new(id),
-            wish: None,
+            machine: LocalInstance::new(id),
+            desired: None,
             durable: None,
             leased: false,
             image: None,
@@ -69,7 +73,7 @@ impl Slot {
         spec: Option<Box<GuestSpec>>,
     ) -> Self {
         let durable = record.clone();
-        let machine = Machine::recovered(id, record, found);
+        let machine = LocalInstance::recovered(id, record, found);
         Self {
             machine,
             durable,
@@ -100,8 +104,8 @@ impl Slot {
     }
 
     /// For a power cut that nobody wished.
-    pub fn nobodys_wish(&self) -> Wish {
-        Wish {
+    pub fn nobodys_desired(&self) -> DesiredInstance {
+        DesiredInstance {
             instance: self.machine.id,
             version: self.machine.accepted,
             desire: Desire::Stopped,
@@ -112,12 +116,12 @@ impl Slot {
 
     /// Whether it is next and only the lease is missing.
     pub fn waits_for_lease(&self) -> bool {
-        let wished = self.wish.as_ref().map(|wish| &wish.desire);
+        let requested = self.desired.as_ref().map(|desired| &desired.desire);
         let ready = matches!(
             self.machine.phase,
             Phase::Prepared { fresh: true } | Phase::Stopped(Ending::FoundDead { told: true })
         );
-        ready && self.machine.busy.is_none() && matches!(wished, Some(Desire::Running(_)))
+        ready && self.machine.busy.is_none() && matches!(requested, Some(Desire::Running(_)))
     }
 
     pub fn is_being_dropped(&self) -> bool {

@@ -1,8 +1,8 @@
 //! What the host's lease lets its leased guests do. The list says of which fence
 //! a lease must be; the deadline is what fencers were told.
 
-use crate::lease::Held;
-use crate::plan::Leave;
+use crate::reconciler::lease::Held;
+use crate::reconciler::plan::LeasePermit;
 
 /// Lease, list and deadline.
 #[derive(Debug, Default)]
@@ -55,17 +55,17 @@ impl Terms {
 
     /// What a leased guest may do now. A start rests on the lease itself, and
     /// on fencers that know of it.
-    pub fn leave(&self, now_ms: u64) -> Leave {
+    pub fn permit(&self, now_ms: u64) -> LeasePermit {
         let may_run = |held: Held| {
             self.fence_epoch
                 .is_some_and(|fence_epoch| held.may_run(fence_epoch, now_ms))
         };
         if self.lease.is_some_and(may_run) {
-            Leave::Start
+            LeasePermit::Start
         } else if self.is_over(now_ms) {
-            Leave::Stop
+            LeasePermit::Stop
         } else {
-            Leave::RunOn
+            LeasePermit::RunOn
         }
     }
 

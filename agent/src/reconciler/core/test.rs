@@ -9,11 +9,12 @@ use nube_types::{InstanceId, PlacementEpoch};
 use proptest::prelude::*;
 
 use super::*;
-use crate::driver::{GuestExit, GuestSpec};
-use crate::instance::record::Step;
-use crate::instance::{Ending, Version};
-use crate::lease::Held;
-use crate::plan::test::{run, spec};
+use crate::guest::GuestSpec;
+use crate::reconciler::instance::record::Step;
+use crate::reconciler::instance::{Ending, Version};
+use crate::reconciler::lease::Held;
+use crate::reconciler::plan::test::{run, spec};
+use crate::sandbox::watch::GuestExit;
 
 const INSTANCES: u64 = 3;
 /// This one may run only under a lease.
@@ -36,9 +37,9 @@ enum Move {
 }
 
 fn moves() -> impl Strategy<Value = Vec<Move>> {
-    let wishes = prop::collection::vec((1..=INSTANCES, 0..4_u8), 0..4);
+    let desired_list = prop::collection::vec((1..=INSTANCES, 0..4_u8), 0..4);
     let one = prop_oneof![
-        2 => (wishes, 0..2_u64).prop_map(|(wishes, fence)| Move::List(wishes, fence)),
+        2 => (desired_list, 0..2_u64).prop_map(|(desired_list, fence)| Move::List(desired_list, fence)),
         3 => (0..2_u64, 0..30_000_u64).prop_map(|(fence, ms)| Move::Lease(fence, ms)),
         8 => prop::bool::weighted(0.8).prop_map(Move::Disk),
         6 => (0..4_usize, prop::bool::weighted(0.8)).prop_map(|(n, ok)| Move::Verb(n, ok)),
@@ -161,9 +162,9 @@ impl World {
                 }
                 self.generation += 1;
                 let chosen: BTreeMap<_, _> = chosen.iter().copied().collect();
-                let wishes = chosen.iter().map(|(n, desire)| self.wish(*n, *desire));
+                let desired_list = chosen.iter().map(|(n, desire)| self.desired(*n, *desire));
                 let input = Input::Desired {
-                    wishes: wishes.collect(),
+                    desired_list: desired_list.collect(),
                     fence_epoch: *fence_epoch,
                 };
                 self.feed(core, input);
@@ -204,9 +205,9 @@ impl World {
         }
     }
 
-    fn wish(&self, n: u64, desire: u8) -> Wish {
+    fn desired(&self, n: u64, desire: u8) -> DesiredInstance {
         let instance = InstanceId(n);
-        Wish {
+        DesiredInstance {
             instance,
             version: Version {
                 epoch: PlacementEpoch(1),
@@ -288,7 +289,7 @@ impl World {
     }
 }
 
-fn play(history: &[Move]) -> World {
+fn simulate(history: &[Move]) -> World {
     let mut core = Core::recover(BTreeMap::new(), Vec::new(), Vec::new());
     let mut world = World::default();
     world.feed(&mut core, Input::Started);
@@ -311,14 +312,14 @@ proptest! {
     /// end nothing is left of what was deleted.
     #[test]
     fn records_come_first_and_every_history_comes_to_rest(history in moves()) {
-        let world = play(&history);
+        let world = simulate(&history);
         prop_assert!(world.disk.is_empty() && world.runs.is_empty());
         prop_assert!(world.view.instances.is_empty() && world.view.unknown.is_empty());
     }
 
     #[test]
     fn the_same_history_gives_the_same_outputs(history in moves()) {
-        prop_assert_eq!(play(&history).trace, play(&history).trace);
+        prop_assert_eq!(simulate(&history).trace, simulate(&history).trace);
     }
 }
 

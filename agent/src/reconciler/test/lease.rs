@@ -3,7 +3,7 @@
 use nube_types::limits::{LEASE_MS, LEASE_STOP_MARGIN_MS};
 
 use super::*;
-use crate::lease::Held;
+use crate::reconciler::lease::Held;
 
 /// From the sending of a heartbeat to the cut.
 const STOP: Duration = Duration::from_millis(LEASE_MS - LEASE_STOP_MARGIN_MS);
@@ -31,9 +31,9 @@ impl Agent {
         self.events.send(Event::Lease(held)).await.expect("alive");
     }
 
-    async fn fenced_list(&self, wishes: Vec<Wish>, fence_epoch: u64) {
+    async fn fenced_list(&self, desired_list: Vec<DesiredInstance>, fence_epoch: u64) {
         let event = Event::Desired {
-            wishes,
+            desired_list,
             fence_epoch,
         };
         self.events.send(event).await.expect("alive");
@@ -60,7 +60,7 @@ async fn launched_with_lease() -> (tempfile::TempDir, Host, Agent) {
     let host = Host::default();
     let mut agent = Agent::start(&host, dir.path()).await;
     agent.granted(&host, 0).await;
-    agent.wish(&wish(leased(), 1)).await;
+    agent.desired(&desired(leased(), 1)).await;
     agent.reports(State::Running, 1).await;
     (dir, host, agent)
 }
@@ -70,7 +70,7 @@ async fn without_a_lease_it_waits_and_says_so() {
     let dir = tempfile::tempdir().expect("dir");
     let host = Host::default();
     let mut agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(leased(), 1)).await;
+    agent.desired(&desired(leased(), 1)).await;
     agent.rest().await;
     assert_eq!(
         (host.count("prepare"), host.count("start")),
@@ -155,7 +155,7 @@ async fn a_new_agent_keeps_it_until_the_old_lease_is_over() {
     let (dir, host, agent) = launched_with_lease().await;
     agent.kill().await;
     let agent = Agent::start(&host, dir.path()).await;
-    agent.wish(&wish(leased(), 1)).await;
+    agent.desired(&desired(leased(), 1)).await;
     tokio::time::sleep(STOP / 2).await;
     assert_eq!((host.pid(), host.count("cut")), (Some(1), 0));
     agent.granted(&host, 0).await;
@@ -171,7 +171,7 @@ async fn a_new_agent_keeps_it_until_the_old_lease_is_over() {
     assert!(agent.sees().found_dead, "it is remembered");
     agent.told().await;
     agent.granted(&host, 0).await;
-    agent.wish(&wish(leased(), 1)).await;
+    agent.desired(&desired(leased(), 1)).await;
     agent.reports(State::Running, 1).await;
 }
 
@@ -193,7 +193,9 @@ async fn an_agent_killed_during_the_cut_remembers_why() {
 async fn an_eviction_removes_it() {
     let (_dir, host, mut agent) = launched_with_lease().await;
     agent.is_cut().await;
-    agent.fenced_list(vec![wish(Desire::Deleted, 2)], 1).await;
+    agent
+        .fenced_list(vec![desired(Desire::Deleted, 2)], 1)
+        .await;
     agent.reports(State::Deleted, 2).await;
     assert!(host.inside().disks.is_empty());
 }
@@ -201,7 +203,7 @@ async fn an_eviction_removes_it() {
 #[tokio::test(start_paused = true)]
 async fn a_fence_ends_what_an_older_lease_let_run() {
     let (_dir, host, mut agent) = launched_with_lease().await;
-    agent.fenced_list(vec![wish(leased(), 1)], 1).await;
+    agent.fenced_list(vec![desired(leased(), 1)], 1).await;
     agent.is_cut().await;
     assert!(host.now_ms() < 1_000, "at once");
     agent.told().await;

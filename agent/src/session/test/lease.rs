@@ -4,7 +4,7 @@ use nube_proto::agent::v1::{HeartbeatAck, LeaseGrant};
 use nube_types::limits::LEASE_MS;
 
 use super::*;
-use crate::lease::Held;
+use crate::reconciler::lease::Held;
 
 impl Controller {
     /// Answers its newest heartbeat.

@@ -1,25 +1,23 @@
 //! Bills as tables and spreadsheets. Summing lines is all the arithmetic here:
 //! every amount was rated and rounded by the controllers, once per line.
 
-use std::collections::BTreeMap;
-
+use indicatif::BinaryBytes;
+use nube_present::bill::{Sum, is_traffic, sums, thing};
+use nube_present::text::{escape, hms, kind_word, money, or_dash, time};
 use nube_proto::v1::{
     Bill, BillLine, BillLineExplanation, BillVerification, InstanceKind, ListUsageResponse,
     UsageInterval,
 };
 
-use indicatif::BinaryBytes;
-
 use crate::args::bill::By;
-use crate::output::table::{Fields, Look, Table, Tone, Value};
-use crate::output::text::{escape, hms, kind_word, money, or_dash, time};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// The bill for people, with the total to the second at its end.
-pub fn bill(look: Look, bill: &Bill, by: By) -> String {
+pub fn bill(style: Style, bill: &Bill, by: By) -> String {
     let rows = match by {
-        By::Instance => by_instance(look, bill),
-        By::Day => by_day(look, bill),
-        By::Line => by_line(look, bill),
+        By::Instance => by_instance(style, bill),
+        By::Day => by_day(style, bill),
+        By::Line => by_line(style, bill),
     };
     let total = money(bill.total_nanos, 9);
     let currency = escape(&bill.currency);
@@ -29,7 +27,7 @@ pub fn bill(look: Look, bill: &Bill, by: By) -> String {
 
 const NOTHING: &str = "nothing was used in this time";
 
-fn by_instance(look: Look, bill: &Bill) -> String {
+fn by_instance(style: Style, bill: &Bill) -> String {
     let header = [
         "NAME",
         "RESOURCE",
@@ -41,7 +39,7 @@ fn by_instance(look: Look, bill: &Bill) -> String {
         "ID",
         "+KIND",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for sum in sums(bill, thing) {
         table.row([
             sum.last.resource_name.as_str().into(),
@@ -58,9 +56,9 @@ fn by_instance(look: Look, bill: &Bill) -> String {
     table.render_or(NOTHING)
 }
 
-fn by_day(look: Look, bill: &Bill) -> String {
+fn by_day(style: Style, bill: &Bill) -> String {
     let header = ["DAY", ">LINES", ">RUNNING", ">MINIMUM", ">AMOUNT", ""];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for sum in sums(bill, |line| line.day.clone()) {
         table.row([
             sum.last.day.as_str().into(),
@@ -74,7 +72,7 @@ fn by_day(look: Look, bill: &Bill) -> String {
     table.render_or(NOTHING)
 }
 
-fn by_line(look: Look, bill: &Bill) -> String {
+fn by_line(style: Style, bill: &Bill) -> String {
     let header = [
         "LINE",
         "NAME",
@@ -84,7 +82,7 @@ fn by_line(look: Look, bill: &Bill) -> String {
         ">AMOUNT",
         "+",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for sum in sums(bill, |line| line.id.clone()) {
         table.row([
             sum.last.id.as_str().into(),
@@ -97,16 +95,6 @@ fn by_line(look: Look, bill: &Bill) -> String {
         ]);
     }
     table.render_or(NOTHING)
-}
-
-/// Rows of one thing and one resource of it.
-fn thing(line: &BillLine) -> String {
-    format!("{}/{}", line.resource_id, line.resource)
-}
-
-/// Only traffic has a price per GiB, and nothing but traffic has none per hour.
-fn is_traffic(line: &BillLine) -> bool {
-    line.price_nanos_per_gib != 0 || line.bytes_out != 0
 }
 
 fn price(line: &BillLine) -> String {
@@ -147,46 +135,6 @@ fn open(open: bool) -> Value {
         true => Value::new("open", Tone::Good),
         false => "".into(),
     }
-}
-
-/// Lines added up under one key.
-struct Sum<'a> {
-    last: &'a BillLine,
-    lines: usize,
-    seconds: u64,
-    minimum_seconds: u64,
-    mib_seconds: u64,
-    bytes_out: u64,
-    bytes_in: u64,
-    amount_nanos: i64,
-    open: bool,
-}
-
-fn sums(bill: &Bill, key: impl Fn(&BillLine) -> String) -> Vec<Sum<'_>> {
-    let mut sums: BTreeMap<String, Sum<'_>> = BTreeMap::new();
-    for line in &bill.lines {
-        let sum = sums.entry(key(line)).or_insert(Sum {
-            last: line,
-            lines: 0,
-            seconds: 0,
-            minimum_seconds: 0,
-            mib_seconds: 0,
-            bytes_out: 0,
-            bytes_in: 0,
-            amount_nanos: 0,
-            open: false,
-        });
-        sum.last = line;
-        sum.lines += 1;
-        sum.seconds = sum.seconds.saturating_add(line.seconds);
-        sum.minimum_seconds = sum.minimum_seconds.saturating_add(line.minimum_seconds);
-        sum.mib_seconds = sum.mib_seconds.saturating_add(line.mib_seconds);
-        sum.bytes_out = sum.bytes_out.saturating_add(line.bytes_out);
-        sum.bytes_in = sum.bytes_in.saturating_add(line.bytes_in);
-        sum.amount_nanos = sum.amount_nanos.saturating_add(line.amount_nanos);
-        sum.open |= line.open;
-    }
-    sums.into_values().collect()
 }
 
 /// The bill for a spreadsheet: plain numbers, units in the header.
@@ -270,7 +218,7 @@ fn subject(sum: &Sum<'_>, by: By) -> Vec<String> {
 }
 
 /// From a line to its intervals, price and rounding.
-pub fn explanation(look: Look, explanation: &BillLineExplanation) -> String {
+pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     let mut text = String::new();
     if let Some(line) = &explanation.line {
         let mut fields = Fields::default();
@@ -302,7 +250,7 @@ pub fn explanation(look: Look, explanation: &BillLineExplanation) -> String {
     let header = [
         ">RUN", "FROM", "TO", ">SECONDS", ">MINIMUM", ">OPENED", ">CLOSED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for part in &explanation.parts {
         table.row([
             part.run.to_string().into(),
@@ -367,11 +315,11 @@ pub fn verification(v: &BillVerification) -> String {
 }
 
 /// The ledger for people.
-pub fn usage(look: Look, usage: &ListUsageResponse) -> String {
+pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
     let header = [
         "ID", ">RUN", "RESOURCE", "FROM", ">SECONDS", "END", "+TO", "+>OPENED", "+>CLOSED",
     ];
-    let mut table = Table::new(look, &header);
+    let mut table = Table::new(style, &header);
     for interval in &usage.intervals {
         let open = interval.end_index == 0;
         table.row([
@@ -430,5 +378,4 @@ pub fn usage_csv(usage: &ListUsageResponse) -> Vec<Vec<String>> {
 }
 
 #[cfg(test)]
-#[path = "test.rs"]
 mod test;

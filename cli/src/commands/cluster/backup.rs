@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
 
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::time;
 use nube_proto::backup::Writer;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{BackupChunk, BackupClusterRequest, BackupHeader, backup_chunk};
@@ -11,9 +13,7 @@ use tonic::Streaming;
 
 use super::App;
 use crate::args::cluster::Backup;
-use crate::error::{Context, Error, Result};
 use crate::output::table::Fields;
-use crate::output::text::time;
 
 type Fresh = Writer<BufWriter<tempfile::NamedTempFile>>;
 

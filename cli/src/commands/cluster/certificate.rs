@@ -1,13 +1,13 @@
 //! `cluster renew-certificate` and `cluster revoke-certificates`.
 
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::time;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest};
 use nube_tls::{Files, Identity, KeyRequest};
 
 use crate::args::Confirm;
 use crate::commands::App;
-use crate::error::{Context, Error, Result};
-use crate::output::text::time;
 
 pub async fn renew(app: &App) -> Result<()> {
     let Some(expires_at_ms) = replace(app).await? else {

@@ -6,6 +6,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use nube_client::error::{Context, Error, Result};
 use nube_proto::files::split;
 use nube_proto::v1::ExecRequest;
 use nube_proto::v1::exec_request::Message as Asked;
@@ -13,7 +14,6 @@ use tar::{Builder, Header};
 use tokio::sync::mpsc;
 
 use crate::commands::exec::{CHUNK_BYTES, request};
-use crate::error::{Context, Error, Result};
 
 /// The name that the copy gets below the directory that it goes to: an empty one stands for
 /// what is in the source. `there` says what is at the target: see `CopyFiles`.

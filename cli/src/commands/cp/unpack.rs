@@ -11,12 +11,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use bytes::{Buf, Bytes};
+use nube_client::error::{Context, Error, Result};
 use nube_disk::records::Stream;
 use tar::{Archive, EntryType};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
-
-use crate::error::{Context, Error, Result};
 
 /// Nobody else may write to what comes.
 const MASK: u32 = 0o022;

@@ -4,11 +4,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nube_present::health::Check;
+use nube_present::text::time;
 use x509_parser::pem::Pem;
 
-use super::check::Check;
 use crate::config::Locations;
-use crate::output::text::time;
 
 const AREA: &str = "client";
 const CA: &str = "CA certificate";

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use nube_os::needs::{self, Missing};
 use nube_os::problem::Problem;
-
-use super::check::Check;
+use nube_present::health::Check;
 
 const AREA: &str = "host";
 const MEMORY_MIB_MIN: u64 = 1_024;

@@ -4,16 +4,16 @@
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use nube_client::error::{Error, Exit, Result};
+use nube_client::{Client, wait};
+use nube_present::health::Check;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     ChangeInstanceRequest, Instance, InstanceState, LaunchInstancesRequest, Node, NodeState,
 };
 
-use super::check::Check;
-use crate::client::Client;
-use crate::commands::instance::{self, Wish};
-use crate::commands::{exec, image, node, wait};
-use crate::error::{Error, Exit, Result};
+use crate::commands::instance::{self, PowerAction};
+use crate::commands::{exec, image, node};
 use crate::output::progress::Progress;
 
 const AREA: &str = "launch";
@@ -198,7 +198,7 @@ async fn delete(client: &Client, guest: &Instance) -> Result<()> {
         instance: guest.id.clone(),
         force: true,
     };
-    let deleting = instance::ask(client, Wish::Delete, request).await?;
+    let deleting = instance::ask(client, PowerAction::Delete, request).await?;
     let deleted = wait::until(client, &deleting, InstanceState::Deleted, |_| {});
     wait::limited(START, guest.name.clone(), deleted)
         .await

@@ -13,7 +13,7 @@ use nube_os::problem::{Effect, Problem};
 
 use super::host::{Cgroups, Disk, Facts};
 use crate::commands::system;
-use crate::commands::up::layout::{Cell, binary};
+use crate::commands::up::layout::{LocalCluster, binary};
 use crate::commands::up::preflight;
 
 /// Synced writes of one measurement, and how long it may take at most.
@@ -26,7 +26,7 @@ const MODULES: [(&str, &str); 2] = [
 ];
 
 /// Everything `host` wants to know.
-pub fn look(dir: &Path, cell: Option<&Cell>) -> Facts {
+pub fn inspect(dir: &Path, cluster: Option<&LocalCluster>) -> Facts {
     let nft = version("nft");
     Facts {
         root: rustix::process::geteuid().is_root(),
@@ -41,8 +41,8 @@ pub fn look(dir: &Path, cell: Option<&Cell>) -> Facts {
         modules_missing: modules_missing(),
         files_max: files_max(),
         memory_free_mib: preflight::memory_free_mib(),
-        problems: problems(cell),
-        disks: data_dirs(dir, cell).into_iter().map(disk).collect(),
+        problems: problems(cluster),
+        disks: data_dirs(dir, cluster).into_iter().map(disk).collect(),
     }
 }
 
@@ -57,7 +57,7 @@ fn files_max() -> u64 {
     .unwrap_or(u64::MAX)
 }
 
-fn problems(cell: Option<&Cell>) -> Vec<Problem> {
+fn problems(cluster: Option<&LocalCluster>) -> Vec<Problem> {
     if !rustix::process::geteuid().is_root() || binary("cloud-agent").is_err() {
         return Vec::new();
     }
@@ -68,7 +68,10 @@ fn problems(cell: Option<&Cell>) -> Vec<Problem> {
             error.render().trim_end(),
         )]
     });
-    problems.extend(cell.map_or_else(system::firewall_of_services, Cell::firewall_problems));
+    problems.extend(cluster.map_or_else(
+        system::firewall_of_services,
+        LocalCluster::firewall_problems,
+    ));
     problems
 }
 
@@ -134,8 +137,8 @@ fn modules_missing() -> Vec<&'static str> {
 }
 
 /// Where the parts of this machine's cloud write, or the directory itself.
-fn data_dirs(dir: &Path, cell: Option<&Cell>) -> Vec<(String, PathBuf)> {
-    let Some(cell) = cell else {
+fn data_dirs(dir: &Path, cluster: Option<&LocalCluster>) -> Vec<(String, PathBuf)> {
+    let Some(cluster) = cluster else {
         let existing = dir.ancestors().find(|path| path.exists());
         let existing = existing.unwrap_or(Path::new("/")).to_owned();
         return vec![(existing.display().to_string(), existing)];
@@ -143,10 +146,10 @@ fn data_dirs(dir: &Path, cell: Option<&Cell>) -> Vec<(String, PathBuf)> {
     // One disk is measured once, however many controllers share it.
     let mut seen = Vec::new();
     let mut dirs = Vec::new();
-    for name in cell
+    for name in cluster
         .controller_names(dir)
         .into_iter()
-        .chain(cell.node_names())
+        .chain(cluster.node_names())
     {
         let path = dir.join(&name).join("data");
         let Ok(stat) = rustix::fs::stat(&path) else {
@@ -231,7 +234,7 @@ mod test {
 
     #[test]
     fn every_look_at_this_machine_ends() {
-        let facts = look(Path::new("/nonexistent/cloud"), None);
+        let facts = inspect(Path::new("/nonexistent/cloud"), None);
         assert!(facts.files_max > 0 && facts.disks.len() == 1);
     }
 }

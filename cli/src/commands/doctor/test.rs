@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nube_os::needs::Missing;
+use nube_present::health::cluster::{Answer, Said};
+use nube_present::health::load::Load;
+use nube_present::health::{Check, Verdict, cluster, json, load, worst};
 use nube_proto::v1::{InstanceState, MemberRole, NodeState};
 
-use super::cell::{Answer, Said};
-use super::check::{Check, Verdict, json, view, worst};
 use super::host::{Cgroups, Disk, Facts};
-use super::load::Load;
-use super::{cell, credentials, host, load};
-use crate::commands::{cluster, instance, node};
-use crate::output::table::Look;
+use super::{credentials, host, view};
+use crate::commands::{instance, node};
+use crate::output::table::Style;
 
 const NOW_MS: u64 = 1_790_000_000_000;
 
 /// Controller `id` of three, the second leads; all are at one entry.
 fn answer(id: u64) -> Answer {
-    let mut cluster = cluster::test::sample();
+    let mut cluster = crate::commands::cluster::test::sample();
     cluster.answered_by = id;
     cluster.version = env!("CARGO_PKG_VERSION").to_owned();
     for member in &mut cluster.members {
@@ -83,7 +83,7 @@ fn well() -> Vec<Check> {
         credentials::expiry("CA certificate", 0, days(3_650), days(0)),
         credentials::expiry("client certificate", 0, days(396), days(0)),
     ];
-    checks.extend(cell::check(&[answer(1), answer(2), answer(3)]));
+    checks.extend(cluster::check(&[answer(1), answer(2), answer(3)]));
     let mut kvm = node::test::sample("node-1", NodeState::Ready);
     kvm.isolation = nube_proto::v1::IsolationClassOffered::Hardware as i32;
     checks.extend(load::check(&load_of(vec![kvm])));
@@ -104,7 +104,7 @@ fn ill() -> Vec<Check> {
     said(&mut two).cluster.commit_index = 9_000;
     said(&mut two).cluster.applied_index = 9_000;
     said(&mut two).cluster.members[2].reachable = false;
-    checks.extend(cell::check(&[one, two, silent(answer(3))]));
+    checks.extend(cluster::check(&[one, two, silent(answer(3))]));
     let mut lost = node::test::sample("node-1", NodeState::Unreachable);
     lost.last_seen_at_ms = NOW_MS - 125_000;
     let mut over = node::test::sample("node-2", NodeState::Ready);
@@ -144,13 +144,13 @@ fn ill() -> Vec<Check> {
 fn a_cloud_that_is_well_is_told_so() {
     let checks = well();
     assert_eq!(worst(&checks), Verdict::Ok);
-    crate::golden::check("doctor_well", &view(Look::default(), &checks));
+    crate::golden::check("doctor_well", &view(Style::default(), &checks));
 }
 
 #[test]
 fn everything_wrong_is_found_and_says_what_to_do() {
     let checks = ill();
-    let text = view(Look::default(), &checks);
+    let text = view(Style::default(), &checks);
     crate::golden::check("doctor_ill", &text);
     assert_eq!(worst(&checks), Verdict::Fail);
     for check in &checks {
@@ -179,7 +179,7 @@ fn the_margin_of_the_quorum_is_counted() {
         (2, 2, Verdict::Warn, "one more failure"),
     ];
     for (voters, good, verdict, words) in cases {
-        let check = cell::margin(voters, good);
+        let check = cluster::margin(voters, good);
         let text = format!("{} {}", check.found, check.todo);
         assert_eq!(check.verdict, verdict, "{voters} {good}");
         assert!(text.contains(words), "{voters} {good}: {text}");
@@ -192,13 +192,13 @@ fn learners_do_not_count_and_nobody_is_no_leader() {
     for one in &mut answers[..2] {
         said(one).cluster.members[2].role = MemberRole::Learner as i32;
     }
-    let checks = cell::check(&answers);
+    let checks = cluster::check(&answers);
     let quorum = checks.iter().find(|check| check.name == "quorum");
     let found = &quorum.expect("a check").found;
     assert!(found.starts_with("2 of 2 controllers"), "{found}");
     let nobody = [silent(answer(1)), silent(answer(2))];
-    assert!(!cell::can_read(&nobody));
-    let checks = cell::check(&nobody);
+    assert!(!cluster::can_read(&nobody));
+    let checks = cluster::check(&nobody);
     let leader = checks.iter().find(|check| check.name == "leader");
     assert_eq!(leader.expect("a check").verdict, Verdict::Fail);
 }
@@ -210,7 +210,7 @@ fn hashes_count_at_one_entry_only() {
         let (mut one, mut two) = (answer(1), answer(2));
         said(&mut one).hashes = map(first);
         said(&mut two).hashes = map(second);
-        let checks = cell::check(&[one, two]);
+        let checks = cluster::check(&[one, two]);
         let hash = checks.iter().find(|check| check.name == "state hash");
         hash.expect("a check").verdict
     };

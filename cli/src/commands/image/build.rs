@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::error::{Context, Error, Result};
+use nube_client::error::{Context, Error, Result};
+
 use crate::output::progress::Progress;
 
 /// Returns the directory of the finished image.

@@ -5,14 +5,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nube_client::Client;
+use nube_client::error::{Context, Error, Exit, Result};
 use nube_image::export::{self, Target};
 use nube_image::{Format, Meter, Scratch};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{DiskFormat, DownloadImageRequest, Image};
 
 use crate::args::image::ExportFormat;
-use crate::client::Client;
-use crate::error::{Context, Error, Exit, Result};
 use crate::output::progress::Progress;
 
 /// A slow link may take this long; dead ones are noticed by pings.

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
 use nube_image::Meter as _;
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
@@ -22,9 +24,7 @@ use tonic::{Code, Status};
 
 use super::manifest::{Checked, MANIFEST, Manifest};
 use crate::args::image::ImportOptions;
-use crate::client::Client;
 use crate::commands::App;
-use crate::error::{Error, Exit, Result};
 use crate::output::progress::{Meter, Progress, warn};
 
 /// A dry run needs no cloud, and does not wait long for one.

@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use nube_client::error::{Context, Error, Result};
 use nube_proto::v1::{Blob, Datasource, DiskFormat, Firmware, Image, UserDataSupport};
 use serde::Deserialize;
-
-use crate::error::{Context, Error, Result};
 
 /// Its name in the directory.
 pub const MANIFEST: &str = "image.json";

@@ -1,12 +1,12 @@
 //! Images that other projects may launch from: `image publish`, `share`, and their ends.
 
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{escape, or_dash};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{Image, SetImagePublicRequest, SetImageShareRequest};
 
-use crate::client::Client;
 use crate::commands::App;
-use crate::error::Result;
-use crate::output::text::{escape, or_dash};
 
 /// `image publish` and `image unpublish`.
 pub async fn set_public(app: &App, client: &Client, image: String, public: bool) -> Result<()> {

@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
+use nube_client::error::{Context, Error, Result};
 use nube_proto::v1::JoinResponse;
 use nube_tls::KeyRequest;
 use nube_tls::files::{PUBLIC, SECRET, replace};
 use serde::Serialize;
 
 use crate::args::join::Join;
-use crate::error::{Context, Error, Result};
 
 /// A controller's configuration.
 pub const CONFIG_CONTROLLER: &str = "controller.toml";

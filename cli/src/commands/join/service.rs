@@ -1,12 +1,12 @@
 //! `join` without `--dir`: this host gets the packaged agent or controller, under systemd.
 
+use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
 
 use super::{Token, enroll, json, who};
 use crate::args::join::Join;
 use crate::commands::App;
 use crate::commands::system::{self, Service};
-use crate::error::{Context, Error, Result};
 
 pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
     let service = match args.address {

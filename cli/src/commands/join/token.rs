@@ -1,6 +1,7 @@
 //! The text of a join token, as an operator hands it over.
 
-use crate::error::{Error, Result};
+use nube_client::error::{Error, Result};
+
 use crate::files;
 
 /// Longer texts are no token.

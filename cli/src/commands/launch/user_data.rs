@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use nube_client::error::Result;
 use nube_proto::v1::{DiskFormat, Image, UserDataSupport};
 use nube_types::text;
 use serde_yaml_ng::Value;
 
-use crate::error::Result;
 use crate::files;
 
 const CLOUD_CONFIG: &str = "#cloud-config";

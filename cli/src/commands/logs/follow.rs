@@ -8,13 +8,13 @@
 use std::io::Write;
 use std::time::Duration;
 
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::{Client, is_lost};
 use nube_proto::v1::ReadSerialLogRequest;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
 use super::plain::Plain;
 use crate::args::instance::Logs;
-use crate::client::{Client, is_lost};
-use crate::error::{Context, Error, Exit, Result};
 
 /// Read again after a lost connection; comes in one message.
 const RESUME_BYTES: u64 = 64 * 1024;

@@ -1,5 +1,6 @@
 //! A small project drawn: tables, tree and picture.
 
+use nube_present::network_map::{picture, tree};
 use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap, Subnet};
 
 use super::*;
@@ -66,7 +67,7 @@ fn sample() -> NetworkMap {
 #[test]
 fn networks_are_golden() {
     let all = [network("default", true), network("island", false)];
-    let text = table(Look::default(), &all) + "\n" + &details(Look::default(), &all[0]);
+    let text = table(Style::default(), &all) + "\n" + &details(Style::default(), &all[0]);
     crate::golden::check_narrow("network", &text);
 }
 

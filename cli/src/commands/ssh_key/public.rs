@@ -7,6 +7,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use nube_client::error::Error;
 use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_KEYS_PER_INSTANCE_MAX};
 use nube_types::text;
 use ssh_key::public::{EcdsaPublicKey, Ed25519PublicKey, KeyData, RsaPublicKey};
@@ -14,8 +15,6 @@ use ssh_key::{Mpint, PublicKey};
 use x509_parser::oid_registry as oid;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::public_key::RSAPublicKey;
-
-use crate::error::Error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refused {

@@ -3,19 +3,20 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::layout::{self, Cell, binary};
+use nube_client::error::{Context, Error, Result};
+
+use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
 use super::{Host, output};
 use crate::args::cloud::Down;
 use crate::commands::App;
 use crate::confirm;
-use crate::error::{Context, Error, Result};
 use crate::output::progress::{Progress, Track};
 
 /// `down`.
 pub async fn run(app: &App, args: &Down) -> Result<()> {
     let dir = app.cloud_dir()?;
-    let Some(cell) = Cell::read(&dir)? else {
+    let Some(cluster) = LocalCluster::read(&dir)? else {
         if args.purge && !dir.exists() {
             return Ok(());
         }
@@ -35,11 +36,11 @@ pub async fn run(app: &App, args: &Down) -> Result<()> {
     let progress = Progress::new();
     let track = progress.track("down");
     // Agents first: without them nobody starts again what is being stopped.
-    stop(&dir, &cell.node_names(), &track).await?;
-    stop_guests(&dir, &cell, args.purge, &track)?;
-    stop(&dir, &cell.controller_names(&dir), &track).await?;
+    stop(&dir, &cluster.node_names(), &track).await?;
+    stop_guests(&dir, &cluster, args.purge, &track)?;
+    stop(&dir, &cluster.controller_names(&dir), &track).await?;
     if args.purge {
-        purge(&dir, &cell, &track)?;
+        purge(&dir, &cluster, &track)?;
     }
     Ok(())
 }
@@ -62,8 +63,8 @@ async fn stop(dir: &Path, names: &[String], track: &Track<'_>) -> Result<()> {
 }
 
 /// The agents' own command knows what belongs to a node.
-fn stop_guests(dir: &Path, cell: &Cell, purge: bool, track: &Track<'_>) -> Result<()> {
-    for host in hosts(cell)? {
+fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_>) -> Result<()> {
+    for host in hosts(cluster)? {
         let config = dir.join(&host.node).join("agent.toml");
         if !config.exists() {
             continue;
@@ -84,19 +85,19 @@ fn stop_guests(dir: &Path, cell: &Cell, purge: bool, track: &Track<'_>) -> Resul
 }
 
 /// None when `up` ended before it made any.
-fn hosts(cell: &Cell) -> Result<Vec<Host>> {
+fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
-    command.args(["testbed", "show", "--cell", &cell.id]);
+    command.args(["testbed", "show", "--cell", &cluster.id]);
     match output(&mut command, "looking for the hosts") {
         Ok(out) => serde_json::from_slice(&out).context("the testbed's answer"),
         Err(_) => Ok(Vec::new()),
     }
 }
 
-fn purge(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
+fn purge(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
     let mut command = Command::new(binary("cloud-agent")?);
     output(
-        command.args(["testbed", "delete", "--cell", &cell.id]),
+        command.args(["testbed", "delete", "--cell", &cluster.id]),
         "removing the hosts",
     )?;
     layout::remove(dir)?;

@@ -5,9 +5,8 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use nube_client::error::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
-
-use crate::error::{Context, Error, Result};
 
 /// A controller that was removed from the cluster leaves this file and never starts again.
 const REMOVED: &str = "removed";
@@ -17,7 +16,7 @@ const MARKER: &str = "nube.cell";
 /// The record of a local cloud. The first `up` decides its values, and they never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cell {
+pub struct LocalCluster {
     /// Eight hexadecimal digits, used in the names of bridges and namespaces.
     pub id: String,
     /// Controllers that `up` makes. Others may join later.
@@ -29,7 +28,7 @@ pub struct Cell {
     pub subnet_index: u8,
 }
 
-impl Cell {
+impl LocalCluster {
     /// Reads the record; `None` when the directory holds no cloud.
     pub fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(MARKER);
@@ -37,8 +36,8 @@ impl Cell {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             other => other.context(format!("`{}`", path.display()))?,
         };
-        let cell: Self = toml::from_str(&text).context(format!("`{}`", path.display()))?;
-        Ok(Some(cell))
+        let cluster: Self = toml::from_str(&text).context(format!("`{}`", path.display()))?;
+        Ok(Some(cluster))
     }
 
     /// Writes the record, whole or not at all. A directory that holds other
@@ -177,33 +176,33 @@ mod test {
     #[test]
     fn the_record_reads_back_and_unknown_keys_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert_eq!(Cell::read(dir.path()).expect("readable"), None);
-        let cell = Cell {
+        assert_eq!(LocalCluster::read(dir.path()).expect("readable"), None);
+        let cluster = LocalCluster {
             id: "00c0ffee".to_owned(),
             controllers: 3,
             nodes: 2,
             base_port: 7101,
             subnet_index: 7,
         };
-        cell.write(dir.path()).expect("written");
+        cluster.write(dir.path()).expect("written");
         assert_eq!(
-            Cell::read(dir.path()).expect("readable"),
-            Some(cell.clone())
+            LocalCluster::read(dir.path()).expect("readable"),
+            Some(cluster.clone())
         );
         assert_eq!(
-            (cell.underlay().as_str(), cell.port(3)),
+            (cluster.underlay().as_str(), cluster.port(3)),
             ("10.213.7.1", 7103)
         );
         fs::write(dir.path().join("disk"), "x").expect("written");
-        cell.write(dir.path()).expect("again");
+        cluster.write(dir.path()).expect("again");
         fs::write(dir.path().join(MARKER), "color = 1").expect("written");
-        assert!(Cell::read(dir.path()).is_err());
+        assert!(LocalCluster::read(dir.path()).is_err());
     }
 
     #[test]
     fn controllers_come_and_go() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cell = Cell {
+        let cluster = LocalCluster {
             id: "00c0ffee".to_owned(),
             controllers: 2,
             nodes: 0,
@@ -218,12 +217,12 @@ mod test {
         file("controller-9/controller.toml");
         file("controller-8/tls.key");
         assert_eq!(
-            cell.controller_names(dir.path()),
+            cluster.controller_names(dir.path()),
             ["controller-1", "controller-2", "controller-9"]
         );
         file("controller-1/removed");
         assert_eq!(
-            cell.controller_names(dir.path()),
+            cluster.controller_names(dir.path()),
             ["controller-2", "controller-9"]
         );
     }
@@ -232,7 +231,7 @@ mod test {
     fn somebody_elses_directory_is_left_alone_and_ours_goes_whole() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("cell");
-        let cell = Cell {
+        let cluster = LocalCluster {
             id: "00c0ffee".to_owned(),
             controllers: 1,
             nodes: 1,
@@ -240,10 +239,10 @@ mod test {
             subnet_index: 1,
         };
         fs::write(dir.path().join("thesis.tex"), "x").expect("written");
-        assert!(cell.write(dir.path()).is_err());
+        assert!(cluster.write(dir.path()).is_err());
         fs::create_dir(&path).expect("made");
         fs::write(path.join("nube.cell.new"), "").expect("written");
-        cell.write(&path).expect("half a record of our own");
+        cluster.write(&path).expect("half a record of our own");
         fs::create_dir(path.join("data")).expect("made");
         remove(&path).expect("removed");
         assert!(!path.exists());

@@ -6,14 +6,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nube_client::error::{Error, Result};
 use nube_os::needs::{self, Missing, Use};
-
 use nube_os::problem::Problem;
 
-use super::layout::{Cell, binary};
+use super::layout::{LocalCluster, binary};
 use super::process::Process;
 use crate::commands::system;
-use crate::error::{Error, Result};
 
 /// What was found.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -46,7 +45,7 @@ impl Report {
 }
 
 /// Looks at everything; changes nothing.
-pub fn check(dir: &Path, cell: &Cell, starts_fresh: bool) -> Report {
+pub fn check(dir: &Path, cluster: &LocalCluster, starts_fresh: bool) -> Report {
     let mut report = Report::default();
     if !rustix::process::geteuid().is_root() {
         report
@@ -88,10 +87,10 @@ pub fn check(dir: &Path, cell: &Cell, starts_fresh: bool) -> Report {
     }
     if report.missing.is_empty() {
         try_host(&mut report);
-        report.firewall = cell.firewall_problems();
+        report.firewall = cluster.firewall_problems();
     }
-    room(dir, &mut report);
-    ports(dir, cell, starts_fresh, &mut report);
+    free_space(dir, &mut report);
+    ports(dir, cluster, starts_fresh, &mut report);
     accelerator(&mut report);
     report
 }
@@ -138,7 +137,7 @@ pub fn disk_free_mib(dir: &Path) -> u64 {
     free.unwrap_or_default() / (1024 * 1024)
 }
 
-fn room(dir: &Path, report: &mut Report) {
+fn free_space(dir: &Path, report: &mut Report) {
     let (memory, disk) = (memory_free_mib(), disk_free_mib(dir));
     if memory < MEMORY_MIB_MIN {
         report.missing.push(format!(
@@ -155,14 +154,14 @@ fn room(dir: &Path, report: &mut Report) {
 }
 
 /// The ports of controllers that are going to be started.
-fn ports(dir: &Path, cell: &Cell, starts_fresh: bool, report: &mut Report) {
-    let names = cell.controller_names(dir);
+fn ports(dir: &Path, cluster: &LocalCluster, starts_fresh: bool, report: &mut Report) {
+    let names = cluster.controller_names(dir);
     let next = match starts_fresh {
         true => "choose another with --base-port",
         false => "this cloud needs it: end the program that `ss -ltnp` shows there",
     };
-    for number in 1..=cell.controllers {
-        let (name, port) = (format!("controller-{number}"), cell.port(number));
+    for number in 1..=cluster.controllers {
+        let (name, port) = (format!("controller-{number}"), cluster.port(number));
         let starts = names.contains(&name) && !Process::of(&dir.join(&name)).is_running();
         if starts && TcpListener::bind(("127.0.0.1", port)).is_err() {
             let line = format!("port {port} is in use; {next}");

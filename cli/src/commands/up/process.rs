@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nube_client::error::{Context, Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::error::{Context, Error, Result};
 
 /// After this a process that ignores SIGTERM gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);

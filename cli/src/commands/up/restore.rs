@@ -5,17 +5,17 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::escape;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{self, Cell, binary};
+use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
 use super::{decide, describe, keep, output};
 use crate::args::cluster::Restore;
 use crate::commands::App;
-use crate::error::{Context, Error, Result};
 use crate::output::progress::{Progress, Track};
 use crate::output::table::Fields;
-use crate::output::text::escape;
 
 /// Where `cloud-controller restore` makes everything first.
 const STAGING: &str = "restoring";
@@ -98,19 +98,19 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
         "backup of {} at {}",
         shown.cluster_id, shown.index
     ));
-    let cell = cell(&dir, &args, &shown)?;
+    let cluster = cluster(&dir, &args, &shown)?;
     if args.replace {
-        stop(&dir, &cell, &track).await?;
+        stop(&dir, &cluster, &track).await?;
     }
     // The record first: whatever is made from here on, `down --purge` finds it.
-    cell.write(&dir)?;
+    cluster.write(&dir)?;
     let mut command = Command::new(&program);
     command.arg("restore").arg("--backup").arg(&args.file);
     command.arg("--cluster-secret").arg(&args.secret);
     if args.replace {
         command.arg("--replace");
     }
-    describe(&mut command, &dir, &cell, &args.sizes);
+    describe(&mut command, &dir, &cluster, &args.sizes);
     let answer = output(&mut command, "making the new cluster")?;
     let restored: Restored = serde_json::from_slice(&answer).context("the restore's answer")?;
     if restored.state_hash != shown.state_hash {
@@ -118,13 +118,13 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
         return Err(Error::failed(text));
     }
     drop(track);
-    tell(app, &dir, &cell, &shown, &restored)
+    tell(app, &dir, &cluster, &shown, &restored)
 }
 
 /// The cell's record: the directory's own, or a new one for the backup's hosts.
-fn cell(dir: &Path, args: &Restore, shown: &Shown) -> Result<Cell> {
-    match (Cell::read(dir)?, args.replace) {
-        (Some(cell), true) => keep(&cell, &args.sizes),
+fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
+    match (LocalCluster::read(dir)?, args.replace) {
+        (Some(cluster), true) => keep(&cluster, &args.sizes),
         (Some(_), false) => Err(Error::failed(format!(
             "`{}` holds a cloud already",
             dir.display()
@@ -135,11 +135,11 @@ fn cell(dir: &Path, args: &Restore, shown: &Shown) -> Result<Cell> {
                 .hint("leave --replace out to make one there"),
         ),
         (None, false) => {
-            let mut cell = decide(&args.sizes)?;
+            let mut cluster = decide(&args.sizes)?;
             if args.sizes.nodes.is_none() {
-                cell.nodes = numbered(&shown.nodes).max(1);
+                cluster.nodes = numbered(&shown.nodes).max(1);
             }
-            Ok(cell)
+            Ok(cluster)
         }
     }
 }
@@ -156,11 +156,11 @@ fn numbered(nodes: &[String]) -> u32 {
 }
 
 /// Agents first, then controllers. Guests are nobody's children and go on.
-async fn stop(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
-    let names = cell
+async fn stop(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
+    let names = cluster
         .node_names()
         .into_iter()
-        .chain(cell.controller_names(dir));
+        .chain(cluster.controller_names(dir));
     for name in names {
         let process = Process::of(&dir.join(&name));
         if process.is_running() {
@@ -173,9 +173,15 @@ async fn stop(dir: &Path, cell: &Cell, track: &Track<'_>) -> Result<()> {
     Ok(())
 }
 
-fn tell(app: &App, dir: &Path, cell: &Cell, shown: &Shown, restored: &Restored) -> Result<()> {
+fn tell(
+    app: &App,
+    dir: &Path,
+    cluster: &LocalCluster,
+    shown: &Shown,
+    restored: &Restored,
+) -> Result<()> {
     let foreign: Vec<&str> = {
-        let local = cell.node_names();
+        let local = cluster.node_names();
         let others = shown.nodes.iter().filter(|name| !local.contains(name));
         others.map(String::as_str).collect()
     };

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use nube_present::json;
+use nube_present::text::enum_word;
 use nube_proto::v1::change::Object;
 use nube_proto::v1::{Change, InstanceState, NodeState};
 use serde_json::{Map, Value as Json};
 
 use super::Seen;
-use crate::output::json;
 use crate::output::table::Tone;
-use crate::output::text::enum_word;
 
 /// Beyond this many records the oldest ones are forgotten: their next change is
 /// told without what was before.

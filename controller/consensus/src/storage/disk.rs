@@ -415,5 +415,4 @@ pub(crate) fn read_live(dir: &Path) -> Result<([u8; 16], LogState), Error> {
 }
 
 #[cfg(test)]
-#[path = "disk/test.rs"]
 mod test;

@@ -397,5 +397,4 @@ fn begin_segment(
 }
 
 #[cfg(test)]
-#[path = "wal/test.rs"]
 mod test;

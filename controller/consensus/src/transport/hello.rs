@@ -85,7 +85,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn a_greeting_survives_its_bytes_and_any_cut_is_refused() {
+    fn a_handshake_survives_its_bytes_and_any_cut_is_refused() {
         let hello = PeerHello {
             cluster_id: [7; 16],
             from: 1,

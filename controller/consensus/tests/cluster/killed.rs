@@ -59,7 +59,7 @@ async fn child_writes_until_killed() {
 }
 
 #[test]
-fn a1_a_member_killed_at_any_moment_has_all_it_acknowledged() {
+fn a1_a_member_killed_at_any_snapshot_has_all_it_acknowledged() {
     let dir = tempfile::tempdir().expect("dir");
     let mut acknowledged: Vec<(u64, Vec<u8>)> = Vec::new();
     for round in 0..ROUNDS {

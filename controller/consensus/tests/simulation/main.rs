@@ -131,7 +131,7 @@ fn a7_membership_changes_under_faults_keep_every_promise() {
 /// A cluster shrinks to its leader, which dies the moment the last other member has learned of its
 /// removal and ended. Nobody is left whose vote could tell the leader that it is alone.
 #[test]
-fn a7_a_cell_of_two_that_lets_one_go_outlives_the_death_of_the_other() {
+fn a7_a_cluster_of_two_that_lets_one_go_outlives_the_death_of_the_other() {
     for seed in seeds(40) {
         let _named = Named(seed);
         let mut world = World::new(seed, Faults::none());

@@ -117,7 +117,7 @@ enum Event {
     Restart {
         node: usize,
     },
-    Mend,
+    Repair,
     Space {
         node: usize,
     },
@@ -209,7 +209,7 @@ impl World {
     /// Ends all faults: every member runs and hears every other.
     pub fn heal(&mut self) {
         self.quiet = true;
-        self.mend();
+        self.repair();
         for node in 0..self.nodes.len() {
             self.nodes[node].paused_until = self.now;
             self.nodes[node].store.disk.set_budget_bytes(None);
@@ -361,7 +361,7 @@ impl World {
                     self.start(node);
                 }
             }
-            Event::Mend => self.mend(),
+            Event::Repair => self.repair(),
             Event::Space { node } => self.nodes[node].store.disk.set_budget_bytes(None),
         }
     }
@@ -481,7 +481,7 @@ impl World {
         self.note("crash", at as u64, 0);
     }
 
-    fn mend(&mut self) {
+    fn repair(&mut self) {
         self.side.fill(0);
     }
 
@@ -507,7 +507,7 @@ impl World {
                     self.side[at] = self.random.random_range(0..2);
                 }
                 let ms = self.random.random_range(300..3_000);
-                self.after(ms, Event::Mend);
+                self.after(ms, Event::Repair);
             }
             4 if self.faults.network => {
                 if let Some(at) = leader {

@@ -79,7 +79,7 @@ fn one_host_answers_for_an_elastic_address() {
     town.associate(id, web);
     let (_, front) = town.address();
     let balancer = town.balancer("db", Some(front));
-    town.judged(balancer, db, true);
+    town.checked(balancer, db, true);
     let announced = |node| -> Vec<(bool, bool)> {
         let addresses = only(&town, node).addresses;
         let mut seen: Vec<(bool, bool)> = addresses
@@ -109,7 +109,7 @@ fn targets_take_new_connections_while_they_are_healthy() {
         told.targets.iter().map(|t| t.takes_new).collect::<Vec<_>>()
     };
     assert_eq!(takes(&town), [false]);
-    town.judged(balancer, web, true);
+    town.checked(balancer, web, true);
     assert_eq!(takes(&town), [true]);
     let port = &only(&town, HERE).ports[0];
     assert_eq!(port.security_group_ids.len(), 1, "the default group");

@@ -4,7 +4,7 @@ use nube_proto::v1::{CopyFiles, ExecCommand, TerminalSize};
 use nube_types::limits::{CONTAINER_UIDS, EXEC_COMMAND_BYTES_MAX};
 use tonic::Status;
 
-use crate::api::status::invalid;
+use crate::wire::status::invalid;
 
 /// The kernel opens no longer one.
 const PATH_BYTES_MAX: usize = 4096;

@@ -7,8 +7,7 @@
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
-use nube_proto::agent::v1::DiskTarget;
-use nube_proto::agent::v1::open_stream;
+use nube_proto::agent::v1::{DiskTarget, open_stream};
 use nube_proto::{machine, v1};
 use nube_state::command::RegisterImage;
 use nube_state::{Blob, Command, DiskFormat, DiskUse, Image, Instance, State, image};
@@ -18,13 +17,14 @@ use tonic::Status;
 
 use crate::agents::attach::{Attached, FromGuest};
 use crate::api::mutate::{self, Change, Done, mutate};
-use crate::api::{field, status, stream, upload};
-use crate::authorise::{Caller, Permit, guarded};
-use crate::cell::SharedCell;
+use crate::api::{stream, upload};
+use crate::auth::{Caller, Permit, guarded};
+use crate::context::SharedContext;
+use crate::wire::{field, status};
 
 /// Makes the image, or recalls the outcome of the same request.
 pub(super) async fn create(
-    cell: &SharedCell,
+    context: &SharedContext,
     permit: &Permit,
     change: &Change<v1::CreateImageRequest>,
 ) -> Result<Done, Status> {
@@ -35,29 +35,29 @@ pub(super) async fn create(
         nube_proto::image::VERSION_BYTES_MAX,
     )?;
     // Before a disk is copied in vain.
-    if let Some(done) = mutate::remembered(cell, change, permit).await? {
+    if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
-    let state = cell.views.now();
-    let instance = stream::find(cell, permit.project, &change.instance).await?;
+    let state = context.views.now();
+    let instance = stream::find(context, permit.project, &change.instance).await?;
     image::edition(&state, permit.project, &name, &version)
         .map_err(|refusal| status::from_refusal(&refusal))?;
     let command = RegisterImage {
         name,
         version,
-        ..of_disk(cell, &state, permit.caller(), instance).await?
+        ..of_disk(context, &state, permit.caller(), instance).await?
     };
     let register = |_: &State| {
         let mut command = command.clone();
         command.id = ImageId(rand::random());
         Ok(Command::RegisterImage(command))
     };
-    mutate(cell, change, permit, register).await
+    mutate(context, change, permit, register).await
 }
 
 /// Copies the disk; the image that it would be. It boots as the instance's own.
 pub(in crate::api) async fn of_disk(
-    cell: &SharedCell,
+    context: &SharedContext,
     state: &State,
     caller: Caller,
     instance: Instance,
@@ -65,18 +65,19 @@ pub(in crate::api) async fn of_disk(
     let source = check(state, &instance)?;
     let project = instance.project;
     // It is a file on its way in, as an upload is.
-    let share = cell.blobs.uploads.take(caller.actor.clone());
+    let share = context.blobs.uploads.take(caller.actor.clone());
     let _share = share.ok_or_else(|| status::too_many("uploads"))?;
     // Copying may take long, and meanwhile the owner may delete the instance and its image.
     for file in source.spec.kernel.iter().chain(&source.spec.initrd) {
-        upload::note(cell, &caller, file, false).await?;
+        upload::note(context, &caller, file, false).await?;
     }
-    let copying = copied_disk(Arc::clone(cell), caller.clone(), instance).into_stream();
+    let copying = copied_disk(Arc::clone(context), caller.clone(), instance).into_stream();
     // It may take long: the right to it is looked at all the while.
-    let (disk, virtual_size_bytes, disk_use) = guarded(Arc::clone(cell), caller, copying.boxed())
-        .next()
-        .await
-        .ok_or_else(lost)??;
+    let (disk, virtual_size_bytes, disk_use) =
+        guarded(Arc::clone(context), caller, copying.boxed())
+            .next()
+            .await
+            .ok_or_else(lost)??;
     Ok(RegisterImage {
         id: ImageId(rand::random()),
         project,
@@ -115,7 +116,7 @@ pub(in crate::api) fn lost() -> Status {
 /// Has the disk copied and stores the copy. Returns with it the size as the guest sees it, and
 /// what that did with the disk.
 async fn copied_disk(
-    cell: SharedCell,
+    context: SharedContext,
     caller: Caller,
     instance: Instance,
 ) -> Result<(Blob, u64, DiskUse), Status> {
@@ -123,7 +124,7 @@ async fn copied_disk(
         placement_epoch: instance.epoch.0,
     });
     // Held to the end: the host gives up when nobody listens.
-    let Attached { mut up, down } = stream::open(&cell, &instance, kind, 0).await?;
+    let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
     let copied = match up.next().await.transpose()? {
         Some(FromGuest::Copied(copied)) => copied,
         Some(FromGuest::Failed(reason)) => {
@@ -145,7 +146,7 @@ async fn copied_disk(
         FromGuest::Data(data) => Ok(data),
         _ => Err(lost()),
     });
-    upload::take(&cell, &caller, &blob, data).await?;
+    upload::take(&context, &caller, &blob, data).await?;
     drop(down);
     let disk_use = match copied.disk_use() {
         // An older agent does not say it.

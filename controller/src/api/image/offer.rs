@@ -7,8 +7,8 @@ use tonic::Status;
 
 use crate::api::mutate::{Change, Done, mutate};
 use crate::api::resolve;
-use crate::authorise::Permit;
-use crate::cell::{Cell, SharedCell};
+use crate::auth::Permit;
+use crate::context::{Context, SharedContext};
 
 /// What a message asks for.
 pub(super) struct Offer<'a> {
@@ -23,12 +23,12 @@ pub(super) struct Offer<'a> {
 /// Offers one version: the newest, unless another one is named. An offer ends for all of
 /// them, unless one is named: who takes a name back does not mean to leave an older version.
 pub(super) async fn change<T: Sync>(
-    cell: &SharedCell,
+    context: &SharedContext,
     permit: &Permit,
     change: &Change<T>,
     offer: Offer<'_>,
 ) -> Result<Done, Status> {
-    read_newest(cell, offer.image).await?;
+    read_newest(context, offer.image).await?;
     let command = |state: &State| {
         let image = resolve::own_image(state, permit.project, offer.image)?;
         Ok(Command::OfferImage(OfferImage {
@@ -39,14 +39,14 @@ pub(super) async fn change<T: Sync>(
             all_versions: !offer.offered && !names_version(offer.image),
         }))
     };
-    mutate(cell, change, permit, command).await
+    mutate(context, change, permit, command).await
 }
 
 /// A plain name means the newest version, and an older state would not refuse it but mean
 /// another one.
-pub(super) async fn read_newest(cell: &Cell, image: &str) -> Result<(), Status> {
+pub(super) async fn read_newest(context: &Context, image: &str) -> Result<(), Status> {
     if !names_version(image) {
-        cell.read().await?;
+        context.read().await?;
     }
     Ok(())
 }

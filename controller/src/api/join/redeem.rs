@@ -12,34 +12,35 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
 use super::token;
-use crate::api::{field, status};
-use crate::cell::Cell;
-use crate::identity::{self, Role};
-use crate::pki::CsrError;
+use crate::auth::identity;
+use crate::auth::identity::Role;
+use crate::auth::pki::CsrError;
+use crate::context::Context;
+use crate::wire::{field, status};
 
 /// Ids are drawn again when one is taken; twice in a row does not happen.
 const DRAWS: usize = 3;
 
 /// `JoinService.Join`.
-pub async fn join(cell: &Cell, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
-    let hash = token::hash_of(&request.token, &cell.issuer.fingerprint());
+pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
+    let hash = token::hash_of(&request.token, &context.issuer.fingerprint());
     let hash = hash.ok_or_else(refused)?;
-    if !is_known(&cell.views.now(), &hash) {
+    if !is_known(&context.views.now(), &hash) {
         // This controller may be a moment behind the one that made the token. Whoever
         // made it up costs a question to the others, and no log entry.
-        let state = cell.read().await?;
+        let state = context.read().await?;
         is_known(&state, &hash).then_some(()).ok_or_else(refused)?;
     }
     let csr = &request.certificate_signing_request;
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
     // Signed under a name that is nobody's first: a request that cannot be
     // certified must not spend the token.
-    let trial = cell
+    let trial = context
         .issuer
-        .issue(&cell.config.cluster_id, Role::Agent, "trial", csr);
+        .issue(&context.config.cluster_id, Role::Agent, "trial", csr);
     trial.map_err(|error| unfit(&error))?;
     let public_key_hash = key_hash(csr).ok_or_else(|| unfit(&CsrError::Malformed))?;
-    let joined = redeem(cell, hash, public_key_hash, address).await?;
+    let joined = redeem(context, hash, public_key_hash, address).await?;
     let (role, name) = match &joined {
         Joined::Agent { node, .. } => {
             let installation = trust::installation(&public_key_hash);
@@ -48,12 +49,12 @@ pub async fn join(cell: &Cell, request: v1::JoinRequest) -> Result<v1::JoinRespo
         }
         Joined::Controller { member, .. } => (Role::Controller, member.to_string()),
     };
-    let certificate = cell
+    let certificate = context
         .issuer
-        .issue(&cell.config.cluster_id, role, &name, csr)
+        .issue(&context.config.cluster_id, role, &name, csr)
         .map_err(|error| unfit(&error))?;
     tracing::info!(role = role.word(), name, "joined by token");
-    Ok(answer(cell, &cell.views.now(), joined, certificate))
+    Ok(answer(context, &context.views.now(), joined, certificate))
 }
 
 /// Callers without any credential reach this: nothing is proposed, and nothing signed,
@@ -79,7 +80,7 @@ fn key_hash(csr: &[u8]) -> Option<[u8; 32]> {
 }
 
 async fn redeem(
-    cell: &Cell,
+    context: &Context,
     hash: [u8; 32],
     public_key_hash: [u8; 32],
     address: String,
@@ -91,7 +92,7 @@ async fn redeem(
             address: (!address.is_empty()).then(|| address.clone()),
             node: NodeId(rand::random()),
         });
-        let committed = cell
+        let committed = context
             .proposer
             .submit(("newcomer".to_owned(), None), None, command)
             .await;
@@ -105,11 +106,16 @@ async fn redeem(
     Err(status::fault("joining", &"no free id was drawn"))
 }
 
-fn answer(cell: &Cell, state: &State, joined: Joined, certificate: String) -> v1::JoinResponse {
+fn answer(
+    context: &Context,
+    state: &State,
+    joined: Joined,
+    certificate: String,
+) -> v1::JoinResponse {
     let common = v1::JoinResponse {
-        cluster_id: cell.config.cluster_id.clone(),
+        cluster_id: context.config.cluster_id.clone(),
         certificate,
-        ca: cell.issuer.ca_pem().to_owned(),
+        ca: context.issuer.ca_pem().to_owned(),
         ..v1::JoinResponse::default()
     };
     match joined {
@@ -128,8 +134,8 @@ fn answer(cell: &Cell, state: &State, joined: Joined, certificate: String) -> v1
             name: name.to_string(),
             member_id: member,
             controllers: addresses(state, v1::JoinRole::Controller),
-            cluster_secret: cell.secret.text(),
-            ca_key: cell.issuer.ca_key_pem(),
+            cluster_secret: context.secret.text(),
+            ca_key: context.issuer.ca_key_pem(),
             members: member::present(state)
                 .map(|member| v1::JoinedMember {
                     id: member.id,

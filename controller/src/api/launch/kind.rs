@@ -6,7 +6,8 @@ use nube_state::{Image, State, image};
 use nube_types::{ImageId, ProjectId};
 use tonic::Status;
 
-use crate::api::{field, resolve, status};
+use crate::api::resolve;
+use crate::wire::{field, status};
 
 /// The image that a launch means.
 ///

@@ -9,7 +9,7 @@ use nube_state::{
 };
 use nube_types::{NodeId, net};
 
-use crate::api::convert;
+use crate::wire::convert;
 
 /// What hosts are called to those who may not know their names.
 struct Hosts {

@@ -8,7 +8,8 @@ use nube_state::{
 use nube_types::{Name, ProjectId, net};
 use tonic::Status;
 
-use crate::api::{resolve, status};
+use crate::api::resolve;
+use crate::wire::status;
 
 const INTERNET: &str = "internet";
 const RULE: &str = "an instance (name or id), an address, or `internet`";

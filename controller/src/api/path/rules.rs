@@ -8,7 +8,7 @@ use nube_state::{Instance, SecurityGroup, SecurityRule, State, security_group};
 use nube_types::SecurityGroupId;
 
 use super::Packet;
-use crate::api::convert;
+use crate::wire::convert;
 
 /// Rules that are told one by one; the rest is counted.
 const TOLD_MAX: usize = 8;
@@ -53,7 +53,7 @@ pub(super) struct Judgement {
 }
 
 /// Asks every rule of one direction.
-pub(super) fn judge(
+pub(super) fn check(
     groups: &[SecurityGroup],
     direction: Direction,
     packet: Packet,

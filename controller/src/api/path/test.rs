@@ -176,13 +176,13 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
     for (from, to) in &ends {
         assert_eq!(told(&town, from, to, "tcp 80"), "no: load balancer");
     }
-    town.judged(balancer, web, true);
+    town.checked(balancer, web, true);
     for (from, to) in &ends {
         assert_eq!(told(&town, from, to, "tcp 80"), "yes");
         assert_eq!(told(&town, from, to, "tcp 8080"), "no: load balancer");
         assert_eq!(told(&town, from, to, "udp 80"), "no: load balancer");
     }
-    town.judged(balancer, web, false);
+    town.checked(balancer, web, false);
     for (from, to) in &ends {
         assert_eq!(told(&town, from, to, "tcp 80"), "no: load balancer");
     }

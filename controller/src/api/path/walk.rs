@@ -179,14 +179,14 @@ impl<'a> Walk<'a> {
 
     fn rules(&mut self, of: &Instance, way: Direction, packet: Packet, other: &Other) -> Step {
         let groups = security_group::of_instance(self.state, of);
-        let judged = rules::judge(&groups, way, packet, other);
+        let checked = rules::check(&groups, way, packet, other);
         let (word, side, peer) = match way {
             Direction::Ingress => ("ingress", "--ingress", "--from"),
             Direction::Egress => ("egress", "--egress", "--to"),
         };
         let stage = format!("{word} rules of {}", of.name);
-        if judged.passes {
-            self.yes(&stage, judged.detail);
+        if checked.passes {
+            self.yes(&stage, checked.detail);
             return Ok(());
         }
         let group = groups.first().map_or("GROUP", |group| group.name.as_str());
@@ -202,7 +202,7 @@ impl<'a> Walk<'a> {
             "`cloudctl security-group add-rule {group} {side} --protocol {protocol}{port} \
              {peer} {range}` would let it pass"
         );
-        self.no(&stage, judged.detail, advice)
+        self.no(&stage, checked.detail, advice)
     }
 
     /// Between two guests: one network, and a way between their hosts.

@@ -1,8 +1,8 @@
 //! Plans for lost hosts, on states that came about by commands.
 
 use nube_state::command::{
-    ChangeInstance, InitCluster, LaunchInstances, NewInstance, RegisterImage, SetNodeReachable,
-    Wish,
+    ChangeInstance, InitCluster, LaunchInstances, NewInstance, PowerAction, RegisterImage,
+    SetNodeReachable,
 };
 use nube_state::{
     Accelerator, Blob, Datasource, DiskFormat, DiskUse, Envelope, Firmware, HostNeeds, Isolation,
@@ -20,7 +20,7 @@ const LOST: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
 /// A cell of two hosts, each with room for three small instances.
-struct Cell {
+struct TestCluster {
     state: State,
     hosts: Hosts,
 }
@@ -55,19 +55,19 @@ fn facts(id: NodeId, zone: &str) -> NodeFacts {
     }
 }
 
-impl Cell {
+impl TestCluster {
     fn new() -> Self {
-        let mut cell = Self {
+        let mut cluster = Self {
             state: State::default(),
             hosts: Hosts::default(),
         };
-        cell.done(Command::InitCluster(InitCluster {
+        cluster.done(Command::InitCluster(InitCluster {
             cluster_id: [1; 16],
             project: PROJECT,
             network: NetworkId(1),
             network_prices: false,
         }));
-        cell.done(Command::RegisterImage(RegisterImage {
+        cluster.done(Command::RegisterImage(RegisterImage {
             project: PROJECT,
             id: IMAGE,
             name: name("micro"),
@@ -92,9 +92,9 @@ impl Cell {
             hints: None,
             disk_use: DiskUse::Unknown,
         }));
-        cell.done(Command::RegisterNode(facts(LOST, "a")));
-        cell.done(Command::RegisterNode(facts(OTHER, "b")));
-        cell
+        cluster.done(Command::RegisterNode(facts(LOST, "a")));
+        cluster.done(Command::RegisterNode(facts(OTHER, "b")));
+        cluster
     }
 
     fn apply(&mut self, command: Command) -> Outcome {
@@ -154,11 +154,11 @@ impl Cell {
         }));
     }
 
-    fn wish(&mut self, id: u64, wish: Wish) {
+    fn desired(&mut self, id: u64, desired: PowerAction) {
         self.done(Command::ChangeInstance(ChangeInstance {
             project: PROJECT,
             instance: InstanceId(id),
-            wish,
+            action: desired,
             force: false,
             by_name: false,
         }));
@@ -198,94 +198,102 @@ impl Cell {
 #[test]
 fn silent_hosts_are_fenced_for_what_may_be_replaced_and_wants_to_run() {
     use HostFailurePolicy::{Keep, Replace};
-    let mut cell = Cell::new();
-    cell.launch(1, LOST, Keep);
-    cell.launch(2, LOST, Replace);
-    assert_eq!(cell.fences(), [], "it answers");
-    cell.silence(LOST);
-    cell.silence(OTHER);
+    let mut cluster = TestCluster::new();
+    cluster.launch(1, LOST, Keep);
+    cluster.launch(2, LOST, Replace);
+    assert_eq!(cluster.fences(), [], "it answers");
+    cluster.silence(LOST);
+    cluster.silence(OTHER);
     let fence = Command::FenceNode(FenceNode {
         node: LOST,
         fence_epoch: 1,
     });
-    assert_eq!(cell.fences(), std::slice::from_ref(&fence));
+    assert_eq!(cluster.fences(), std::slice::from_ref(&fence));
     let mut asked = Vec::new();
-    let waits = fences(&cell.state, &mut |node, fence_epoch| {
+    let waits = fences(&cluster.state, &mut |node, fence_epoch| {
         asked.push((node, fence_epoch));
         None
     });
     assert_eq!((waits, asked), (vec![], vec![(LOST, 0)]));
-    cell.wish(2, Wish::Stop);
-    assert_eq!(cell.fences(), [], "nothing runs, nothing is lost");
-    cell.wish(2, Wish::Start);
-    cell.done(fence);
-    assert_eq!(cell.fences(), [], "once is enough");
-    cell.wish(2, Wish::Delete);
-    assert_eq!((cell.fences(), cell.moves()), (vec![], vec![]));
+    cluster.desired(2, PowerAction::Stop);
+    assert_eq!(cluster.fences(), [], "nothing runs, nothing is lost");
+    cluster.desired(2, PowerAction::Start);
+    cluster.done(fence);
+    assert_eq!(cluster.fences(), [], "once is enough");
+    cluster.desired(2, PowerAction::Delete);
+    assert_eq!((cluster.fences(), cluster.moves()), (vec![], vec![]));
 }
 
 #[test]
 fn each_new_place_counts_for_the_next_and_the_rest_waits() {
     use HostFailurePolicy::{Keep, Replace};
-    let mut cell = Cell::new();
+    let mut cluster = TestCluster::new();
     for id in 1..=3 {
-        cell.launch(id, LOST, Replace);
+        cluster.launch(id, LOST, Replace);
     }
-    cell.launch(4, OTHER, Keep);
-    assert_eq!(cell.moves(), [], "nothing is lost");
-    cell.lose(LOST);
-    assert_eq!(cell.moves(), [(1, OTHER), (2, OTHER)]);
+    cluster.launch(4, OTHER, Keep);
+    assert_eq!(cluster.moves(), [], "nothing is lost");
+    cluster.lose(LOST);
+    assert_eq!(cluster.moves(), [(1, OTHER), (2, OTHER)]);
     // A plan reserves nothing: the next round sees the same hosts.
-    assert_eq!(cell.moves(), [(1, OTHER), (2, OTHER)]);
-    for command in replacements(&cell.state, &cell.hosts, &|_| Vec::new()) {
-        cell.done(command);
+    assert_eq!(cluster.moves(), [(1, OTHER), (2, OTHER)]);
+    for command in replacements(&cluster.state, &cluster.hosts, &|_| Vec::new()) {
+        cluster.done(command);
     }
-    let waits = cell.state.instances.get(&InstanceId(3)).expect("it waits");
+    let waits = cluster
+        .state
+        .instances
+        .get(&InstanceId(3))
+        .expect("it waits");
     assert!(waits.reason.contains("lost"), "{}", waits.reason);
-    assert_eq!(cell.moves(), []);
-    let moved = cell.state.instances.get(&InstanceId(1)).expect("it moved");
+    assert_eq!(cluster.moves(), []);
+    let moved = cluster
+        .state
+        .instances
+        .get(&InstanceId(1))
+        .expect("it moved");
     assert_eq!((moved.node, moved.epoch), (OTHER, PlacementEpoch(2)));
-    let why = cell.state.placements.get(&moved.id).expect("explained");
+    let why = cluster.state.placements.get(&moved.id).expect("explained");
     assert_eq!(why.explanation.hosts[0].node, OTHER);
     // A host more, and it goes on.
-    cell.done(Command::RegisterNode(facts(NodeId(3), "b")));
-    assert_eq!(cell.moves(), [(3, NodeId(3))]);
+    cluster.done(Command::RegisterNode(facts(NodeId(3), "b")));
+    assert_eq!(cluster.moves(), [(3, NodeId(3))]);
 }
 
 #[test]
 fn what_the_owner_asked_of_the_host_is_asked_again() {
-    let mut cell = Cell::new();
-    cell.launch_in(1, LOST, HostFailurePolicy::Replace, Some("a"));
-    cell.lose(LOST);
-    assert_eq!(cell.moves(), [], "the other host is in another zone");
-    cell.done(Command::RegisterNode(facts(NodeId(3), "a")));
-    assert_eq!(cell.moves(), [(1, NodeId(3))]);
+    let mut cluster = TestCluster::new();
+    cluster.launch_in(1, LOST, HostFailurePolicy::Replace, Some("a"));
+    cluster.lose(LOST);
+    assert_eq!(cluster.moves(), [], "the other host is in another zone");
+    cluster.done(Command::RegisterNode(facts(NodeId(3), "a")));
+    assert_eq!(cluster.moves(), [(1, NodeId(3))]);
 }
 
 #[test]
 fn a_host_that_has_to_clean_up_takes_nothing_in() {
-    let mut cell = Cell::new();
-    cell.launch(1, LOST, HostFailurePolicy::Replace);
-    cell.lose(LOST);
-    for command in replacements(&cell.state, &cell.hosts, &|_| Vec::new()) {
-        cell.done(command);
+    let mut cluster = TestCluster::new();
+    cluster.launch(1, LOST, HostFailurePolicy::Replace);
+    cluster.lose(LOST);
+    for command in replacements(&cluster.state, &cluster.hosts, &|_| Vec::new()) {
+        cluster.done(command);
     }
-    cell.done(Command::RegisterNode(NodeFacts {
+    cluster.done(Command::RegisterNode(NodeFacts {
         agent_epoch: 2,
         ..facts(LOST, "a")
     }));
-    cell.lose(OTHER);
-    assert_eq!(cell.moves(), [], "its first host still has the old disk");
+    cluster.lose(OTHER);
+    assert_eq!(cluster.moves(), [], "its first host still has the old disk");
 }
 
 #[test]
 fn an_avoided_host_takes_a_replacement_only_if_no_other_fits() {
-    let (mut cell, third) = (Cell::new(), NodeId(3));
-    cell.done(Command::RegisterNode(facts(third, "c")));
-    cell.launch(1, LOST, HostFailurePolicy::Replace);
-    cell.lose(LOST);
+    let (mut cluster, third) = (TestCluster::new(), NodeId(3));
+    cluster.done(Command::RegisterNode(facts(third, "c")));
+    cluster.launch(1, LOST, HostFailurePolicy::Replace);
+    cluster.lose(LOST);
     let target = |avoid: &[NodeId]| {
-        let commands = replacements(&cell.state, &cell.hosts, &|_| avoid.to_vec());
+        let commands = replacements(&cluster.state, &cluster.hosts, &|_| avoid.to_vec());
         match &commands[..] {
             [Command::ReplaceInstance(command)] => command.to,
             other => panic!("{other:?}"),
@@ -298,20 +306,20 @@ fn an_avoided_host_takes_a_replacement_only_if_no_other_fits() {
 
 #[test]
 fn the_host_is_told_which_vms_require_kvm() {
-    let mut cell = Cell::new();
-    cell.launch(1, OTHER, HostFailurePolicy::Keep);
+    let mut cluster = TestCluster::new();
+    cluster.launch(1, OTHER, HostFailurePolicy::Keep);
     for (accelerator, isolation, required) in [
         (None, None, false),
         (Some(Accelerator::Tcg), Some(Isolation::None), false),
         (Some(Accelerator::Kvm), None, true),
         (None, Some(Isolation::Hardware), true),
     ] {
-        let launched = cell.state.instances.get(&InstanceId(1));
+        let launched = cluster.state.instances.get(&InstanceId(1));
         let mut instance = launched.expect("launched").clone();
         (instance.needs.accelerator, instance.needs.isolation) = (accelerator, isolation);
-        cell.state.instances.put(instance);
-        let secret = crate::secret::Secret::new([1; 32]);
-        let desired = crate::agents::desired::of_node(&cell.state, &secret, OTHER);
+        cluster.state.instances.put(instance);
+        let secret = crate::auth::secret::Secret::new([1; 32]);
+        let desired = crate::agents::desired::of_node(&cluster.state, &secret, OTHER);
         let spec = desired.instances[0].spec.as_ref().expect("it should run");
         assert_eq!(spec.requires_kvm, required, "{accelerator:?} {isolation:?}");
     }

@@ -9,11 +9,9 @@ use nube_types::{AddressId, InstanceId, LoadBalancerId, ProjectId};
 use super::{Address, AddressTarget, RESOURCE, network_of, of_instance, of_project, pool};
 use crate::command::{AllocateAddress, AssociateAddress};
 use crate::instance::{self, Instance};
-use crate::network;
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{project, usage};
+use crate::{network, project, resource, usage};
 
 fn in_use(address: &Address, why: impl Into<String>) -> Refusal {
     Refusal::AddressInUse {
@@ -50,7 +48,7 @@ fn store(state: &mut State, mut address: Address) {
 pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<Outcome, Refusal> {
     let project = command.project;
     project::find(state, project)?;
-    noun::check_name(of_project(state, project), &command.name)?;
+    resource::check_name(of_project(state, project), &command.name)?;
     // What the ledger knows was held before.
     let taken = state.addresses.get(&command.id).is_some()
         || state.usage.get(&(Subject::from(command.id), 1)).is_some();
@@ -106,7 +104,7 @@ fn check_instance(state: &State, command: &AssociateAddress) -> Result<Instance,
 }
 
 pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result<Outcome, Refusal> {
-    let mut address = noun::owned::<Address>(state, command.project, &command.address)?.clone();
+    let mut address = resource::owned::<Address>(state, command.project, &command.address)?.clone();
     let instance = check_instance(state, command)?;
     let wanted = AddressTarget::Instance(instance.id);
     match address.target {
@@ -150,7 +148,7 @@ pub(crate) fn disassociate(
     project: ProjectId,
     id: AddressId,
 ) -> Result<Outcome, Refusal> {
-    let mut address = noun::owned::<Address>(state, project, &id)?.clone();
+    let mut address = resource::owned::<Address>(state, project, &id)?.clone();
     match address.target {
         Some(target @ AddressTarget::LoadBalancer(_)) => {
             let text = target_text(state, target);
@@ -186,7 +184,7 @@ pub(crate) fn release(
     project: ProjectId,
     id: AddressId,
 ) -> Result<Outcome, Refusal> {
-    let address = noun::owned::<Address>(state, project, &id)?.clone();
+    let address = resource::owned::<Address>(state, project, &id)?.clone();
     if let Some(target) = address.target {
         let text = target_text(state, target);
         let why = format!("points at {text}; disassociate it first");

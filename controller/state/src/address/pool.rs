@@ -7,10 +7,9 @@ use nube_types::limits::ADDRESS_POOLS_MAX;
 use nube_types::net::{Ipv4Prefix, LINK_LOCAL, TRANSIT};
 
 use super::AddressPool;
-use crate::network;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
+use crate::{network, resource};
 
 /// Shorter ones are no range that anybody was given.
 const LENGTH_MIN: u8 = 8;
@@ -78,7 +77,7 @@ pub(crate) fn add(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Refus
             rule: format!("{range} overlaps the pool {}", pool.range),
         });
     }
-    noun::check_room(
+    resource::check_room(
         "address pools",
         state.address_pools.len(),
         ADDRESS_POOLS_MAX,

@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::table::Listed;
 
 /// Who a cell consists of, as its id is. A restored cell has others.
-const OF_ONE_CELL: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
+const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 
 /// Hash of all that is known: index and time are left out, so that a state in
 /// which nothing happens keeps its hash, and the cluster's id, version and beginning,
@@ -31,7 +31,7 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     for (_, table) in state.tables() {
         // An empty table leaves no trace: one that a later version brings changes no
         // hash before it is used, so old logs lead to their recorded hashes (F3).
-        if table.count() > 0 && !OF_ONE_CELL.contains(&table.number()) {
+        if table.count() > 0 && !OF_ONE_CLUSTER.contains(&table.number()) {
             hasher.update(&[table.number()]);
             for lane in table.digest() {
                 hasher.update(&lane.to_be_bytes());

@@ -10,12 +10,10 @@ use nube_types::limits::IMAGE_SHARES_MAX;
 use nube_types::{ImageId, Name, ProjectId};
 
 use super::{Image, versions};
-use crate::command::Own;
 use crate::event::Note;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
-use crate::project;
 use crate::state::State;
+use crate::{project, resource};
 
 /// A project that an image is shared with.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -86,7 +84,6 @@ pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> 
     meant.collect()
 }
 
-/// See [`crate::Command::OfferImage`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct OfferImage {
     /// Owner of the image; to other projects it is absent.
@@ -106,42 +103,40 @@ pub struct OfferImage {
     pub all_versions: bool,
 }
 
-impl Own for OfferImage {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        let named = noun::owned::<Image>(state, self.project, &self.image)?;
-        let mut images: Vec<Image> = match self.all_versions {
-            true => versions(state, self.project, &named.spec.name)
-                .cloned()
-                .collect(),
-            false => vec![named.clone()],
-        };
-        match self.offered {
-            true => images
-                .iter_mut()
-                .try_for_each(|image| self.offer(state, image))?,
-            false => self.end(&mut images)?,
-        }
-        for mut image in images {
-            image.revision = state.index;
-            state.images.put(image);
-        }
-        Ok(Outcome::Image(self.image))
+pub(crate) fn offer(state: &mut State, command: &OfferImage) -> Result<Outcome, Refusal> {
+    let named = resource::owned::<Image>(state, command.project, &command.image)?;
+    let mut images: Vec<Image> = match command.all_versions {
+        true => versions(state, command.project, &named.spec.name)
+            .cloned()
+            .collect(),
+        false => vec![named.clone()],
+    };
+    match command.offered {
+        true => images
+            .iter_mut()
+            .try_for_each(|image| command.offer(state, image))?,
+        false => command.end(&mut images)?,
     }
+    for mut image in images {
+        image.revision = state.index;
+        state.images.put(image);
+    }
+    Ok(Outcome::Image(command.image))
+}
 
-    fn note(&self, state: &State) -> Note {
-        let action = match (&self.with, self.offered) {
-            (None, true) => "image.publish",
-            (None, false) => "image.unpublish",
-            (Some(_), true) => "image.share",
-            (Some(_), false) => "image.unshare",
-        };
-        let image = state.images.get(&self.image);
-        let name = image.map_or_else(String::new, |image| image.name().to_string());
-        let with = self.with.as_ref().map(|name| format!("with {name}"));
-        Note::new(action, Kind::Image, self.image, name)
-            .of(self.project)
-            .saying(with.unwrap_or_default())
-    }
+pub(crate) fn note(state: &State, command: &OfferImage) -> Note {
+    let action = match (&command.with, command.offered) {
+        (None, true) => "image.publish",
+        (None, false) => "image.unpublish",
+        (Some(_), true) => "image.share",
+        (Some(_), false) => "image.unshare",
+    };
+    let image = state.images.get(&command.image);
+    let name = image.map_or_else(String::new, |image| image.name().to_string());
+    let with = command.with.as_ref().map(|name| format!("with {name}"));
+    Note::new(action, Kind::Image, command.image, name)
+        .of(command.project)
+        .saying(with.unwrap_or_default())
 }
 
 impl OfferImage {
@@ -162,7 +157,7 @@ impl OfferImage {
         }
         image.shares.retain(|share| share.name != *with);
         let what = "projects that an image is shared with";
-        noun::check_room(what, image.shares.len(), IMAGE_SHARES_MAX)?;
+        resource::check_room(what, image.shares.len(), IMAGE_SHARES_MAX)?;
         image.shares.push(Share {
             name: with.clone(),
             project,

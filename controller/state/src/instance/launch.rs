@@ -12,12 +12,10 @@ use crate::image::{self, Image};
 use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState, resize};
 use crate::instance_type::{self, InstanceType};
 use crate::isolation::Isolation;
-use crate::network;
 use crate::node::NodeUse;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{eviction, placement, project, security_group, traffic};
+use crate::{eviction, network, placement, project, resource, security_group, traffic};
 
 /// Refuses what the launch would be refused for, and changes nothing.
 pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
@@ -142,7 +140,7 @@ fn check_keys(state: &State, command: &LaunchInstances) -> Result<Vec<String>, R
             .get(id)
             .filter(|key| key.project == command.project)
             .map(|key| key.public_key.clone())
-            .ok_or_else(|| noun::absent::<crate::SshKey>(id))
+            .ok_or_else(|| resource::absent::<crate::SshKey>(id))
     };
     command.ssh_keys.iter().map(line).collect()
 }

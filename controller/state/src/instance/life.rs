@@ -5,6 +5,7 @@ use nube_types::limits::{DELETED_KEPT_MS, STARTING_DEADLINE_MS, STOPPING_DEADLIN
 use nube_types::{InstanceId, NodeId};
 
 use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
+use crate::reason::Reason;
 use crate::state::State;
 
 /// Bounds the work of one tick; the next tick goes on.
@@ -87,11 +88,8 @@ fn enforce_deadlines(state: &mut State) {
                 DesiredState::Stopped => "stop --force",
                 DesiredState::Running | DesiredState::Deleted => "start",
             };
-            instance.reason = format!(
-                "its host did not finish `{}` in time; try `cloudctl {verb} {}` or delete it",
-                instance.state.word(),
-                instance.name
-            );
+            let (state, retry) = (instance.state.word(), &format!("{verb} {}", instance.name));
+            instance.reason = Reason::TimedOut { state, retry }.to_string();
             instance.state = InstanceState::Failed;
         }
         instance::store(state, instance);

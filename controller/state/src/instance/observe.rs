@@ -13,10 +13,9 @@ use crate::command::{Observed, ReportInstances};
 use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState, resize};
 use crate::node::{bounded, bounded_unknown};
 use crate::outcome::{Kind, Outcome, Refusal};
+use crate::reason::Reason;
 use crate::state::State;
 use crate::{eviction, usage};
-
-const PAUSED: &str = "paused because its host's disk is full; it resumes when there is space";
 
 pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Outcome, Refusal> {
     let reference = || command.node.to_string();
@@ -145,7 +144,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             usage::close(state, instance.id, state.time, EndReason::Failed);
             instance.state = InstanceState::Running;
             instance.stage = InstanceStage::Paused;
-            instance.reason = PAUSED.to_owned();
+            instance.reason = Reason::HostDiskFull.to_string();
         }
         InstanceState::Running if current || is_up(state, instance) => {
             instance.state = InstanceState::Running;
@@ -174,7 +173,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             instance.applied_generation = instance.generation;
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
-            instance.reason = "the guest switched itself off".to_owned();
+            instance.reason = Reason::PoweredOff.to_string();
         }
         // A start that failed fulfilled nothing, so its report need not be
         // current. Only a wish that waits for its first sign is not answered by
@@ -232,11 +231,8 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
         ) {
             instance.disk = resize::disk_of(own, image);
         }
-        instance.reason = format!(
-            "its host lost it, disk and all; `cloudctl start {}` makes it anew from its image, \
-             or delete it",
-            instance.name
-        );
+        let name = instance.name.as_str();
+        instance.reason = Reason::DiskLost { name }.to_string();
         instance::store(state, instance);
     }
 }

@@ -6,17 +6,14 @@ use minicbor::{Decode, Encode};
 use nube_billing::{EndReason, Subject};
 use nube_types::{InstanceId, Mib, ProjectId};
 
-use crate::command::Own;
 use crate::event::Note;
 use crate::image::Image;
 use crate::instance::{self, DesiredState, Instance, InstanceState};
 use crate::instance_type::{self, InstanceType};
 use crate::outcome::{Kind, Outcome, Refusal};
-use crate::project;
 use crate::state::State;
-use crate::{trust, usage};
+use crate::{project, trust, usage};
 
-/// See [`crate::Command::ResizeInstance`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ResizeInstance {
     /// Owner; another project's instance is absent.
@@ -99,20 +96,19 @@ pub(crate) fn meter_disk(state: &mut State, instance: &Instance) {
     usage::close(state, Subject::Disk(instance.id), at, why);
 }
 
-impl Own for ResizeInstance {
-    fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
-        resize(state, self)
-    }
-
-    fn note(&self, state: &State) -> Note {
-        let disk = self.disk.map(|disk| format!("{disk} of disk"));
-        let sizes: Vec<_> = self.instance_type.clone().into_iter().chain(disk).collect();
-        Note::of_instance("instance.resize", state, self.project, self.instance)
-            .saying(sizes.join(", "))
-    }
+pub(crate) fn note(state: &State, command: &ResizeInstance) -> Note {
+    let disk = command.disk.map(|disk| format!("{disk} of disk"));
+    let sizes: Vec<_> = command
+        .instance_type
+        .clone()
+        .into_iter()
+        .chain(disk)
+        .collect();
+    Note::of_instance("instance.resize", state, command.project, command.instance)
+        .saying(sizes.join(", "))
 }
 
-fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outcome, Refusal> {
+pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outcome, Refusal> {
     let before = instance::living(state, command.project, command.instance)?.clone();
     let mut after = before.clone();
     if let Some(disk) = command.disk {

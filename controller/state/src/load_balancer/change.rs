@@ -12,11 +12,10 @@ use crate::address::{self, Address};
 use crate::command::{CreateLoadBalancer, SetTargetDraining};
 use crate::instance::Instance;
 use crate::network::{self, Holder};
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
-use crate::project;
 use crate::security_group::Protocol;
 use crate::state::State;
+use crate::{project, resource};
 
 const INTERVAL_MS: std::ops::RangeInclusive<u32> = 1_000..=300_000;
 const THRESHOLD: std::ops::RangeInclusive<u8> = 1..=10;
@@ -78,7 +77,7 @@ fn check_elastic(state: &State, command: &CreateLoadBalancer) -> Result<Option<A
     let Some(id) = command.elastic_address else {
         return Ok(None);
     };
-    let address = noun::owned::<Address>(state, command.project, &id)?.clone();
+    let address = resource::owned::<Address>(state, command.project, &id)?.clone();
     address::must_be_free(state, &address)?;
     let network = network::find(state, command.project, command.network)?;
     if network.isolated {
@@ -92,9 +91,9 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
     project::find(state, command.project)?;
     network::find(state, command.project, command.network)?;
     check_values(command)?;
-    noun::check_name(of_project(state, command.project), &command.name)?;
-    noun::check_id::<crate::LoadBalancer>(state, &command.id)?;
-    noun::check_room(
+    resource::check_name(of_project(state, command.project), &command.name)?;
+    resource::check_id::<crate::LoadBalancer>(state, &command.id)?;
+    resource::check_room(
         "load balancers",
         of_project(state, command.project).count(),
         LOAD_BALANCERS_PER_PROJECT_MAX,
@@ -130,8 +129,8 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
 
 pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Outcome, Refusal> {
     let mut balancer =
-        noun::owned::<LoadBalancer>(state, command.project, &command.load_balancer)?.clone();
-    let instance = noun::owned::<Instance>(state, command.project, &command.instance)?;
+        resource::owned::<LoadBalancer>(state, command.project, &command.load_balancer)?.clone();
+    let instance = resource::owned::<Instance>(state, command.project, &command.instance)?;
     if !is_target(&balancer, instance) {
         let (instance, balancer) = (&instance.name, &balancer.name);
         let rule = format!("`{instance}` is no target of `{balancer}`");
@@ -158,7 +157,7 @@ pub(crate) fn delete(
     project: ProjectId,
     id: LoadBalancerId,
 ) -> Result<Outcome, Refusal> {
-    let balancer = noun::owned::<LoadBalancer>(state, project, &id)?.clone();
+    let balancer = resource::owned::<LoadBalancer>(state, project, &id)?.clone();
     address::forget_balancer(state, id);
     super::forget_verdicts(state, id);
     let place = (balancer.network, balancer.address);

@@ -7,17 +7,16 @@ use nube_types::{InstanceId, LoadBalancerId, NetworkId};
 
 use super::{TargetHealth, is_target};
 use crate::command::{ReportTargetHealth, TargetVerdict};
-use crate::network;
 use crate::node::bounded;
-use crate::noun;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
+use crate::{network, resource};
 
 type Key = (LoadBalancerId, InstanceId);
 
 pub(crate) fn report(state: &mut State, command: &ReportTargetHealth) -> Result<Outcome, Refusal> {
     if state.nodes.get(&command.node).is_none() {
-        return Err(noun::absent::<crate::Node>(&command.node));
+        return Err(resource::absent::<crate::Node>(&command.node));
     }
     let mut listed: BTreeSet<Key> = BTreeSet::new();
     for verdict in &command.targets {

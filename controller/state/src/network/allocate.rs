@@ -8,8 +8,8 @@ use nube_types::net::Ipv4Prefix;
 use nube_types::{NetworkId, SubnetId, TimestampMs};
 
 use super::{Network, ReleasedAddress};
-use crate::noun;
 use crate::outcome::Refusal;
+use crate::resource;
 use crate::state::State;
 use crate::subnet::{self, Subnet};
 use crate::table::Record;
@@ -120,7 +120,9 @@ fn pools(state: &State, network: &Network, asked: Option<SubnetId>) -> Result<Ve
         return Ok(vec![first]);
     }
     let found = further.into_iter().find(|pool| pool.subnet == Some(asked));
-    Ok(vec![found.ok_or_else(|| noun::absent::<Subnet>(&asked))?])
+    Ok(vec![
+        found.ok_or_else(|| resource::absent::<Subnet>(&asked))?,
+    ])
 }
 
 /// Offsets of free addresses. As many steps as addresses are taken, at most.

@@ -10,12 +10,9 @@ use nube_types::{InstanceId, ProjectId, SecurityGroupId, SecurityRuleId};
 
 use super::{Peer, Protocol, SecurityGroup, SecurityRule, all_out, default_id, find};
 use crate::command::{AddSecurityRule, CreateSecurityGroup};
-use crate::instance;
-use crate::network;
-use crate::noun;
 use crate::outcome::{Kind, Outcome, Refusal};
-use crate::project;
 use crate::state::State;
+use crate::{instance, network, project, resource};
 
 fn invalid(field: &str, rule: impl Into<String>) -> Refusal {
     Refusal::Invalid {
@@ -29,7 +26,7 @@ fn find_or_refuse(
     project: ProjectId,
     id: SecurityGroupId,
 ) -> Result<SecurityGroup, Refusal> {
-    find(state, project, id).ok_or_else(|| noun::absent::<SecurityGroup>(&id))
+    find(state, project, id).ok_or_else(|| resource::absent::<SecurityGroup>(&id))
 }
 
 /// What a port shall carry, as its record says it: in order, each once, and
@@ -79,7 +76,7 @@ pub(crate) fn forget_default(state: &mut State, project: ProjectId) {
 pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     let groups = super::of_project(state, command.project);
-    noun::check_name(groups.iter(), &command.name)?;
+    resource::check_name(groups.iter(), &command.name)?;
     // The digits of a project are its default group's.
     let taken = state.security_groups.get(&command.id).is_some()
         || state.projects.get(&ProjectId(command.id.0)).is_some();
@@ -88,7 +85,7 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
     }
     // Beside the default one.
     let own = groups.len().saturating_sub(1);
-    noun::check_room("security groups", own, SECURITY_GROUPS_PER_PROJECT_MAX)?;
+    resource::check_room("security groups", own, SECURITY_GROUPS_PER_PROJECT_MAX)?;
     let group = SecurityGroup {
         id: command.id,
         project: command.project,
@@ -139,7 +136,7 @@ pub(crate) fn add_rule(state: &mut State, command: &AddSecurityRule) -> Result<O
     if group.rules.iter().any(|known| known.id == rule.id) {
         return Err(Refusal::IdTaken(rule.id.to_string()));
     }
-    noun::check_room(
+    resource::check_room(
         "rules of a security group",
         group.rules.len(),
         RULES_PER_SECURITY_GROUP_MAX,
@@ -172,10 +169,10 @@ pub(crate) fn set_of_instance(
     state: &mut State,
     project: ProjectId,
     id: InstanceId,
-    asked: &[SecurityGroupId],
+    asked: Vec<SecurityGroupId>,
 ) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, project, id)?.clone();
-    instance.security_groups = chosen(state, project, asked)?;
+    instance.security_groups = chosen(state, project, &asked)?;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))
 }

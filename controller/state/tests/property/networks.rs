@@ -10,18 +10,17 @@ use nube_types::net::Ipv4Prefix;
 use nube_types::{AddressId, InstanceId, NetworkId, NodeId, SecurityGroupId, SubnetId};
 use proptest::prelude::*;
 
-use crate::fixture::networks as net;
-use crate::fixture::{self, Cell, NETWORK, PROJECT};
+use crate::fixture::{self, NETWORK, PROJECT, TestCluster, networks as net};
 use crate::{instance, node};
 
 /// Something of everything, so that most commands find what they are about.
-pub fn furnish(cell: &mut Cell) {
-    cell.done(net::network(20, "lab", net::range("10.9.0.0/28")));
-    cell.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
-    cell.done(net::group(40, "web"));
-    cell.done(Command::AddAddressPool(net::range("198.18.7.0/30")));
-    cell.done(net::address(50, "a0"));
-    cell.done(Command::CreateLoadBalancer(net::balancer(60, "front")));
+pub fn furnish(cluster: &mut TestCluster) {
+    cluster.done(net::network(20, "lab", net::range("10.9.0.0/28")));
+    cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
+    cluster.done(net::group(40, "web"));
+    cluster.done(Command::AddAddressPool(net::range("198.18.7.0/30")));
+    cluster.done(net::address(50, "a0"));
+    cluster.done(Command::CreateLoadBalancer(net::balancer(60, "front")));
     for (id, node, network) in [(1, 1, NETWORK), (2, 2, NETWORK), (3, 1, NetworkId(20))] {
         let new = fixture::new_instance(InstanceId(id), &format!("web-{id}"), NodeId(node));
         let mut launch = fixture::launch(vec![new]);
@@ -29,7 +28,7 @@ pub fn furnish(cell: &mut Cell) {
         if id == 2 {
             launch.on_host_failure = HostFailurePolicy::Replace;
         }
-        cell.done(Command::LaunchInstances(launch));
+        cluster.done(Command::LaunchInstances(launch));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts the output of the scheduler's own measurement, which involves neither
 //! network nor disk, into the form of the other figures.
 
-use super::report::{Aim, Figure, Spread};
+use super::report::{Aim, Measurement, Spread};
 use serde::Deserialize;
 
 const RATE_MIN: f64 = 500_000.0;
@@ -33,7 +33,7 @@ struct Density {
 }
 
 impl Answer {
-    pub fn figures(&self) -> Vec<Figure> {
+    pub fn measurements(&self) -> Vec<Measurement> {
         let rates = self.rates.iter().flat_map(|rate| {
             let name = |what: &str| {
                 format!(
@@ -42,25 +42,25 @@ impl Answer {
                 )
             };
             [
-                figure(name("filling"), "1/s", rate.fill_per_s, Some(RATE_MIN)),
-                figure(name("churn"), "1/s", rate.churn_per_s, Some(RATE_MIN)),
-                figure(name("by scan"), "1/s", rate.scan_per_s, None),
+                measurement(name("filling"), "1/s", rate.fill_per_s, Some(RATE_MIN)),
+                measurement(name("churn"), "1/s", rate.churn_per_s, Some(RATE_MIN)),
+                measurement(name("by scan"), "1/s", rate.scan_per_s, None),
             ]
         });
         let densities = self.densities.iter().flat_map(|density| {
             let name = |what: &str| format!("packing density, {}, {what}", density.mix);
             let [fill, churn] = DENSITY_MIN;
             [
-                figure(name("filled"), "", density.fill, Some(fill)),
-                figure(name("after churn"), "", density.churn, Some(churn)),
+                measurement(name("filled"), "", density.fill, Some(fill)),
+                measurement(name("after churn"), "", density.churn, Some(churn)),
             ]
         });
         rates.chain(densities).collect()
     }
 }
 
-fn figure(name: String, unit: &str, value: f64, at_least: Option<f64>) -> Figure {
-    Figure {
+fn measurement(name: String, unit: &str, value: f64, at_least: Option<f64>) -> Measurement {
+    Measurement {
         name,
         unit: unit.to_owned(),
         ours: Spread {
@@ -82,15 +82,18 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_schedulers_answer_becomes_figures() {
+    fn the_schedulers_answer_becomes_measurements() {
         let text = r#"{"rates":[{"nodes":100,"strategy":"pack","fill_per_s":600000,
             "churn_per_s":400000,"scan_per_s":9}],
             "densities":[{"mix":"small","fill":0.999,"churn":0.5,"fill_hosts":1.0}]}"#;
         let answer: Answer = serde_json::from_str(text).expect("its JSON");
-        let figures = answer.figures();
-        let met: Vec<_> = figures.iter().map(|figure| figure.met).collect();
+        let measurements = answer.measurements();
+        let met: Vec<_> = measurements
+            .iter()
+            .map(|measurement| measurement.met)
+            .collect();
         let expected = [Some(true), Some(false), None, Some(true), Some(false)];
         assert_eq!(met, expected);
-        assert_eq!(figures[0].name, "placements, 100 nodes, pack, filling");
+        assert_eq!(measurements[0].name, "placements, 100 nodes, pack, filling");
     }
 }

@@ -27,7 +27,7 @@ pub struct Part {
     /// anything durable can be.
     pub floor_before: Spread,
     pub floor_after: Spread,
-    pub figures: Vec<Figure>,
+    pub measurements: Vec<Measurement>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub enum Aim {
 
 /// One line of the table, in the form in which the measuring programs write it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Figure {
+pub struct Measurement {
     pub name: String,
     pub unit: String,
     pub ours: Spread,
@@ -92,8 +92,8 @@ impl Report {
             machine.kernel,
             if self.quick { "; quick" } else { "" }
         );
-        let figures = self.parts.iter().flat_map(|part| &part.figures);
-        text += &grid(&figures.map(cells).collect::<Vec<_>>());
+        let measurements = self.parts.iter().flat_map(|part| &part.measurements);
+        text += &grid(&measurements.map(cells).collect::<Vec<_>>());
         text += "\n";
         for part in &self.parts {
             let [before, after] = [part.load_before[0], part.load_after[0]];
@@ -107,22 +107,22 @@ impl Report {
                 spread(first),
                 spread(last)
             );
-            for figure in part.figures.iter().filter(|f| !f.note.is_empty()) {
-                let _ = writeln!(text, "  - {}: {}", figure.name, figure.note);
+            for measurement in part.measurements.iter().filter(|f| !f.note.is_empty()) {
+                let _ = writeln!(text, "  - {}: {}", measurement.name, measurement.note);
             }
         }
         text
     }
 }
 
-fn cells(figure: &Figure) -> [String; 6] {
-    let peer = figure.peer.as_ref();
-    let aim = figure.aim.map_or(String::new(), |aim| {
+fn cells(measurement: &Measurement) -> [String; 6] {
+    let peer = measurement.peer.as_ref();
+    let aim = measurement.aim.map_or(String::new(), |aim| {
         let (sign, value) = match aim {
             Aim::AtMost(value) => ("≤", value),
             Aim::AtLeast(value) => ("≥", value),
         };
-        let verdict = if figure.met == Some(true) {
+        let verdict = if measurement.met == Some(true) {
             "met"
         } else {
             "missed"
@@ -130,11 +130,11 @@ fn cells(figure: &Figure) -> [String; 6] {
         format!("{sign} {}: {verdict}", number(value))
     });
     [
-        figure.name.clone(),
-        format!("{} {}", spread(&figure.ours), figure.unit),
+        measurement.name.clone(),
+        format!("{} {}", spread(&measurement.ours), measurement.unit),
         peer.map_or(String::new(), |peer| peer.name.clone()),
         peer.map_or(String::new(), |peer| spread(&peer.spread)),
-        figure.ratio.as_ref().map_or(String::new(), spread),
+        measurement.ratio.as_ref().map_or(String::new(), spread),
         aim,
     ]
 }

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// A network for one container at a time, and its address there (for benchmarks, RFC 2544;
 /// clouds on one machine take theirs from the other half of that range).
 const NETWORK: &str = "nube-bench";
-const DOOR: SocketAddr = SocketAddr::new(
+const ENDPOINT: SocketAddr = SocketAddr::new(
     std::net::IpAddr::V4(std::net::Ipv4Addr::new(198, 19, 0, 2)),
     22,
 );
@@ -38,9 +38,9 @@ pub struct Hand {
 
 impl Hand {
     /// As the container of this keeper, which may end afterwards.
-    pub fn like(keeper: u32, home: &Path) -> anyhow::Result<Self> {
+    pub fn like(shim: u32, home: &Path) -> anyhow::Result<Self> {
         fs::create_dir(home)?;
-        let bundle = PathBuf::from(format!("/proc/{keeper}/root/tmp"));
+        let bundle = PathBuf::from(format!("/proc/{shim}/root/tmp"));
         let mut config: Value = serde_json::from_slice(&fs::read(bundle.join("config.json"))?)?;
         for name in files_of_its_own(&config)? {
             let mut copy = Command::new("cp");
@@ -80,7 +80,7 @@ impl Hand {
         let network = json!({ "type": "network", "path": path });
         let begun = Instant::now();
         self.start(name, &network)?;
-        while !banner(DOOR).is_ok_and(|banner| banner.starts_with(b"SSH-2.0-")) {
+        while !banner(ENDPOINT).is_ok_and(|banner| banner.starts_with(b"SSH-2.0-")) {
             anyhow::ensure!(begun.elapsed() < LIMIT, "no banner by hand");
             std::thread::sleep(PAUSE);
         }

@@ -115,9 +115,9 @@ fn a_hostile_network_costs_neither_memory_nor_leadership() -> anyhow::Result<()>
     let port = cloud.base_port() + leader - 1;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut watchdog = Watchdog::new(&cloud, &quiet)?;
-    let (cell, handle) = (cloud.dir(), runtime.handle());
-    let nobody = wire::tls(&cell, false)?;
-    let operator = wire::tls(&cell, true)?;
+    let (cluster, handle) = (cloud.dir(), runtime.handle());
+    let nobody = wire::tls(&cluster, false)?;
+    let operator = wire::tls(&cluster, true)?;
 
     let loris = handle.spawn(slow_loris(port, nobody.clone()));
     watchdog.works("slow loris")?;

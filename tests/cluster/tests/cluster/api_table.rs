@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw::{self, call};
 use nube_harness::{Cloud, Process, Size};
 use prost_reflect::prost::Message;
@@ -95,7 +95,7 @@ fn short(method: &MethodDescriptor) -> String {
 struct World {
     cloud: Cloud,
     agent: Process,
-    doors: Vec<(&'static str, Door)>,
+    apis: Vec<(&'static str, Api)>,
     /// Ids in the project `other`, by the field that may name them.
     foreign: BTreeMap<&'static str, String>,
 }
@@ -108,7 +108,7 @@ impl World {
         })?;
         cloud.ctl(&["project", "create", "other"])?;
         let foreign = Self::populate_other(&cloud)?;
-        let doors = Self::doors(&cloud)?;
+        let apis = Self::apis(&cloud)?;
         // A silent host proves nothing: from here on only calls change anything.
         let agent = cloud.process("node-1")?;
         agent.pause()?;
@@ -124,7 +124,7 @@ impl World {
         Ok(Self {
             agent,
             cloud,
-            doors,
+            apis,
             foreign,
         })
     }
@@ -151,9 +151,9 @@ impl World {
         ]))
     }
 
-    fn doors(cloud: &Cloud) -> anyhow::Result<Vec<(&'static str, Door)>> {
-        let stranger = Door::stranger(cloud)?;
-        let token = |name: &str, project: Option<&str>, role: &str| -> anyhow::Result<Door> {
+    fn apis(cloud: &Cloud) -> anyhow::Result<Vec<(&'static str, Api)>> {
+        let outsider = Api::outsider(cloud)?;
+        let token = |name: &str, project: Option<&str>, role: &str| -> anyhow::Result<Api> {
             cloud.ctl(&["principal", "create", name])?;
             let mut give = vec!["principal", "role", name, role];
             let mut make = vec!["access-key", "create", "--principal", name, "--role", role];
@@ -166,23 +166,23 @@ impl World {
             cloud.ctl(&give)?;
             let made = cloud.json(&make)?;
             let token = made["token"].as_str().context("a token")?;
-            Ok(Door::stranger(cloud)?.with_token(token))
+            Ok(Api::outsider(cloud)?.with_token(token))
         };
         let dir = cloud.dir();
         let (wrong_ca, expired) = forged(&dir)?;
         Ok(vec![
-            ("nobody", stranger.clone()),
+            ("nobody", outsider.clone()),
             (
                 "wrong CA",
-                stranger.clone().with_certificate(wrong_ca.0, wrong_ca.1),
+                outsider.clone().with_certificate(wrong_ca.0, wrong_ca.1),
             ),
             (
                 "expired certificate",
-                stranger.clone().with_certificate(expired.0, expired.1),
+                outsider.clone().with_certificate(expired.0, expired.1),
             ),
             (
                 "unknown key",
-                stranger
+                outsider
                     .clone()
                     .with_token("nube1.ak-0000000000000001.c2VjcmV0"),
             ),
@@ -190,20 +190,20 @@ impl World {
             ("member", token("me", Some("default"), "member")?),
             ("project admin", token("pa", Some("default"), "admin")?),
             ("operator", token("op", None, "operator")?),
-            ("cell admin", Door::operator(cloud)?),
+            ("cell admin", Api::operator(cloud)?),
             (
                 "agent",
-                stranger.clone().with_files(&dir.join("node-1/tls"))?,
+                outsider.clone().with_files(&dir.join("node-1/tls"))?,
             ),
             (
                 "controller",
-                stranger.with_files(&dir.join("controller-1/tls"))?,
+                outsider.with_files(&dir.join("controller-1/tls"))?,
             ),
         ])
     }
 
-    fn door(&self, class: &str) -> &Door {
-        let found = self.doors.iter().find(|(name, _)| *name == class);
+    fn api(&self, class: &str) -> &Api {
+        let found = self.apis.iter().find(|(name, _)| *name == class);
         &found.expect("a class of this test").1
     }
 }
@@ -264,7 +264,7 @@ fn every_method_refuses_every_wrong_identity_and_every_bad_value() -> anyhow::Re
     // With a choice of providers rustls panics instead of guessing.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let world = World::new()?;
-    let pool = raw::contract();
+    let pool = raw::api();
     let methods = raw::methods(&pool);
     let identities = runtime().block_on(identity_table(&world, &methods))?;
     let values = runtime().block_on(value_table(&world, &methods))?;
@@ -287,19 +287,19 @@ async fn identity_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::
     let mut rows = 0;
     let mut wrong = Vec::new();
     for (class, letters) in CLASSES {
-        let door = world.door(class);
-        let channel = door.connect(0).await;
+        let api = world.api(class);
+        let channel = api.connect(0).await;
         for method in methods {
             let name = short(method);
             let who = allowed.get(&name);
             let who = who.with_context(|| format!("{name} has no row in ALLOWED"))?;
             let may = who.chars().any(|letter| letters.contains(letter));
             let answer = match &channel {
-                Ok(channel) => call(channel, door, &raw::path(method), Bytes::new()).await,
+                Ok(channel) => call(channel, api, &raw::path(method), Bytes::new()).await,
                 Err(error) => Err(Status::new(Code::Unknown, format!("{error:#}"))),
             };
             rows += 1;
-            if let Some(problem) = judge_identity(may, &answer, class) {
+            if let Some(problem) = check_identity(may, &answer, class) {
                 wrong.push(format!("{class} calls {name}: {problem}"));
             }
         }
@@ -312,7 +312,7 @@ async fn identity_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::
     Ok(rows)
 }
 
-fn judge_identity(
+fn check_identity(
     may: bool,
     answer: &Result<Option<Bytes>, Status>,
     class: &str,
@@ -457,8 +457,8 @@ fn build(method: &MethodDescriptor) -> anyhow::Result<DynamicMessage> {
 }
 
 async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Result<usize> {
-    let door = world.door("cell admin");
-    let channel = door.connect(0).await?;
+    let api = world.api("cell admin");
+    let channel = api.connect(0).await?;
     let before = world.cloud.state_hash()?;
     let (mut rows, mut wrong) = (0, Vec::new());
     for method in methods {
@@ -483,9 +483,9 @@ async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Res
                     value
                 };
                 message.set_field(&field, value);
-                let answer = send(&channel, door, method, &message).await;
+                let answer = send(&channel, api, method, &message).await;
                 rows += 1;
-                if let Some(problem) = judge_value(&answer) {
+                if let Some(problem) = check_value(&answer) {
                     let name = short(method);
                     wrong.push(format!("{name} with {what} in {}: {problem}", field.name()));
                 }
@@ -502,16 +502,16 @@ async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Res
 
 async fn send(
     channel: &Channel,
-    door: &Door,
+    api: &Api,
     method: &MethodDescriptor,
     message: &DynamicMessage,
 ) -> Result<Option<Bytes>, Status> {
     let bytes = Bytes::from(message.encode_to_vec());
-    call(channel, door, &raw::path(method), bytes).await
+    call(channel, api, &raw::path(method), bytes).await
 }
 
 /// A bad value is refused by a word of ours, never by an accident.
-fn judge_value(answer: &Result<Option<Bytes>, Status>) -> Option<String> {
+fn check_value(answer: &Result<Option<Bytes>, Status>) -> Option<String> {
     let status = match answer {
         Ok(_) => return Some("accepted".to_owned()),
         Err(status) => status,
@@ -535,8 +535,8 @@ fn judge_value(answer: &Result<Option<Bytes>, Status>) -> Option<String> {
 
 /// Ids of another project answer exactly as ids that never were.
 async fn foreign_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Result<usize> {
-    let door = world.door("project admin");
-    let channel = door.connect(0).await?;
+    let api = world.api("project admin");
+    let channel = api.connect(0).await?;
     let before = world.cloud.state_hash()?;
     let (mut rows, mut wrong) = (0, Vec::new());
     for method in methods
@@ -556,7 +556,7 @@ async fn foreign_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::R
             for id in [foreign, &never] {
                 let mut message = build(method)?;
                 message.set_field(&field, Value::String(id.clone()));
-                let answer = send(&channel, door, method, &message).await;
+                let answer = send(&channel, api, method, &message).await;
                 let seen = match answer {
                     Ok(bytes) => format!("answered {:?}", bytes.map(|b| b.len())),
                     Err(status) => {
@@ -596,7 +596,7 @@ async fn foreign_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::R
 
 #[test]
 fn the_table_names_every_method_once() {
-    let pool = raw::contract();
+    let pool = raw::api();
     let names: Vec<String> = raw::methods(&pool).iter().map(short).collect();
     let rows = allowed();
     let missing: Vec<_> = names

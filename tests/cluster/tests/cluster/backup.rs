@@ -65,7 +65,7 @@ fn call_as(
 }
 
 #[test]
-fn a_backup_under_load_comes_back_as_another_cell() -> anyhow::Result<()> {
+fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
     let size = Size {
         controllers: 3,
         nodes: 1,
@@ -136,7 +136,7 @@ fn a_backup_under_load_comes_back_as_another_cell() -> anyhow::Result<()> {
     }
     new.verify_bill()?;
     keys_sleep(&new, &keys)?;
-    strangers(&old, &new)
+    outsiders(&old, &new)
 }
 
 /// Asks with an access key of either cell; the answer says who it is.
@@ -182,7 +182,7 @@ fn keys_sleep(new: &Cloud, keys: &[(String, PathBuf); 2]) -> anyhow::Result<()> 
 }
 
 /// Nobody of one cell is heard by the other, whatever CA the caller believes.
-fn strangers(old: &Cloud, new: &Cloud) -> anyhow::Result<()> {
+fn outsiders(old: &Cloud, new: &Cloud) -> anyhow::Result<()> {
     // The way of asking works: the cell's own operator is let in, its own agent
     // and controller get past TLS and are told that this is not for them.
     call_as(new, new, new, "pki/operator")?.ok()?;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Size, micro_image};
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
@@ -93,7 +93,7 @@ fn held(thing: impl Any + Send) -> Taken {
 }
 
 /// A project, one who is a member of it, and his key.
-fn tenant(cloud: &Cloud, name: &str) -> anyhow::Result<Door> {
+fn tenant(cloud: &Cloud, name: &str) -> anyhow::Result<Api> {
     let place = ["--project", name];
     let image = micro_image()?;
     cloud.ctl(&["project", "create", name])?;
@@ -105,11 +105,11 @@ fn tenant(cloud: &Cloud, name: &str) -> anyhow::Result<Door> {
     let create = ["access-key", "create", "--role", "member", "--principal"];
     let key = cloud.json(&[&create[..], &[name], &place].concat())?;
     let token = key["token"].as_str().context("a token")?;
-    Ok(Door::stranger(cloud)?.with_token(token))
+    Ok(Api::outsider(cloud)?.with_token(token))
 }
 
 /// One try of the greedy one.
-async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyhow::Result<Taken> {
+async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow::Result<Taken> {
     let image_file = |size_bytes| {
         let sha256 = format!("{number:064x}");
         let blob = v1::Blob { sha256, size_bytes };
@@ -121,20 +121,20 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
     Ok(match pool.what {
         "connections" => {
             // The first request proves who he is.
-            let own = door.connect(0).await?;
-            let request = door.request(v1::WhoAmIRequest {})?;
+            let own = api.connect(0).await?;
+            let request = api.request(v1::WhoAmIRequest {})?;
             let mut client = AccessKeyServiceClient::new(own.clone());
             client.who_am_i(request).await.and_then(|_| held(own))
         }
         "watch streams" => {
-            let request = door.request(v1::WatchRequest::default())?;
+            let request = api.request(v1::WatchRequest::default())?;
             let watch = WatchServiceClient::new(channel).watch(request).await;
             watch.and_then(|watch| held(watch.into_inner()))
         }
         "uploads" => {
             // Announced, and never sent.
             let parts = image_file(1 << 20).chain(futures::stream::pending());
-            let request = door.request(parts)?;
+            let request = api.request(parts)?;
             let upload = async move { ImageServiceClient::new(channel).upload_blob(request).await };
             let mut upload = tokio::spawn(upload);
             match tokio::time::timeout(Duration::from_secs(2), &mut upload).await {
@@ -144,7 +144,7 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
         }
         "image bytes" => {
             // The room stays reserved when the bytes do not come.
-            let request = door.request(image_file(1 << 30))?;
+            let request = api.request(image_file(1 << 30))?;
             let upload = ImageServiceClient::new(channel).upload_blob(request).await;
             match upload {
                 Err(status) if status.code() == Code::ResourceExhausted => Err(status),
@@ -163,7 +163,7 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
                 message: Some(v1::tunnel_request::Message::Open(open)),
             };
             let parts = futures::stream::iter([open]).chain(futures::stream::pending());
-            let request = door.request(parts)?;
+            let request = api.request(parts)?;
             let tunnel = async move {
                 InstanceServiceClient::new(channel)
                     .open_tunnel(request)
@@ -176,12 +176,12 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
             }
         }
         REQUESTS => {
-            let request = door.request(v1::WhoAmIRequest {})?;
+            let request = api.request(v1::WhoAmIRequest {})?;
             let mut client = AccessKeyServiceClient::new(channel);
             client.who_am_i(request).await.and_then(held)
         }
         "proofs of the bill" => {
-            let request = door.request(v1::VerifyBillRequest {})?;
+            let request = api.request(v1::VerifyBillRequest {})?;
             let mut client = BillingServiceClient::new(channel);
             client.verify_bill(request).await.and_then(held)
         }
@@ -191,7 +191,7 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
                 network: "default".to_owned(),
                 attached: number.is_multiple_of(2),
             };
-            let request = door.request(change)?;
+            let request = api.request(change)?;
             let mut client = NetworkServiceClient::new(channel);
             client.set_internet_gateway(request).await.and_then(held)
         }
@@ -201,12 +201,12 @@ async fn take(pool: &Pool, door: &Door, channel: Channel, number: usize) -> anyh
 /// Tries again when he was too fast, after the time that he was told.
 async fn take_slowly(
     pool: &Pool,
-    door: &Door,
+    api: &Api,
     channel: Channel,
     number: usize,
 ) -> anyhow::Result<Taken> {
     loop {
-        let taken = take(pool, door, channel.clone(), number).await?;
+        let taken = take(pool, api, channel.clone(), number).await?;
         let refused = taken.as_ref().err();
         let info = refused.and_then(StatusExt::get_details_retry_info);
         match info.and_then(|info| info.retry_delay) {
@@ -228,9 +228,9 @@ fn ends<T: Send + 'static>(task: tokio::task::JoinHandle<T>) -> impl Any + Send 
 }
 
 /// Takes until he is refused, or has tried as often as the pool says.
-async fn take_all(pool: &Pool, door: &Door) -> anyhow::Result<Vec<Box<dyn Any + Send>>> {
+async fn take_all(pool: &Pool, api: &Api) -> anyhow::Result<Vec<Box<dyn Any + Send>>> {
     // One connection has 1,024 streams.
-    let channels = [door.connect(0).await?, door.connect(0).await?];
+    let channels = [api.connect(0).await?, api.connect(0).await?];
     let (mut taken, mut under_way) = (Vec::new(), FuturesUnordered::new());
     let mut next = 0;
     let mut refused = 0;
@@ -238,7 +238,7 @@ async fn take_all(pool: &Pool, door: &Door) -> anyhow::Result<Vec<Box<dyn Any + 
         let goes_on = refused < AT_ONCE || pool.what == REQUESTS;
         while next < pool.tries && under_way.len() < AT_ONCE && goes_on {
             let channel = channels[next % 2].clone();
-            under_way.push(take_slowly(pool, door, channel, next));
+            under_way.push(take_slowly(pool, api, channel, next));
             next += 1;
         }
         match under_way.next().await {
@@ -264,7 +264,7 @@ async fn timed<T>(
 /// What the others wait for.
 const STEPS: [&str; 5] = ["LOG IN", "LAUNCH", "AUDIT", "GUEST'S LOG", "OPERATOR"];
 
-async fn others(quiet: &Door, operator: &Door, round: usize) -> anyhow::Result<Vec<Duration>> {
+async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec<Duration>> {
     let name = format!("vm-{round}");
     let log_in = async {
         let request = quiet.request(v1::WhoAmIRequest {})?;
@@ -331,7 +331,7 @@ fn whoever_takes_all_he_can_keeps_nobody_out() -> anyhow::Result<()> {
         nodes: 1,
     })?;
     let (greedy, quiet) = (tenant(&cloud, "greedy")?, tenant(&cloud, "quiet")?);
-    let operator = Door::operator(&cloud)?;
+    let operator = Api::operator(&cloud)?;
     row("POOL", "SHARE", "GREEDY ONE GOT", &STEPS.map(str::to_owned));
     tokio::runtime::Runtime::new()?.block_on(async {
         for (round, pool) in POOLS.iter().enumerate() {

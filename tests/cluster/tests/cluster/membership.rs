@@ -18,11 +18,11 @@ const SIZE: Size = Size {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a test does with one cloud.
-struct Cell {
+struct TestCluster {
     cloud: Cloud,
 }
 
-impl Cell {
+impl TestCluster {
     fn up() -> anyhow::Result<Self> {
         let cloud = Cloud::up_bare(SIZE)?;
         Ok(Self { cloud })
@@ -154,7 +154,12 @@ impl Cell {
 }
 
 /// Mutations and reads that never stop; every failure is kept.
-fn load(cell: &Cell, number: usize, over: &AtomicBool, done: &AtomicUsize) -> Vec<String> {
+fn load(
+    cluster: &TestCluster,
+    number: usize,
+    over: &AtomicBool,
+    done: &AtomicUsize,
+) -> Vec<String> {
     let mut failures = Vec::new();
     let mut round = 0;
     while !over.load(Ordering::Relaxed) {
@@ -165,7 +170,7 @@ fn load(cell: &Cell, number: usize, over: &AtomicBool, done: &AtomicUsize) -> Ve
             &["ssh-key", "delete", &name],
         ];
         for call in calls {
-            match cell.cloud.try_ctl(call).and_then(Finished::ok) {
+            match cluster.cloud.try_ctl(call).and_then(Finished::ok) {
                 Ok(_) => {
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -178,13 +183,16 @@ fn load(cell: &Cell, number: usize, over: &AtomicBool, done: &AtomicUsize) -> Ve
 }
 
 /// Runs `work` under load; not one call may fail.
-fn under_load(cell: &Cell, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn under_load(
+    cluster: &TestCluster,
+    work: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     const CLIENTS: usize = 3;
     let (over, done) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         let (over, done) = (&over, &done);
         let clients: Vec<_> = (0..CLIENTS)
-            .map(|number| scope.spawn(move || load(cell, number, over, done)))
+            .map(|number| scope.spawn(move || load(cluster, number, over, done)))
             .collect();
         let worked = work();
         over.store(true, Ordering::Relaxed);
@@ -203,48 +211,48 @@ fn under_load(cell: &Cell, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow:
 
 #[test]
 fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Result<()> {
-    let cell = Cell::up()?;
-    cell.widen_client()?;
-    under_load(&cell, || {
+    let cluster = TestCluster::up()?;
+    cluster.widen_client()?;
+    under_load(&cluster, || {
         for number in [4, 5] {
-            let token = cell.token("cluster", &format!("spare-{number}"))?;
-            cell.join(&token, number)?.ok()?;
+            let token = cluster.token("cluster", &format!("spare-{number}"))?;
+            cluster.join(&token, number)?.ok()?;
             // `up` starts what lies in the cloud's directory.
-            cell.cloud.start()?;
+            cluster.cloud.start()?;
         }
-        cell.settled(&[1, 2, 3, 4, 5])?;
+        cluster.settled(&[1, 2, 3, 4, 5])?;
         // The leader goes, and with it one more of the first.
-        let leader = cell.cloud.leader()?;
+        let leader = cluster.cloud.leader()?;
         let other = (1..=3).find(|id| *id != leader).context("another")?;
         for id in [leader, other] {
-            let process = cell.process(u16::try_from(id)?)?;
-            cell.cloud.ctl(&["cluster", "remove", &id.to_string()])?;
-            cell.ended(process, "a removed controller ends by itself")?;
+            let process = cluster.process(u16::try_from(id)?)?;
+            cluster.cloud.ctl(&["cluster", "remove", &id.to_string()])?;
+            cluster.ended(process, "a removed controller ends by itself")?;
         }
         let rest: Vec<u64> = (1..=5).filter(|id| ![leader, other].contains(id)).collect();
-        cell.settled(&rest)
+        cluster.settled(&rest)
     })?;
     // The host follows: it is ready, and remembers the controllers of today.
-    cell.cloud.start()?;
-    let remembered = cell.cloud.dir().join("node-1/data/journal/controllers");
+    cluster.cloud.start()?;
+    let remembered = cluster.cloud.dir().join("node-1/data/journal/controllers");
     eventually("the agent knows today's controllers", PATIENCE, || {
         let text = std::fs::read_to_string(&remembered)?;
         anyhow::ensure!(text.lines().count() == 3, "{text}");
-        anyhow::ensure!(text.contains(&cell.listen(4)?[0]), "{text}");
+        anyhow::ensure!(text.contains(&cluster.listen(4)?[0]), "{text}");
         Ok(())
     })?;
-    cell.cloud.verify_bill()
+    cluster.cloud.verify_bill()
 }
 
 #[test]
 fn a_rolling_restart_of_all_controllers_fails_no_call() -> anyhow::Result<()> {
-    let cell = Cell::up()?;
-    under_load(&cell, || {
+    let cluster = TestCluster::up()?;
+    under_load(&cluster, || {
         for number in 1..=3 {
-            let process = cell.process(number)?;
+            let process = cluster.process(number)?;
             process.terminate()?;
-            cell.ended(process, "a controller ends when asked")?;
-            cell.cloud.start()?;
+            cluster.ended(process, "a controller ends when asked")?;
+            cluster.cloud.start()?;
         }
         Ok(())
     })
@@ -252,40 +260,43 @@ fn a_rolling_restart_of_all_controllers_fails_no_call() -> anyhow::Result<()> {
 
 #[test]
 fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()> {
-    let cell = Cell::up()?;
-    let process = cell.process(3)?;
+    let cluster = TestCluster::up()?;
+    let process = cluster.process(3)?;
     process.kill()?;
-    cell.ended(process, "a killed process ends")?;
+    cluster.ended(process, "a killed process ends")?;
     // The disk is lost; a copy of it turns up again later.
-    let (data, kept) = (cell.home(3).join("data"), cell.cloud.scratch().join("kept"));
+    let (data, kept) = (
+        cluster.home(3).join("data"),
+        cluster.cloud.scratch().join("kept"),
+    );
     std::fs::rename(&data, &kept)?;
-    let mut child = cell.start(3)?;
+    let mut child = cluster.start(3)?;
     anyhow::ensure!(
         !child.wait()?.success(),
         "an empty disk starts under an old number"
     );
-    let said = cell.said(3)?;
+    let said = cluster.said(3)?;
     anyhow::ensure!(said.contains("lost its memory"), "{said}");
 
-    cell.cloud.ctl(&["cluster", "remove", "3"])?;
-    let token = cell.token("cluster", "third")?;
-    cell.join(&token, 4)?.ok()?;
-    let mut fourth = cell.start(4)?;
-    cell.settled(&[1, 2, 4])?;
+    cluster.cloud.ctl(&["cluster", "remove", "3"])?;
+    let token = cluster.token("cluster", "third")?;
+    cluster.join(&token, 4)?.ok()?;
+    let mut fourth = cluster.start(4)?;
+    cluster.settled(&[1, 2, 4])?;
 
     // The old data return: the process is told that it is nobody, and ends.
     std::fs::rename(&kept, &data)?;
-    let mut third = cell.start(3)?;
+    let mut third = cluster.start(3)?;
     anyhow::ensure!(
         !third.wait()?.success(),
         "a removed member ends with a failure"
     );
-    let said = cell.said(3)?;
+    let said = cluster.said(3)?;
     anyhow::ensure!(said.contains("was removed"), "{said}");
     // And it never starts again.
-    let mut third = cell.start(3)?;
+    let mut third = cluster.start(3)?;
     anyhow::ensure!(!third.wait()?.success(), "a removed member does not start");
-    cell.settled(&[1, 2, 4])?;
+    cluster.settled(&[1, 2, 4])?;
     fourth.kill()?;
     fourth.wait()?;
     Ok(())
@@ -293,39 +304,42 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
 
 #[test]
 fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
-    let cell = Cell::up()?;
+    let cluster = TestCluster::up()?;
     let refused = |finished: Finished| -> anyhow::Result<String> {
         let text = finished.refused(1)?;
         let first = text.lines().find(|line| line.starts_with("error:"));
         Ok(first.unwrap_or_default().to_owned())
     };
-    let token = cell.token("cluster", "spare")?;
-    let elsewhere = |name: &str| cell.cloud.scratch().join(name);
+    let token = cluster.token("cluster", "spare")?;
+    let elsewhere = |name: &str| cluster.cloud.scratch().join(name);
     // Unknown: another secret under the right fingerprint.
     let (whole, _) = token.rsplit_once('.').context("three parts")?;
     let unknown = format!("{whole}.{}", "A".repeat(43));
-    let unknown = refused(cell.join(&unknown, 4)?)?;
+    let unknown = refused(cluster.join(&unknown, 4)?)?;
     // As a host, with a controller's token.
-    let mut command = cell.join_command(&token, &elsewhere("host"))?;
+    let mut command = cluster.join_command(&token, &elsewhere("host"))?;
     assert_eq!(refused(run(&mut command)?)?, unknown);
     // Another cloud's fingerprint: nothing is sent.
     let (prefix, rest) = token.split_once('.').context("three parts")?;
     let other = format!("{prefix}.{}{}", "00".repeat(32), &rest[64..]);
-    let text = cell.join(&other, 4)?.refused(1)?;
+    let text = cluster.join(&other, 4)?.refused(1)?;
     anyhow::ensure!(text.contains("not of the cloud"), "{text}");
 
-    cell.join(&token, 4)?.ok()?;
+    cluster.join(&token, 4)?.ok()?;
     // The same key again, as after a lost answer; then another key.
-    std::fs::remove_file(cell.home(4).join("controller.toml"))?;
-    let again = cell.join(&token, 4)?.ok()?;
+    std::fs::remove_file(cluster.home(4).join("controller.toml"))?;
+    let again = cluster.join(&token, 4)?.ok()?;
     anyhow::ensure!(again.contains("\"member_id\": \"4\""), "{again}");
-    assert_eq!(refused(cell.join(&token, 5)?)?, unknown, "spent");
+    assert_eq!(refused(cluster.join(&token, 5)?)?, unknown, "spent");
 
     // A host that answers keeps its name.
-    let text = cell.cloud.try_ctl(&["node", "add", "node-1"])?.refused(5)?;
+    let text = cluster
+        .cloud
+        .try_ctl(&["node", "add", "node-1"])?
+        .refused(5)?;
     anyhow::ensure!(text.contains("exists already"), "{text}");
-    let host = cell.token("node", "host-9")?;
-    let mut command = cell.join_command(&host, &elsewhere("host-9"))?;
+    let host = cluster.token("node", "host-9")?;
+    let mut command = cluster.join_command(&host, &elsewhere("host-9"))?;
     run(&mut command)?.ok()?;
     let config = std::fs::read_to_string(elsewhere("host-9").join("agent.toml"))?;
     anyhow::ensure!(config.contains("name = \"host-9\""), "{config}");
@@ -333,26 +347,29 @@ fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_removal_that_would_stop_the_cell_is_refused() -> anyhow::Result<()> {
-    let cell = Cell::up()?;
-    let leader = cell.cloud.leader()?;
+fn the_removal_that_would_stop_the_cluster_is_refused() -> anyhow::Result<()> {
+    let cluster = TestCluster::up()?;
+    let leader = cluster.cloud.leader()?;
     let dead = (1..=3).find(|id| *id != leader).context("a follower")?;
     let alive = (1..=3)
         .find(|id| ![leader, dead].contains(id))
         .context("the other")?;
-    let process = cell.process(u16::try_from(dead)?)?;
+    let process = cluster.process(u16::try_from(dead)?)?;
     process.kill()?;
-    cell.ended(process, "a killed process ends")?;
+    cluster.ended(process, "a killed process ends")?;
     let text = eventually("the silence is noticed", PATIENCE, || {
-        cell.cloud
+        cluster
+            .cloud
             .try_ctl(&["cluster", "remove", &alive.to_string()])?
             .refused(1)
     })?;
     let numbers = format!("1 of 2 voters would answer and 2 are needed; silent: {dead}");
     anyhow::ensure!(text.contains(&numbers), "{text}");
     // The silent one itself may go.
-    cell.cloud.ctl(&["cluster", "remove", &dead.to_string()])?;
+    cluster
+        .cloud
+        .ctl(&["cluster", "remove", &dead.to_string()])?;
     let mut rest = vec![leader, alive];
     rest.sort_unstable();
-    cell.settled(&rest)
+    cluster.settled(&rest)
 }

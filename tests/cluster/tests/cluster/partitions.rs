@@ -11,12 +11,12 @@
 //! die for the failover figure (default 10); `NUBE_REPLACE=0` leaves out the host
 //! whose `replace` guest begins anew elsewhere.
 
+mod checker;
 mod client;
 mod failover;
 mod faults;
 mod guests;
 mod history;
-mod judge;
 mod load;
 mod replace;
 mod round;
@@ -29,7 +29,7 @@ use anyhow::Context;
 use nube_harness::lab::{self, Lab, Plan};
 use nube_harness::micro_image;
 
-use client::Cell;
+use client::Controllers;
 use round::Rounds;
 
 /// Five controllers: with three, a ring and a bridge are the same, and a minority
@@ -53,7 +53,7 @@ fn number(name: &str, default: u64) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn a_cell_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
+fn a_cluster_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let rounds = number("NUBE_ROUNDS", ROUNDS)?;
     let seed = number("NUBE_SEED", 0)?;
@@ -63,13 +63,13 @@ fn a_cell_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
-        let cell = {
+        let cluster = {
             let _inside = runtime.enter();
-            Cell::of(lab)?
+            Controllers::of(lab)?
         };
         lab.ctl(&["image", "import", micro_image()?.to_str().context("UTF-8")?])?;
         if rounds > 0 {
-            play(lab, &runtime, &cell, seed, rounds)?;
+            play(lab, &runtime, &cluster, seed, rounds)?;
         }
         if number("NUBE_REPLACE", 1)? > 0 {
             replace::play(lab)
@@ -78,14 +78,14 @@ fn a_cell_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
         if kills > 0 {
             let begun = Instant::now();
             let count = usize::try_from(kills)?;
-            let figures = failover::measure(lab, &runtime, &cell, count)?;
+            let measurements = failover::measure(lab, &runtime, &cluster, count)?;
             println!(
                 "{kills} leader kills in {} s: next acknowledged write after {} ms (p50), {} ms (p99)",
                 begun.elapsed().as_secs(),
-                figures.percentile(50).as_millis(),
-                figures.percentile(99).as_millis()
+                measurements.percentile(50).as_millis(),
+                measurements.percentile(99).as_millis()
             );
-            runtime.block_on(settle::verify_bill(&cell))?;
+            runtime.block_on(settle::verify_bill(&cluster))?;
         }
         Ok(())
     })
@@ -94,12 +94,12 @@ fn a_cell_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
 fn play(
     lab: &mut Lab,
     runtime: &tokio::runtime::Runtime,
-    cell: &Cell,
+    cluster: &Controllers,
     seed: u64,
     rounds: u64,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let mut played = Rounds::begin(lab, runtime, cell)?;
+    let mut played = Rounds::begin(lab, runtime, cluster)?;
     let stride = usize::try_from(number("NUBE_STRIDE", 1)?.max(1))?;
     let seeds = (seed..).step_by(stride);
     for seed in seeds.take(usize::try_from(rounds)?) {

@@ -32,7 +32,7 @@ fn moved(cloud: &Cloud, name: &str, from: &str) -> anyhow::Result<Value> {
 }
 
 #[test]
-fn a_lost_host_is_fenced_and_its_instance_begins_anew_elsewhere() -> anyhow::Result<()> {
+fn a_lost_host_is_fenced_and_its_instance_begins_again_elsewhere() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 3,
         nodes: 2,
@@ -63,8 +63,8 @@ fn a_lost_host_is_fenced_and_its_instance_begins_anew_elsewhere() -> anyhow::Res
     assert_eq!(text(&pet, "node_name")?, host, "it waits for its host");
     let lost = cloud.json(&["node", "show", host])?;
     assert!(lost["fenced"] == true && lost["evictions"] == 1, "{lost:#}");
-    let story = cloud.ctl(&["why", "web"])?;
-    assert!(story.contains("placed anew on"), "{story}");
+    let scenario = cloud.ctl(&["why", "web"])?;
+    assert!(scenario.contains("placed anew on"), "{scenario}");
 
     // It is back: its own instance never stopped, what left is cleared away, and
     // one machine alone has the replaced one's id.

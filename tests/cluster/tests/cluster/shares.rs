@@ -3,7 +3,7 @@
 
 use anyhow::Context;
 use futures::StreamExt;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Size};
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
@@ -35,10 +35,10 @@ fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
     let made = cloud.json(&["node", "add", "spare"])?;
     let token = made["token"].as_str().context("a token")?;
     let (known, _) = token.rsplit_once('.').context("three parts")?;
-    let door = Door::stranger(&cloud)?;
+    let api = Api::outsider(&cloud)?;
     let before = log_index(&cloud)?;
     tokio::runtime::Runtime::new()?.block_on(async {
-        let client = JoinServiceClient::new(door.connect(0).await?);
+        let client = JoinServiceClient::new(api.connect(0).await?);
         let calls = (0..TOKENS).map(|number| {
             let mut client = client.clone();
             // Base64 of 32 bytes.
@@ -69,9 +69,9 @@ fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
 #[test]
 fn refusals_leave_the_connection_to_the_other_calls() -> anyhow::Result<()> {
     let cloud = up()?;
-    let door = Door::stranger(&cloud)?;
+    let api = Api::outsider(&cloud)?;
     tokio::runtime::Runtime::new()?.block_on(async {
-        let client = AccessKeyServiceClient::new(door.connect(0).await?);
+        let client = AccessKeyServiceClient::new(api.connect(0).await?);
         let calls = (0..3_000).map(|_| {
             let mut client = client.clone();
             async move { client.who_am_i(v1::WhoAmIRequest {}).await }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::StreamExt;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Size, eventually};
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
@@ -19,7 +19,7 @@ const PARALLEL: usize = 100;
 const QUOTA: usize = 10;
 
 /// One launch by a patient client: the same request id until there is an answer.
-async fn launch(door: &Door, number: usize) -> anyhow::Result<Result<(), tonic::Status>> {
+async fn launch(api: &Api, number: usize) -> anyhow::Result<Result<(), tonic::Status>> {
     let message = v1::LaunchInstancesRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
         name: format!("vm-{number}"),
@@ -27,8 +27,8 @@ async fn launch(door: &Door, number: usize) -> anyhow::Result<Result<(), tonic::
         ..v1::LaunchInstancesRequest::default()
     };
     for attempt in 0..60 {
-        if let Ok(channel) = door.connect(number + attempt).await {
-            let request = door.request(message.clone())?;
+        if let Ok(channel) = api.connect(number + attempt).await {
+            let request = api.request(message.clone())?;
             let call = InstanceServiceClient::new(channel)
                 .launch_instances(request)
                 .await;
@@ -45,7 +45,7 @@ async fn launch(door: &Door, number: usize) -> anyhow::Result<Result<(), tonic::
 
 /// A hundred at once; how many were accepted.
 fn storm(cloud: &Cloud, kill_leader: bool) -> anyhow::Result<usize> {
-    let door = Door::operator(cloud)?.in_project("small");
+    let api = Api::operator(cloud)?.in_project("small");
     let accepted = AtomicUsize::new(0);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -53,12 +53,12 @@ fn storm(cloud: &Cloud, kill_leader: bool) -> anyhow::Result<usize> {
     let leader = cloud.process(&format!("controller-{}", cloud.leader()?))?;
     runtime.block_on(async {
         let calls = (0..PARALLEL).map(|number| {
-            let (door, accepted) = (&door, &accepted);
+            let (api, accepted) = (&api, &accepted);
             async move {
                 if kill_leader && number == PARALLEL / 2 {
                     leader.kill()?;
                 }
-                match launch(door, number).await? {
+                match launch(api, number).await? {
                     Ok(()) => accepted.fetch_add(1, Ordering::Relaxed),
                     Err(status) => {
                         let text = status.message();
@@ -137,16 +137,16 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
     let made =
         cloud.json(&[&create[..], &["--project", "default", "--role", "viewer"]].concat())?;
     let token = made["token"].as_str().context("a token")?;
-    let door = Door::stranger(&cloud)?.with_token(token);
+    let api = Api::outsider(&cloud)?.with_token(token);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         // On every controller at once: none is behind for longer than an entry.
         let mut streams = Vec::new();
-        for number in 0..door.count() {
-            let request = door.request(v1::WatchRequest::default())?;
-            let mut client = WatchServiceClient::new(door.connect(number).await?);
+        for number in 0..api.count() {
+            let request = api.request(v1::WatchRequest::default())?;
+            let mut client = WatchServiceClient::new(api.connect(number).await?);
             let mut stream = client.watch(request).await?.into_inner();
             let first = stream.message().await?.context("the first list")?;
             anyhow::ensure!(first.initial, "{first:?}");
@@ -167,9 +167,9 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
             let code = end.map(|_| Code::Ok).unwrap_or_else(|status| status.code());
             anyhow::ensure!(code == Code::Unauthenticated, "{code:?}");
         }
-        for number in 0..door.count() {
-            let request = door.request(v1::ListInstancesRequest::default())?;
-            let mut client = InstanceServiceClient::new(door.connect(number).await?);
+        for number in 0..api.count() {
+            let request = api.request(v1::ListInstancesRequest::default())?;
+            let mut client = InstanceServiceClient::new(api.connect(number).await?);
             let status = client
                 .list_instances(request)
                 .await
@@ -182,12 +182,12 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
 
 /// What a call with a token answers.
 async fn create_key(
-    door: &Door,
+    api: &Api,
     message: &v1::CreateAccessKeyRequest,
 ) -> anyhow::Result<Result<v1::CreateAccessKeyResponse, tonic::Status>> {
-    let mut client = AccessKeyServiceClient::new(door.connect(0).await?);
+    let mut client = AccessKeyServiceClient::new(api.connect(0).await?);
     let answer = client
-        .create_access_key(door.request(message.clone())?)
+        .create_access_key(api.request(message.clone())?)
         .await;
     Ok(answer.map(tonic::Response::into_inner))
 }
@@ -210,13 +210,13 @@ fn a_weaker_key_gets_no_secret_of_a_greater_one_and_ends_none() -> anyhow::Resul
         "default",
     ];
     cloud.ctl(&role)?;
-    let key = |role: &str| -> anyhow::Result<(Door, String)> {
+    let key = |role: &str| -> anyhow::Result<(Api, String)> {
         let create = ["access-key", "create", "--principal", "alice"];
         let made =
             cloud.json(&[&create[..], &["--project", "default", "--role", role]].concat())?;
         let token = made["token"].as_str().context("a token")?;
         let id = made["access_key"]["id"].as_str().context("an id")?;
-        Ok((Door::stranger(&cloud)?.with_token(token), id.to_owned()))
+        Ok((Api::outsider(&cloud)?.with_token(token), id.to_owned()))
     };
     let (admin, admin_id) = key("admin")?;
     let message = v1::CreateAccessKeyRequest {
@@ -231,15 +231,15 @@ fn a_weaker_key_gets_no_secret_of_a_greater_one_and_ends_none() -> anyhow::Resul
         let again = create_key(&admin, &message).await??;
         anyhow::ensure!(first.token == again.token, "a repetition has one effect");
         for weaker in ["viewer", "member"] {
-            let (door, _) = key(weaker)?;
-            let refused = create_key(&door, &message).await?.expect_err(weaker);
+            let (api, _) = key(weaker)?;
+            let refused = create_key(&api, &message).await?.expect_err(weaker);
             anyhow::ensure!(refused.code() == Code::PermissionDenied, "{refused:?}");
             let delete = v1::DeleteAccessKeyRequest {
                 request_id: uuid::Uuid::new_v4().to_string(),
                 access_key: admin_id.clone(),
             };
-            let mut client = AccessKeyServiceClient::new(door.connect(0).await?);
-            let refused = client.delete_access_key(door.request(delete)?).await;
+            let mut client = AccessKeyServiceClient::new(api.connect(0).await?);
+            let refused = client.delete_access_key(api.request(delete)?).await;
             let refused = refused.expect_err(weaker);
             anyhow::ensure!(refused.code() == Code::PermissionDenied, "{refused:?}");
         }
@@ -269,7 +269,7 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
         "member",
     ];
     let made = cloud.json(&[&create[..], &place].concat())?;
-    let door = Door::stranger(&cloud)?.with_token(made["token"].as_str().context("a token")?);
+    let api = Api::outsider(&cloud)?.with_token(made["token"].as_str().context("a token")?);
     let says = |text: &str| -> anyhow::Result<()> {
         let log = cloud.ctl(&["logs", "web"])?;
         anyhow::ensure!(log.contains(text), "no {text:?} in the log: {log}");
@@ -285,9 +285,9 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
         };
         let instance = "web".to_owned();
         press(Message::Open(v1::ConsoleOpen { instance }));
-        let mut client = InstanceServiceClient::new(door.connect(0).await?);
+        let mut client = InstanceServiceClient::new(api.connect(0).await?);
         // Held and not read: its end is not noticed.
-        let answer = client.open_console(door.request(typed)?).await?;
+        let answer = client.open_console(api.request(typed)?).await?;
         press(Message::Data("\necho typed-$((40+2))\n".into()));
         eventually("the console obeys", Duration::from_secs(60), || {
             says("typed-42")
@@ -307,8 +307,8 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
         let parts = first.chain(rest).map(|message| v1::UploadBlobRequest {
             message: Some(message),
         });
-        let mut client = ImageServiceClient::new(door.connect(0).await?);
-        let request = door.request(parts)?;
+        let mut client = ImageServiceClient::new(api.connect(0).await?);
+        let request = api.request(parts)?;
         let upload = tokio::spawn(async move { client.upload_blob(request).await });
 
         let id = made["access_key"]["id"].as_str().context("its id")?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Size};
 use nube_proto::v1;
 use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
@@ -44,10 +44,10 @@ impl Seen {
 }
 
 /// Makes and deletes keys until it is told to stop; each effect in its order.
-async fn write(door: &Door, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bool)>> {
+async fn write(api: &Api, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bool)>> {
     let mut effects = Vec::new();
     let mut number = 0;
-    let mut client = SshKeyServiceClient::new(door.connect(0).await?);
+    let mut client = SshKeyServiceClient::new(api.connect(0).await?);
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let request = v1::GenerateSshKeyRequest {
@@ -55,7 +55,7 @@ async fn write(door: &Door, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bo
             name: format!("key-{number}"),
         };
         let made = client
-            .generate_ssh_key(door.request(request)?)
+            .generate_ssh_key(api.request(request)?)
             .await?
             .into_inner();
         let id = made.ssh_key.context("a key")?.id;
@@ -65,7 +65,7 @@ async fn write(door: &Door, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bo
                 request_id: uuid::Uuid::new_v4().to_string(),
                 ssh_key: id.clone(),
             };
-            client.delete_ssh_key(door.request(request)?).await?;
+            client.delete_ssh_key(api.request(request)?).await?;
             effects.push((id, true));
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -74,13 +74,13 @@ async fn write(door: &Door, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bo
 }
 
 /// One stream, cut after some messages.
-async fn follow(door: &Door, number: usize, seen: &mut Seen, count: usize) -> anyhow::Result<()> {
-    let request = door.request(v1::WatchRequest {
+async fn follow(api: &Api, number: usize, seen: &mut Seen, count: usize) -> anyhow::Result<()> {
+    let request = api.request(v1::WatchRequest {
         after_revision: seen.revision,
         kinds: vec!["ssh_key".to_owned()],
         all_projects: false,
     })?;
-    let mut client = WatchServiceClient::new(door.connect(number).await?);
+    let mut client = WatchServiceClient::new(api.connect(number).await?);
     let mut stream = client.watch(request).await?.into_inner();
     for _ in 0..count {
         let message = tokio::time::timeout(Duration::from_secs(60), stream.message()).await;
@@ -98,14 +98,14 @@ fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
         controllers: 3,
         nodes: 1,
     })?;
-    let door = Door::operator(&cloud)?;
+    let api = Api::operator(&cloud)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
     let (mut seen, effects) = runtime.block_on(async {
-        let mut client = SshKeyServiceClient::new(door.connect(0).await?);
+        let mut client = SshKeyServiceClient::new(api.connect(0).await?);
         let list = client
-            .list_ssh_keys(door.request(v1::ListSshKeysRequest::default())?)
+            .list_ssh_keys(api.request(v1::ListSshKeysRequest::default())?)
             .await?;
         let mut seen = Seen {
             revision: list.into_inner().revision,
@@ -114,19 +114,19 @@ fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
         let stop = AtomicBool::new(false);
         let cuts = async {
             for cut in 0..CUTS {
-                follow(&door, cut, &mut seen, 1 + cut % 5).await?;
+                follow(&api, cut, &mut seen, 1 + cut % 5).await?;
             }
             stop.store(true, Ordering::Relaxed);
             anyhow::Ok(())
         };
-        let (cuts, effects) = tokio::join!(cuts, write(&door, &stop));
+        let (cuts, effects) = tokio::join!(cuts, write(&api, &stop));
         cuts?;
         anyhow::Ok((seen, effects?))
     })?;
     // The rest, without a cut.
     runtime.block_on(async {
         while seen.changes.len() < effects.len() {
-            follow(&door, 1, &mut seen, 1).await?;
+            follow(&api, 1, &mut seen, 1).await?;
         }
         anyhow::Ok(())
     })?;
@@ -158,20 +158,20 @@ fn a_revision_that_is_no_longer_kept_is_called_compacted() -> anyhow::Result<()>
     // Keeps what it has since its own start alone: entry 1 is before that.
     cloud.process("controller-1")?.kill()?;
     cloud.start()?;
-    let door = Door::operator(&cloud)?;
+    let api = Api::operator(&cloud)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let watch = |after_revision| {
-            let door = &door;
+            let api = &api;
             async move {
                 let message = v1::WatchRequest {
                     after_revision,
                     ..v1::WatchRequest::default()
                 };
-                let mut client = WatchServiceClient::new(door.connect(0).await?);
-                let opened = client.watch(door.request(message)?).await;
+                let mut client = WatchServiceClient::new(api.connect(0).await?);
+                let opened = client.watch(api.request(message)?).await;
                 anyhow::Ok(opened.map(|_| ()).map_err(|status| status.code()))
             }
         };

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Leftovers, Process, Size, eventually, keeper_of};
+use nube_harness::{Cloud, Leftovers, Process, Size, eventually, shim_of};
 
 const ONE: Size = Size {
     controllers: 1,
@@ -24,8 +24,8 @@ fn launch(cloud: &Cloud, name: &str, more: &[&str]) -> anyhow::Result<serde_json
     cloud.json(&["show", name])
 }
 
-fn keeper(record: &serde_json::Value) -> anyhow::Result<Process> {
-    keeper_of(record["id"].as_str().context("an id")?)
+fn shim(record: &serde_json::Value) -> anyhow::Result<Process> {
+    shim_of(record["id"].as_str().context("an id")?)
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn one_group(cloud: &Cloud) -> anyhow::Result<()> {
 fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let record = launch(&cloud, "box", &[])?;
-    let first = keeper(&record)?;
+    let first = shim(&record)?;
     assert!(cloud.ctl(&["logs", "box"])?.contains("ssh ready"));
     cloud.ssh("box", &["echo kept > /srv/file"])?;
     let boot = || cloud.ssh("box", &["stat", "-c", "%Z", "/proc/1"]);
@@ -140,7 +140,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     cloud.process("node-1")?.kill()?;
     cloud.start()?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
-    assert_eq!(keeper(&record)?, first);
+    assert_eq!(shim(&record)?, first);
     assert_eq!(boot()?, before);
 
     // Off and on, from outside and from inside: the disk stays.
@@ -156,19 +156,19 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
         })
     };
     kept()?;
-    let (again, before) = (keeper(&record)?, boot()?);
+    let (again, before) = (shim(&record)?, boot()?);
     let _ = cloud.try_ctl(&["ssh", "box", "--", "reboot"])?;
     eventually("it restarts itself", Duration::from_secs(30), || {
         anyhow::ensure!(boot()? != before, "not yet");
         Ok(())
     })?;
     kept()?;
-    assert_eq!(keeper(&record)?, again, "one run, as of a machine");
+    assert_eq!(shim(&record)?, again, "one run, as of a machine");
     cloud.ctl(&["reboot", "box", "--wait"])?;
     kept()?;
 
     // Whoever kills its keeper ends it with all its processes.
-    keeper(&record)?.kill()?;
+    shim(&record)?.kill()?;
     cloud.wait_state("box", "INSTANCE_STATE_FAILED")?;
     cloud.ctl(&["start", "box"])?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
@@ -225,7 +225,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
 #[test]
 fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
-    let greedy_keeper = keeper(&launch(&cloud, "greedy", &[])?)?;
+    let greedy_shim = shim(&launch(&cloud, "greedy", &[])?)?;
     launch(&cloud, "calm", &[])?;
     own_machine(&cloud)?;
     let greedy = |line: &str| cloud.try_ctl(&["ssh", "greedy", "--", line]);
@@ -242,7 +242,7 @@ fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     assert!(eaten.out.contains("ended with 137"), "{}", eaten.out);
     // Processes without end.
     greedy("for n in $(seq 3000); do sleep 20 & done 2>/dev/null; true")?;
-    assert!(greedy_keeper.is_alive(), "others are ended before it");
+    assert!(greedy_shim.is_alive(), "others are ended before it");
     assert_eq!(cloud.ssh("calm", &["hostname"])?, "calm");
     cloud.launch("vm")?;
     Ok(())

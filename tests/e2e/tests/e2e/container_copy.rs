@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Process, Size, eventually, keeper_of};
+use nube_harness::{Cloud, Process, Size, eventually, shim_of};
 
 /// Who a container is, read from inside of it, one `name=value` a line.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
@@ -57,7 +57,7 @@ fn may_grow_mounted() -> anyhow::Result<bool> {
 fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
     let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &["echo written before >/srv/kept"])?;
-    let keeper = keeper_of(&id)?;
+    let shim = shim_of(&id)?;
     let disk = |mib: u64| -> anyhow::Result<()> {
         let seen = number(&cloud, ROOT_MIB)?;
         // Tables take a part of it.
@@ -67,7 +67,7 @@ fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
     };
     disk(1024)?;
     let said = cloud.ctl(&["resize", "box", "--disk", "3"])?;
-    assert_eq!(keeper_of(&id)?, keeper, "it went on");
+    assert_eq!(shim_of(&id)?, shim, "it went on");
     if may_grow_mounted()? {
         assert!(said.contains("disk of 3 GiB\n"), "{said}");
     } else {
@@ -107,13 +107,13 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
     let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &[PLANT])?;
     let (who, files) = (cloud.ssh("box", &[WHO])?, cloud.ssh("box", &[LOOK])?);
-    let keeper = keeper_of(&id)?;
+    let shim = shim_of(&id)?;
     // One file is always as long as the other, or by one letter longer.
     let write = "while :; do printf x >>/srv/first; printf x >>/srv/second; done";
     cloud.ssh("box", &[&format!("({write}) </dev/null >/dev/null 2>&1 &")])?;
     cloud.ctl(&["snapshot", "create", "before", "--from", "box"])?;
-    assert_eq!(keeper_of(&id)?, keeper, "it went on");
-    goes_on(keeper)?;
+    assert_eq!(shim_of(&id)?, shim, "it went on");
+    goes_on(shim)?;
     cloud.ssh(
         "box",
         &["echo later >/srv/kept; rm -r /srv/own; echo x >/etc/shells"],
@@ -156,8 +156,8 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
 }
 
 /// What the container writes becomes longer, seen from outside: nobody is asked for it.
-fn goes_on(keeper: Process) -> anyhow::Result<()> {
-    let path = format!("/proc/{}/root/tmp/root/srv/first", keeper.pid);
+fn goes_on(shim: Process) -> anyhow::Result<()> {
+    let path = format!("/proc/{}/root/tmp/root/srv/first", shim.pid);
     let length = || anyhow::Ok(std::fs::metadata(&path)?.len());
     let before = length()?;
     eventually("it writes", Duration::from_secs(10), || {
@@ -168,11 +168,11 @@ fn goes_on(keeper: Process) -> anyhow::Result<()> {
 
 /// The agent dies while its container cannot write.
 #[test]
-fn a_container_goes_on_when_the_agent_dies_at_the_worst_moment() -> anyhow::Result<()> {
+fn a_container_goes_on_when_the_agent_dies_at_the_worst_snapshot() -> anyhow::Result<()> {
     let (cloud, id) = cloud(1)?;
     let write = "(while :; do printf x >>/srv/first; done) </dev/null >/dev/null 2>&1 &";
     cloud.ssh("box", &[write])?;
-    let keeper = keeper_of(&id)?;
+    let shim = shim_of(&id)?;
     cloud.process("node-1")?.kill()?;
     cloud.start_to_crash("disk-frozen@1")?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
@@ -187,15 +187,15 @@ fn a_container_goes_on_when_the_agent_dies_at_the_worst_moment() -> anyhow::Resu
         anyhow::ensure!(!agent.is_alive(), "it is alive");
         Ok(())
     })?;
-    goes_on(keeper)?;
+    goes_on(shim)?;
     copying.kill()?;
     copying.wait()?;
 
     cloud.start()?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
-    assert_eq!(keeper_of(&id)?, keeper);
+    assert_eq!(shim_of(&id)?, shim);
     cloud.ctl(&["snapshot", "create", "whole", "--from", "box"])?;
-    goes_on(keeper)
+    goes_on(shim)
 }
 
 /// What the cloud says of it is what the container finds.
@@ -231,14 +231,14 @@ fn copies_of_a_container_are_containers_of_their_own() -> anyhow::Result<()> {
     let (cloud, id) = cloud(2)?;
     cloud.ssh("box", &[PLANT])?;
     let files = cloud.ssh("box", &[LOOK])?;
-    let keeper = keeper_of(&id)?;
+    let shim = shim_of(&id)?;
     cloud.ctl(&["clone", "box", "copy", "--count", "2"])?;
     let image = cloud.json(&["image", "create", "golden", "--from", "box"])?;
     assert_eq!(image["disk_format"], "DISK_FORMAT_ROOTFS");
     cloud.ctl(&["launch", "golden", "--name", "gold"])?;
     // A copy of a copy, too.
     cloud.ctl(&["clone", "copy-1", "second"])?;
-    assert_eq!(keeper_of(&id)?, keeper, "it went on");
+    assert_eq!(shim_of(&id)?, shim, "it went on");
     let names = ["box", "copy-1", "copy-2", "gold", "second"];
     let mut all = Vec::new();
     for name in names {

@@ -66,13 +66,13 @@ fn attempt(cloud: &Cloud, guest: &str) -> anyhow::Result<Vec<String>> {
     let host = nodes["nodes"][0]["overlay_address"]
         .as_str()
         .context("an address")?;
-    let mut doors = vec![format!("{host}:22")];
+    let mut endpoints = vec![format!("{host}:22")];
     for offset in [0, 1, 101] {
-        doors.push(format!("127.0.0.1:{}", cloud.base_port() + offset));
-        doors.push(format!("{host}:{}", cloud.base_port() + offset));
+        endpoints.push(format!("127.0.0.1:{}", cloud.base_port() + offset));
+        endpoints.push(format!("{host}:{}", cloud.base_port() + offset));
     }
     let mut command = vec!["./escape", marker];
-    command.extend(doors.iter().map(String::as_str));
+    command.extend(endpoints.iter().map(String::as_str));
     let said = cloud.ssh(guest, &command)?;
     println!("{guest}:\n{said}");
     let count = said.lines().count();

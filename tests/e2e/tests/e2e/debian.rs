@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_e2e::moment::{facts, kept, nothing_is_shared, stage};
+use nube_e2e::boot_snapshot::{facts, kept, nothing_is_shared, stage};
 use nube_e2e::{ask, mirror, user_data};
 use nube_harness::{Cloud, Internet, Size, eventually};
 

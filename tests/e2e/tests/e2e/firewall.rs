@@ -42,7 +42,7 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     println!("a rule counts, login included, after {:?}", begun.elapsed());
     assert!(passes()?, "what is open is explained as open");
 
-    agents_start_anew_unnoticed(&cloud, &probe, address)?;
+    agents_start_again_unnoticed(&cloud, &probe, address)?;
 
     let rules = added["rules"].as_array().context("rules")?;
     let ingress = |rule: &&serde_json::Value| rule["direction"] == "TRAFFIC_DIRECTION_INGRESS";
@@ -64,7 +64,7 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
 
 /// Both agents are killed and started again under a connection that ticks. The
 /// login goes through an agent, so the probe is left alone meanwhile.
-fn agents_start_anew_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> anyhow::Result<()> {
+fn agents_start_again_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> anyhow::Result<()> {
     probe.leave(cloud, "client", &["ticks", server, "7000", "12"])?;
     std::thread::sleep(Duration::from_secs(2));
     for node in ["node-1", "node-2"] {

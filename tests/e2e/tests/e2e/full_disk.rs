@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::moment::kept;
+use nube_e2e::boot_snapshot::kept;
 use nube_e2e::{configure_agent, doctor};
-use nube_harness::{Cloud, Room, Size, eventually, guest_of, isolated, micro_image, shell};
+use nube_harness::{Cloud, Scratch, Size, eventually, guest_of, isolated, micro_image, shell};
 
 const MIB: u64 = 1 << 20;
 /// Controllers leave as much to their log.
@@ -16,7 +16,7 @@ const GROWTH: u64 = 16 * MIB;
 
 #[test]
 fn a_full_disk_refuses_in_words_and_keeps_nothing() -> anyhow::Result<()> {
-    let room = Room::make("16G")?;
+    let room = Scratch::make("16G")?;
     let cloud = Cloud::empty_in(
         room.path(),
         Size {
@@ -100,7 +100,7 @@ fn await_pause(cloud: &Cloud, paused: bool) -> anyhow::Result<()> {
 #[test]
 fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Result<()> {
     isolated(|_| {
-        let room = Room::make("4G")?;
+        let room = Scratch::make("4G")?;
         let cloud = Cloud::up(Size {
             controllers: 1,
             nodes: 1,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::moment::{facts, kept, nothing_is_shared, stage};
+use nube_e2e::boot_snapshot::{facts, kept, nothing_is_shared, stage};
 use nube_harness::{Cloud, Size, eventually};
 
 /// All that a guest could have in common with another, read from inside of it: who it
@@ -96,19 +96,19 @@ fn guests_that_continue_are_machines_of_their_own() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_moment_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
+fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 1,
     })?;
     cloud.launch("first")?;
-    let kept_moment = kept(&cloud, KEPT_WITHIN)?;
+    let has_boot_snapshot = kept(&cloud, KEPT_WITHIN)?;
     // The next agent has it from its disk alone.
-    let mut bytes = std::fs::read(&kept_moment)?;
+    let mut bytes = std::fs::read(&has_boot_snapshot)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     cloud.process("node-1")?.kill()?;
-    std::fs::write(&kept_moment, bytes)?;
+    std::fs::write(&has_boot_snapshot, bytes)?;
     cloud.start()?;
     cloud.launch("second")?;
     assert_eq!(stage(&cloud, "second")?, "INSTANCE_STAGE_RUNNING");

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::moment::{kept, stage};
+use nube_e2e::boot_snapshot::{kept, stage};
 use nube_harness::{Cloud, Size, eventually, guest_of, micro_image};
 use serde_json::Value;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Process, Size, eventually, guest_of, keeper_of};
+use nube_harness::{Cloud, Process, Size, eventually, guest_of, shim_of};
 use serde_json::Value;
 
 /// What a host runs for a machine, or for a container.
@@ -37,7 +37,7 @@ impl Leased {
     }
 
     /// Waits until it runs on another host. It is the same one for its owner.
-    fn begins_anew(&self, cloud: &Cloud) -> anyhow::Result<Process> {
+    fn begins_again(&self, cloud: &Cloud) -> anyhow::Result<Process> {
         let before = &self.record;
         let after = eventually("it is placed anew", Duration::from_secs(120), || {
             let now = cloud.json(&["show", self.name])?;
@@ -56,14 +56,14 @@ impl Leased {
 }
 
 #[test]
-fn leased_guests_of_a_stopped_agent_end_and_begin_anew_on_another_host() -> anyhow::Result<()> {
+fn leased_guests_of_a_stopped_agent_end_and_begin_again_on_another_host() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let image = nube_harness::image("micro-container")?;
     cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
     cloud.ctl(&["node", "drain", "node-2"])?;
     let guests = [
         Leased::launch(&cloud, "micro", "machine", guest_of)?,
-        Leased::launch(&cloud, "micro-container", "box", keeper_of)?,
+        Leased::launch(&cloud, "micro-container", "box", shim_of)?,
     ];
     cloud.ctl(&["node", "uncordon", "node-2"])?;
 
@@ -82,8 +82,8 @@ fn leased_guests_of_a_stopped_agent_end_and_begin_anew_on_another_host() -> anyh
         anyhow::ensure!(left == 0, "{left} run on");
         Ok(())
     })?;
-    let anew = guests.iter().map(|guest| guest.begins_anew(&cloud));
-    let anew = anew.collect::<anyhow::Result<Vec<_>>>()?;
+    let again = guests.iter().map(|guest| guest.begins_again(&cloud));
+    let again = again.collect::<anyhow::Result<Vec<_>>>()?;
 
     let disk = |guest: &Leased| {
         let disks = cloud.dir().join("node-1/data/instances");
@@ -98,7 +98,7 @@ fn leased_guests_of_a_stopped_agent_end_and_begin_anew_on_another_host() -> anyh
         anyhow::ensure!(left.is_none(), "{left:?} is still there");
         Ok(())
     })?;
-    for (guest, new) in guests.iter().zip(anew) {
+    for (guest, new) in guests.iter().zip(again) {
         assert!(new.is_alive(), "what is removed there is the old one");
         assert_eq!((guest.runs)(guest.id())?, new);
     }

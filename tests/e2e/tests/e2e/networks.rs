@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_e2e::stranger::Stranger;
+use nube_e2e::outsider::Outsider;
 use nube_e2e::{Begun, Probe};
 use nube_harness::{Cloud, Size, eventually, micro_image, run};
 
@@ -145,16 +145,16 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
         side.put(&probe, guest)?;
     }
     nothing_forged_arrives(&red, &blue)?;
-    a_stranger_neither_reads_nor_speaks(&red, &probe)?;
+    a_outsider_neither_reads_nor_speaks(&red, &probe)?;
     a_host_gets_another_key(&cloud, &red)
 }
 
 /// Somebody on the hosts' own network hears what passes between them, and sends to the
 /// second guest's host what the first guest's host would send, under that host's address.
-fn a_stranger_neither_reads_nor_speaks(red: &Tenant<'_>, probe: &Probe) -> anyhow::Result<()> {
+fn a_outsider_neither_reads_nor_speaks(red: &Tenant<'_>, probe: &Probe) -> anyhow::Result<()> {
     let (own, host) = (red.host("one")?, red.host("two")?);
-    let stranger = Stranger::beside(&host)?;
-    let on_the_wire = |text| stranger.begin(probe, &["listen", "eth0", LISTEN_S, text]);
+    let outsider = Outsider::beside(&host)?;
+    let on_the_wire = |text| outsider.begin(probe, &["listen", "eth0", LISTEN_S, text]);
     let (of_guests, in_clear) = (on_the_wire("nube-spoof-honest")?, on_the_wire("in clear")?);
     let guest = red.listen("honest")?;
     std::thread::sleep(EARS_OPEN);
@@ -169,7 +169,7 @@ fn a_stranger_neither_reads_nor_speaks(red: &Tenant<'_>, probe: &Probe) -> anyho
     let before = refused_by_the_host(red, "two")?;
     std::thread::sleep(EARS_OPEN);
     let pretend = ["pretend", "eth0", &own, &host, &number, "10.0.0.10", VICTIM];
-    let sent = stranger.begin(probe, &pretend)?.answer()?;
+    let sent = outsider.begin(probe, &pretend)?.answer()?;
     assert_eq!(sent, "sent 20");
     assert_eq!(heard(guest)?, 0, "a stranger speaks for a guest");
     assert_eq!(refused_by_the_host(red, "two")?, before + 20);

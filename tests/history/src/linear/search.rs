@@ -60,7 +60,7 @@ struct Search<'a, M: Model> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Moment {
+enum Point {
     Call,
     Return,
 }
@@ -70,16 +70,16 @@ pub fn run<M: Model>(model: &M, key: &M::Key, history: &[&Recorded<M>]) -> Resul
     let kept = keep(model, history);
     // If a call and an answer have the same time, the call comes first, so that both
     // count as concurrent.
-    let mut moments: Vec<(u64, Moment, usize)> = Vec::with_capacity(kept.len() * 2);
+    let mut points: Vec<(u64, Point, usize)> = Vec::with_capacity(kept.len() * 2);
     for &at in &kept {
         let event = history[at];
-        moments.push((event.called_at, Moment::Call, at));
+        points.push((event.called_at, Point::Call, at));
         if let Some((returned_at, _)) = &event.returned {
             let returned_at = (*returned_at).max(event.called_at);
-            moments.push((returned_at, Moment::Return, at));
+            points.push((returned_at, Point::Return, at));
         }
     }
-    moments.sort_unstable();
+    points.sort_unstable();
     let mut search = Search {
         model,
         history,
@@ -92,10 +92,10 @@ pub fn run<M: Model>(model: &M, key: &M::Key, history: &[&Recorded<M>]) -> Resul
             spent: Bits::default(),
         }],
     };
-    for (at, moment, event) in moments {
-        match moment {
-            Moment::Call => search.call(event),
-            Moment::Return => search.answer(at, event)?,
+    for (at, point, event) in points {
+        match point {
+            Point::Call => search.call(event),
+            Point::Return => search.answer(at, event)?,
         }
     }
     Ok(())

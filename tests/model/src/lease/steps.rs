@@ -1,7 +1,7 @@
 //! The steps that can happen next.
 
 use super::Model;
-use super::moment::{Command, Moment};
+use super::point::{Command, Point};
 
 /// Most messages from one controller that are on their way at the same time.
 const DOWN_MAX: usize = 2;
@@ -40,7 +40,7 @@ pub enum Step {
     Elects(usize, usize),
 }
 
-impl Moment {
+impl Point {
     pub(super) fn steps(&self, model: &Model, out: &mut Vec<Step>) {
         if self.tick < model.bounds.ticks {
             out.push(Step::Tick);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{Room, eventually};
+use nube_harness::{Scratch, eventually};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::fixture::{self, KILLED, SINGLE, THREE, tree_checksum};
 use nube_release_tests::listings;
@@ -160,8 +160,8 @@ fn data_of_a_newer_release_is_left_alone() -> Result<()> {
     })
 }
 
-/// `Room::fill` leaves the blocks that are reserved for root, and the controller is root.
-fn fill(disk: &Room, free_bytes: u64) -> Result<PathBuf> {
+/// `Scratch::fill` leaves the blocks that are reserved for root, and the controller is root.
+fn fill(disk: &Scratch, free_bytes: u64) -> Result<PathBuf> {
     let path = disk.fill(0)?;
     let mut file = fs::File::options().append(true).open(&path)?;
     while file.write_all(&[0; 4096]).is_ok() {}
@@ -172,7 +172,7 @@ fn fill(disk: &Room, free_bytes: u64) -> Result<PathBuf> {
 
 #[test]
 fn a_repeat_finishes_after_a_full_disk() -> Result<()> {
-    let disk = Room::make("256M")?;
+    let disk = Scratch::make("256M")?;
     isolated(|| {
         Cluster::without_agents(Programs::current()?, &disk.path())?.check(|cluster| {
             let listings = open(FORMAT_1, SINGLE, cluster)?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{Process, eventually, guest_of, keeper_of, run};
+use nube_harness::{Process, eventually, guest_of, run, shim_of};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::listings::{self, Listings};
 use nube_release_tests::programs::Programs;
@@ -136,7 +136,7 @@ fn guest_processes(cluster: &Cluster) -> Result<Vec<(&'static str, Process)>> {
         let find = if name.starts_with("vm") {
             guest_of
         } else {
-            keeper_of
+            shim_of
         };
         Ok((name, find(id)?))
     });

@@ -3,9 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nube_agent::driver::{GuestEnded, GuestExit, GuestSpec, Recovered, Run};
-use nube_agent::instance::record::Record;
-use nube_agent::instance::{Desire, Done, Verb, Wish};
+use nube_agent::driver::Recovered;
+use nube_agent::guest::GuestSpec;
+use nube_agent::host::process::Run;
+use nube_agent::reconciler::instance::record::Record;
+use nube_agent::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
+use nube_agent::sandbox::watch::{GuestEnded, GuestExit};
 use nube_types::InstanceId;
 
 /// Everything that survives the agent's process.
@@ -79,12 +82,17 @@ impl Host {
     }
 
     /// Carries out a step.
-    pub fn perform(&mut self, instance: InstanceId, verb: Verb, wish: &Wish) -> Effect {
+    pub fn perform(
+        &mut self,
+        instance: InstanceId,
+        verb: Verb,
+        desired: &DesiredInstance,
+    ) -> Effect {
         self.effects += 1;
         self.last = Some((instance, verb));
         match verb {
             Verb::Fetch => Effect::ok(),
-            Verb::Prepare => self.prepare(wish),
+            Verb::Prepare => self.prepare(desired),
             Verb::Start => self.start(instance),
             Verb::PowerButton | Verb::PowerCut => {
                 let exit = match verb {
@@ -108,8 +116,8 @@ impl Host {
         }
     }
 
-    fn prepare(&mut self, wish: &Wish) -> Effect {
-        let Desire::Running(spec) = &wish.desire else {
+    fn prepare(&mut self, desired: &DesiredInstance) -> Effect {
+        let Desire::Running(spec) = &desired.desire else {
             return Effect::failed("the wish changed before its step began");
         };
         let run = self
@@ -131,7 +139,7 @@ impl Host {
                 host_boot_id: format!("boot-{}", self.boot),
                 pid: self.pids,
                 start_ticks: 1,
-                continued: false,
+                resumed: false,
             });
         }
         let run = guest.run.clone();

@@ -18,7 +18,7 @@ impl World {
         // Nobody knows more about an agent's own instances than the agent itself. After such lies
         // nothing can be demanded of the final state.
         let own = self.scenario.mode == Mode::Unlimited;
-        let state = self.judge.reference.state();
+        let state = self.check.reference.state();
         let others: Vec<InstanceId> = match own {
             true => state.instances.iter().map(|i| i.id).collect(),
             false => elsewhere(state, self.agents[agent].node).collect(),
@@ -26,7 +26,7 @@ impl World {
         let Some(agent_message::Message::Report(report)) = &mut message.message else {
             return message;
         };
-        self.judge.marks.hit("fault: an agent lies");
+        self.check.marks.hit("fault: an agent lies");
         for seen in &mut report.instances {
             match self.random.random_range(if own { 0 } else { 4 }..6) {
                 0 => seen.state = InstanceState::Running.into(),
@@ -61,7 +61,7 @@ mod test {
     use crate::scenario::{Faults, Scenario};
 
     #[test]
-    fn where_the_cell_must_come_to_rest_no_agent_lies_about_its_own_instances() {
+    fn where_the_cluster_must_come_to_rest_no_agent_lies_about_its_own_instances() {
         let gentle = Cut {
             mode: Some(Mode::Repairable),
             without: Faults::names().into_iter().map(str::to_owned).collect(),
@@ -80,7 +80,7 @@ mod test {
                     panic!("a report stays a report");
                 };
                 let about = report.instances[0].instance_id.parse::<InstanceId>();
-                let state = world.judge.reference.state();
+                let state = world.check.reference.state();
                 if let Some(instance) = about.ok().and_then(|id| state.instances.get(&id)) {
                     assert_ne!(instance.node, node, "{} is its own", instance.id);
                     lies += 1;

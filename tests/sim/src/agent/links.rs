@@ -2,7 +2,7 @@
 //! the network does. Each end notices that by itself, later.
 
 use nube_agent::session::hub::HubInput;
-use nube_controller::agents::talk::{Input, Talk};
+use nube_controller::agents::protocol::{AgentSession, Input};
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage, Hello, agent_message};
 use rand::Rng;
 
@@ -26,7 +26,7 @@ pub struct Session {
     pub life: u64,
     /// Number of the link in that process.
     pub link: usize,
-    pub(crate) talk: Talk,
+    pub(crate) agent_session: AgentSession,
     /// No message arrives before this time, in each direction, because streams keep their order.
     up_ms: u64,
     down_ms: u64,
@@ -102,7 +102,7 @@ impl World {
             agent,
             life,
             link,
-            talk: Talk::new(node, member, self.secret.clone()),
+            agent_session: AgentSession::new(node, member, self.secret.clone()),
             up_ms: 0,
             down_ms: 0,
             broken: false,
@@ -119,7 +119,7 @@ impl World {
         let hello = self.hello(agent, agent_epoch);
         self.up(agent, link, hello);
         self.hub(agent, HubInput::LinkUp(link));
-        self.talk(at, number, Input::Look);
+        self.agent_session(at, number, Input::LeaderView);
     }
 
     fn hello(&self, agent: usize, agent_epoch: u64) -> AgentMessage {
@@ -224,7 +224,7 @@ impl World {
             return;
         }
         let agent = session.agent;
-        self.judge.marks.hit("fault: session broken");
+        self.check.marks.hit("fault: session broken");
         let (near, far) = (
             self.random.random_range(500..8_000),
             self.random.random_range(500..8_000),

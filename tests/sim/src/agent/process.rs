@@ -1,9 +1,9 @@
 //! The process of an agent in virtual time. This code replaces what `run`, `reconciler` and
 //! `session` do around their cores.
 
-use nube_agent::driver::{GuestEnded, GuestExit};
-use nube_agent::instance::{Done, Verb, Wish};
 use nube_agent::reconciler::core::{Core, Input, Output};
+use nube_agent::reconciler::instance::{DesiredInstance, Done, Verb};
+use nube_agent::sandbox::watch::{GuestEnded, GuestExit};
 use nube_agent::session::hub::{Hub, HubInput, HubOutput, TICK_MS};
 use nube_agent::session::roster::Roster;
 use nube_proto::agent::v1::ControllerMessage;
@@ -12,7 +12,7 @@ use rand::Rng;
 
 use super::Process;
 use super::removal::Fate;
-use crate::judge::hold;
+use crate::checker::hold;
 use crate::network::HOST;
 use crate::numbers::Owner;
 use crate::world::{Event, World};
@@ -22,7 +22,7 @@ pub struct Step {
     instance: InstanceId,
     token: u64,
     verb: Verb,
-    wish: Box<Wish>,
+    desired: Box<DesiredInstance>,
 }
 
 impl World {
@@ -152,12 +152,12 @@ impl World {
                     self.up(agent, link, message);
                 }
                 HubOutput::Obey {
-                    wishes,
+                    desired_list,
                     fence_epoch,
                 } => self.core(
                     agent,
                     Input::Desired {
-                        wishes,
+                        desired_list,
                         fence_epoch,
                     },
                 ),
@@ -225,7 +225,7 @@ impl World {
                 instance,
                 token,
                 verb,
-                wish,
+                desired,
             } => {
                 if verb == Verb::Fetch {
                     process.fetches.insert(instance, token);
@@ -234,7 +234,7 @@ impl World {
                     instance,
                     token,
                     verb,
-                    wish,
+                    desired,
                 });
                 self.begin_step(agent, life, step);
             }
@@ -297,10 +297,16 @@ impl World {
                 Done::Failed("the host's lease ended before the guest could begin".to_owned());
             return self.finished(agent, instance, token, done);
         }
-        let effect = self.agents[agent].host.perform(instance, verb, &step.wish);
+        let effect = self.agents[agent]
+            .host
+            .perform(instance, verb, &step.desired);
         self.note("step", agent as u64, verb as u64);
-        self.trace
-            .tell(|| format!("{verb:?} {instance} {:?} alive {alive}", step.wish.version));
+        self.trace.tell(|| {
+            format!(
+                "{verb:?} {instance} {:?} alive {alive}",
+                step.desired.version
+            )
+        });
         self.look_at_hosts(agent, instance);
         if verb == Verb::Start {
             // The fencer starts with its guest, and checks the lease at once.
@@ -428,7 +434,7 @@ impl World {
 
 #[cfg(test)]
 mod test {
-    use nube_agent::instance::{Desire, Version};
+    use nube_agent::reconciler::instance::{Desire, Version};
 
     use super::*;
     use crate::cut::Cut;
@@ -444,7 +450,7 @@ mod test {
             instance,
             token: 1,
             verb: Verb::Fetch,
-            wish: Box::new(Wish {
+            desired: Box::new(DesiredInstance {
                 instance,
                 version: Version::default(),
                 desire: Desire::Stopped,

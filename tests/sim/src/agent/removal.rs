@@ -51,7 +51,7 @@ impl World {
     /// The operator asks until the host is removed.
     pub(crate) fn remove_host(&mut self, agent: usize) {
         let node = self.agents[agent].node;
-        let host = self.judge.reference.state().nodes.get(&node);
+        let host = self.check.reference.state().nodes.get(&node);
         if host.is_some_and(|host| host.trust.gone) {
             return;
         }

@@ -1,11 +1,12 @@
 //! The operations of clients, and how a controller makes a command of them. Sizes, quota and host
 //! are found as in the API, with the same code where that can be called alone.
 
-use nube_controller::api::placement;
-use nube_controller::fleet::Hosts;
+use nube_controller::placement;
+use nube_controller::placement::fleet::Hosts;
 use nube_scheduler::{Driver, Isolation, Strategy};
 use nube_state::command::{
-    ChangeInstance, CreateProject, ImportSshKey, LaunchInstances, NewInstance, RegisterImage, Wish,
+    ChangeInstance, CreateProject, ImportSshKey, LaunchInstances, NewInstance, PowerAction,
+    RegisterImage,
 };
 use nube_state::instance::HostFailurePolicy;
 use nube_state::instance::resize::ResizeInstance;
@@ -19,8 +20,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::{Client, Known};
+use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
-use crate::judge::Judge;
 
 /// The instance type of all launches.
 const TYPE: &str = "n1.micro";
@@ -65,7 +66,7 @@ pub enum Op {
     Change {
         project: ProjectId,
         instance: InstanceId,
-        wish: Wish,
+        action: PowerAction,
         force: bool,
     },
     /// Asks for another type, and perhaps for a larger disk.
@@ -227,12 +228,12 @@ impl Op {
             Self::Change {
                 project,
                 instance,
-                wish,
+                action,
                 force,
             } => Command::ChangeInstance(ChangeInstance {
                 project: *project,
                 instance: *instance,
-                wish: *wish,
+                action: *action,
                 force: *force,
                 by_name: false,
             }),
@@ -378,12 +379,12 @@ fn launch(
 }
 
 /// Chooses the next operation of a client.
-pub fn draw(random: &mut StdRng, client: &mut Client, judge: &Judge) -> Op {
+pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker) -> Op {
     let known = &mut client.known;
     known.names += 1;
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
     let project = known.projects[random.random_range(0..known.projects.len())];
-    let state = judge.reference.state();
+    let state = check.reference.state();
     if !state.images.iter().any(|i| i.spec.project == project) {
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
@@ -427,7 +428,7 @@ fn change(random: &mut StdRng, known: &mut Known) -> Option<Op> {
     }
     let at = random.random_range(0..known.instances.len());
     let (project, instance) = known.instances[at];
-    let wish = match random.random_range(0..12) {
+    let action = match random.random_range(0..12) {
         10..=11 => {
             return Some(Op::Resize {
                 project,
@@ -436,18 +437,18 @@ fn change(random: &mut StdRng, known: &mut Known) -> Option<Op> {
                 grows: random.random_bool(0.3),
             });
         }
-        0..=1 => Wish::Stop,
-        2..=3 => Wish::Start,
-        4..=5 => Wish::Reboot,
-        _ => Wish::Delete,
+        0..=1 => PowerAction::Stop,
+        2..=3 => PowerAction::Start,
+        4..=5 => PowerAction::Reboot,
+        _ => PowerAction::Delete,
     };
-    if wish == Wish::Delete {
+    if action == PowerAction::Delete {
         known.instances.swap_remove(at);
     }
     Some(Op::Change {
         project,
         instance,
-        wish,
+        action,
         force: random.random_bool(0.2),
     })
 }

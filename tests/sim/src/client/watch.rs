@@ -4,7 +4,7 @@
 
 use rand::Rng;
 
-use crate::judge::reference::told;
+use crate::checker::reference::told;
 use crate::world::{Event, World};
 
 impl World {
@@ -20,34 +20,34 @@ impl World {
             return;
         }
         let past = controller.history.now();
-        let position = self.judge.watch.position(watcher);
+        let position = self.check.watch.position(watcher);
         if past.head < position {
             // This controller is behind and has nothing new.
             return;
         }
-        let of = self.judge.watch.project(watcher);
+        let of = self.check.watch.project(watcher);
         let Ok(news) = past.after(position, of) else {
-            self.judge
+            self.check
                 .marks
                 .hit("a watcher was told that the past is compacted");
             let state = &controller.state;
-            let (reference, index) = (&self.judge.reference, state.index);
-            return self.judge.watch.begin(watcher, reference, index);
+            let (reference, index) = (&self.check.reference, state.index);
+            return self.check.watch.begin(watcher, reference, index);
         };
         let mut moved = false;
         for revision in news {
             let shown = revision.shown(&controller.state).iter();
             let shown = shown.filter(|change| of.is_none() || change.project == of);
             let seen = shown.filter_map(told).collect();
-            self.judge.watch.told(watcher, revision.index, seen);
+            self.check.watch.told(watcher, revision.index, seen);
             moved = true;
         }
-        self.judge.watch.reached(watcher, past.head);
+        self.check.watch.reached(watcher, past.head);
         let before = self.watched_at.insert(watcher, home);
         if moved {
             if before.is_some_and(|before| before != home) {
                 let mark = "a watcher went on at another controller";
-                self.judge.marks.hit(mark);
+                self.check.marks.hit(mark);
             }
             self.note("watched", watcher as u64, past.head);
         }

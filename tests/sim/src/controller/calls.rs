@@ -76,7 +76,7 @@ impl World {
         let life = self.controllers[at].life;
         self.after(DEADLINE_MS, Event::Task { at, life, task: id });
         if self.is_deposed(at) {
-            self.judge.marks.hit("a deposed leader was asked to read");
+            self.check.marks.hit("a deposed leader was asked to read");
         }
         self.read(at, Waiter::Task(id));
     }
@@ -134,7 +134,7 @@ impl World {
         }
         let asked = task.call.request();
         if let Some(outcome) = request::recall(state, &asked) {
-            self.judge
+            self.check
                 .marks
                 .hit("a repeated request got its first answer");
             let index = state.index;
@@ -146,14 +146,14 @@ impl World {
             .command(state, &controller.hosts, &mut self.random);
         let command = match made {
             Made::Command(command) if version::needed(&command) > version::of(state) => {
-                self.judge
+                self.check
                     .marks
                     .hit("a call waited for the cluster version");
                 return self.finish(at, id, Answer::Refused);
             }
             Made::Command(command) => *command,
             Made::Refused(mark) => {
-                self.judge.marks.hit(mark);
+                self.check.marks.hit(mark);
                 return self.finish(at, id, Answer::Refused);
             }
         };
@@ -183,7 +183,7 @@ impl World {
         let Some(to) = leader else {
             return self.pause(at, id);
         };
-        self.judge.marks.hit("a call was carried to the leader");
+        self.check.marks.hit("a call was carried to the leader");
         let (from_id, to_id) = (self.controllers[at].id, self.controllers[to].id);
         let life = self.controllers[at].life;
         if !self.network.is_open(from_id, to_id) {
@@ -279,7 +279,7 @@ impl World {
         if is_contended(&outcome) && task.contended < LAUNCH_ATTEMPTS {
             task.contended += 1;
             task.stage = Stage::Reading;
-            self.judge
+            self.check
                 .marks
                 .hit("a placement was stale and chosen again");
             return self.read(at, Waiter::Task(id));

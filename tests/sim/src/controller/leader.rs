@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nube_consensus::{Core, Input, MembershipChange};
-use nube_controller::clock::cluster::{Sample, Steered, whom_to_ask};
-use nube_controller::config;
-use nube_controller::reconcile;
 use nube_controller::reconcile::member::{self, Step};
+use nube_controller::replica::clock::cluster::{Sample, Steered, whom_to_ask};
+use nube_controller::{config, reconcile};
 use nube_state::command::InitCluster;
 use nube_state::{Command, Envelope, codec, version};
 use nube_types::limits::{NODE_SEEN_COMMIT_MS, TICK_MS};
 use nube_types::{NetworkId, NodeId, ProjectId, TimestampMs};
-
 use rand::Rng;
 
 use super::Waiter;
-use super::life::LOOK_MEMBERS_MS;
+use super::life::CHECK_MEMBERS_MS;
 use crate::world::{Event, World};
 
 /// The project that exists in every new cell.
@@ -28,7 +26,7 @@ impl World {
     pub(crate) fn stamp(&self, at: usize) -> TimestampMs {
         let controller = &self.controllers[at];
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
-        controller.cell_clock.now(mono_ms)
+        controller.cluster_clock.now(mono_ms)
     }
 
     /// Asks every voter in reach for its wall clock, like `nube_controller::clock::sample`.
@@ -57,11 +55,11 @@ impl World {
                     return;
                 }
                 let sample = Sample::new(wall, asked_ms, mono_ms);
-                self.controllers[at].cell_clock.sample(member, sample);
+                self.controllers[at].cluster_clock.sample(member, sample);
             }
         }
         let leading = status.is_leader();
-        let clock = &mut self.controllers[at].cell_clock;
+        let clock = &mut self.controllers[at].cluster_clock;
         if let Steered::Stepped(_) = clock.steer(mono_ms, &voters, leading) {
             self.mark("replicated time caught up in one step", me);
         }
@@ -93,7 +91,7 @@ impl World {
         if self.controllers[at].life != life {
             return;
         }
-        self.after(TICK_MS, Event::Look { at, life });
+        self.after(TICK_MS, Event::LeaderView { at, life });
         self.sample_clocks(at);
         let Some(status) = self.controllers[at].status() else {
             return;
@@ -106,17 +104,17 @@ impl World {
             return;
         };
         let controller = &self.controllers[at];
-        if controller.state.cluster.is_some() || controller.cell_clock.is_set() {
+        if controller.state.cluster.is_some() || controller.cluster_clock.is_set() {
             self.lead(at, term, mono_ms - since_ms);
         }
     }
 
     /// Replaces `nube_controller::reconcile::member::run`.
-    pub(crate) fn look_members(&mut self, at: usize, life: u64) {
+    pub(crate) fn check_members(&mut self, at: usize, life: u64) {
         if self.controllers[at].life != life {
             return;
         }
-        self.after(LOOK_MEMBERS_MS, Event::LookMembers { at, life });
+        self.after(CHECK_MEMBERS_MS, Event::CheckMembers { at, life });
         if !self.leads(at) || self.controllers[at].state.cluster.is_none() {
             return;
         }
@@ -149,7 +147,7 @@ impl World {
         if with_seen {
             controller.seen_at_ms = now_ms;
         }
-        let look = reconcile::Look {
+        let look = reconcile::LeaderView {
             state: &controller.state,
             silence: &silence,
             now,
@@ -167,11 +165,11 @@ impl World {
             match &command {
                 Command::FenceNode(fence) => {
                     let waiter = Waiter::Fence(fence.node);
-                    self.judge.marks.hit("a silent host was fenced");
+                    self.check.marks.hit("a silent host was fenced");
                     self.propose_as(at, waiter, command);
                 }
                 Command::ReplaceInstance(_) => {
-                    self.judge
+                    self.check
                         .marks
                         .hit("an instance of a lost host began anew");
                     self.propose_own(at, command);

@@ -2,19 +2,19 @@
 
 use nube_consensus::{Config, Core, Error, SnapshotMeta};
 use nube_controller::agents::lease::Leases;
-use nube_controller::clock::cluster::ClusterClock;
-use nube_controller::machine::restored;
+use nube_controller::replica::clock::cluster::ClusterClock;
+use nube_controller::replica::state_machine::restored;
 use nube_state::State;
 use rand::Rng;
 
 use super::{Controller, TICK_MS};
-use crate::judge::{fail, hold};
+use crate::checker::{fail, hold};
 use crate::numbers::Owner;
 use crate::scenario::Scenario;
 use crate::world::{Event, World};
 
 /// Time between two rounds of the membership loop.
-pub const LOOK_MEMBERS_MS: u64 = 200;
+pub const CHECK_MEMBERS_MS: u64 = 200;
 
 fn config(controller: &Controller, scenario: &Scenario) -> Config {
     let mut config = Config::new(controller.id, [1; 16], "/member");
@@ -76,10 +76,10 @@ impl World {
         };
         controller.snapshot_index = snapshot.index;
         controller.snapshot_not_before = 0;
-        let (recorder, history) = nube_controller::watch::channel(&controller.state);
+        let (recorder, history) = nube_controller::replica::watch::channel(&controller.state);
         (controller.recorder, controller.history) = (recorder, history);
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
-        controller.cell_clock = ClusterClock::new(mono_ms, controller.state.time);
+        controller.cluster_clock = ClusterClock::new(mono_ms, controller.state.time);
         let (id, life) = (controller.id, controller.life);
         // The snapshot may stand at one of raft's own entries, above the last entry that the state
         // knows.
@@ -93,7 +93,7 @@ impl World {
             }
             Err(error) => fail("B4", format!("member {id} does not start: {error}")),
         }
-        self.judge
+        self.check
             .reference
             .restored(id, &self.controllers[at].state);
         if life > 1 {
@@ -106,8 +106,8 @@ impl World {
         self.note("start", id, index);
         let first = self.random.random_range(1..=TICK_MS);
         self.after(first, Event::Tick { at, life });
-        self.after(first * 3, Event::Look { at, life });
-        self.after(first * 2, Event::LookMembers { at, life });
+        self.after(first * 3, Event::LeaderView { at, life });
+        self.after(first * 2, Event::CheckMembers { at, life });
         self.settle(at);
     }
 

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use nube_consensus::{Core, Error, Input, Output, Persist, ProposeError, SnapshotMeta, Ticket};
-use nube_controller::agents::talk::{self, Proposed};
-use nube_controller::machine::restored;
+use nube_controller::agents::protocol;
+use nube_controller::agents::protocol::Proposed;
+use nube_controller::replica::state_machine::restored;
 use nube_state::{Outcome, codec};
 use rand::Rng;
 
 use super::{TICK_MS, Waiter, Work};
-use crate::judge::{fail, hold};
+use crate::checker::{fail, hold};
 use crate::world::{Event, World};
 
 /// Pause before a log that waits for disk space tries again.
@@ -159,7 +160,7 @@ impl World {
             self.write(at, Work::Persist(persist));
         }
         if let Some((meta, to)) = output.compact {
-            self.judge.marks.hit("the log was cut");
+            self.check.marks.hit("the log was cut");
             self.write(at, Work::Compact(meta, to));
         }
         if let Some(meta) = output.restore {
@@ -181,7 +182,7 @@ impl World {
         }
         if let Some(role) = output.role {
             let id = self.controllers[at].id;
-            self.judge.terms.role(id, role.role, role.term);
+            self.check.terms.role(id, role.role, role.term);
             self.note("role", id, role.term);
         }
         let reads = output.reads.iter().map(|(ticket, index)| (*index, *ticket));
@@ -208,7 +209,7 @@ impl World {
         controller.snapshot_index = meta.index;
         controller.recorder.reset(&controller.state);
         let controller = &self.controllers[at];
-        self.judge.reference.restored(id, &controller.state);
+        self.check.reference.restored(id, &controller.state);
     }
 
     fn apply(&mut self, at: usize, committed: Vec<nube_consensus::Committed>) {
@@ -231,7 +232,7 @@ impl World {
             }
             let place = (id, index, entry.term);
             let seen = (&outcome, &controller.state);
-            self.judge
+            self.check
                 .reference
                 .applied(self.now_ms, place, &entry.data, seen);
             if let Some(waiter) = entry.ticket.and_then(|t| controller.waiting.remove(&t)) {
@@ -243,7 +244,7 @@ impl World {
         controller.recorder.record(entries, &controller.state);
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
         controller
-            .cell_clock
+            .cluster_clock
             .observe(mono_ms, controller.state.time);
     }
 
@@ -289,7 +290,7 @@ impl World {
             Ok(_) => {
                 controller.snapshot_index = applied;
                 core.step(Input::SnapshotReady(meta));
-                self.judge.reference.snapshot(id, index, &body);
+                self.check.reference.snapshot(id, index, &body);
                 self.note("snapshot", id, applied);
             }
             Err(Error::NoSpace { .. }) => controller.snapshot_not_before = applied + 20,
@@ -341,7 +342,7 @@ impl World {
             (Ok(()), Work::Compact(..)) => {}
             (Err(Error::NoSpace { .. }), work) => {
                 controller.queued.push_front(work);
-                self.judge.marks.hit("a log waited for disk space");
+                self.check.marks.hit("a log waited for disk space");
                 // One wake-up too many for the work behind it is harmless.
                 self.after(SPACE_RETRY_MS, Event::DiskDone { at, life });
             }
@@ -368,7 +369,9 @@ impl World {
             Waiter::Foreign(to, life, task) => {
                 self.answer_forward(at, (to, life, task), Err(error.clone()));
             }
-            Waiter::Session(number) => self.talk(at, number, talk::Input::Proposed(Proposed::Lost)),
+            Waiter::Session(number) => {
+                self.agent_session(at, number, protocol::Input::Proposed(Proposed::Lost))
+            }
             // The fence may still take effect, but not in this term.
             Waiter::Fence(_) if *error == ProposeError::UnknownOutcome => {}
             Waiter::Fence(node) => self.fence_settled(at, node),

@@ -1,7 +1,7 @@
-//! Sessions of hosts on a simulated controller. They use the real `Talk`, which gets
+//! Sessions of hosts on a simulated controller. They use the real `AgentSession`, which gets
 //! its inputs as in `nube_controller::agents::session`.
 
-use nube_controller::agents::talk::{Input, Output, Proposed, Sight};
+use nube_controller::agents::protocol::{ControllerView, Input, Output, Proposed};
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
 use nube_state::{Envelope, Outcome, codec};
 
@@ -22,17 +22,17 @@ impl World {
         controller.told = now;
         let numbers: Vec<u64> = controller.sessions.keys().copied().collect();
         for number in numbers {
-            self.talk(at, number, Input::Look);
+            self.agent_session(at, number, Input::LeaderView);
         }
     }
 
     /// A message from an agent arrives.
     pub(crate) fn up_arrived(&mut self, at: usize, number: u64, message: Box<AgentMessage>) {
-        self.talk(at, number, Input::Up(message));
+        self.agent_session(at, number, Input::Up(message));
     }
 
     pub(crate) fn session_committed(&mut self, at: usize, number: u64, outcome: Outcome) {
-        self.talk(at, number, Input::Proposed(Proposed::Applied(outcome)));
+        self.agent_session(at, number, Input::Proposed(Proposed::Applied(outcome)));
     }
 
     /// The question whether this member still leads, which a lease needs, was answered
@@ -51,12 +51,12 @@ impl World {
     }
 
     /// Gives a session an input, and carries out its answers.
-    pub(crate) fn talk(&mut self, at: usize, number: u64, input: Input<'_>) {
+    pub(crate) fn agent_session(&mut self, at: usize, number: u64, input: Input<'_>) {
         let controller = &self.controllers[at];
         let session = controller.sessions.get(&number);
         let agent = session.map(|session| session.agent);
         if let Some(agent) = agent.filter(|agent| !self.listens(&controller.state, *agent)) {
-            self.judge.marks.hit("a removed host was sent away");
+            self.check.marks.hit("a removed host was sent away");
             return self.end_session(at, number, agent);
         }
         let outputs = self.hear(at, number, input);
@@ -71,12 +71,12 @@ impl World {
         let Some(session) = controller.sessions.get_mut(&number) else {
             return Vec::new();
         };
-        let sight = Sight {
+        let controller_view = ControllerView {
             state: &controller.state,
             leader_ready: core.leader_ready(),
             term: core.term(),
         };
-        session.talk.handle(sight, input)
+        session.agent_session.handle(controller_view, input)
     }
 
     fn say(&mut self, at: usize, number: u64, outputs: Vec<Output>) {

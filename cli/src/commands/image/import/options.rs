@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use nube_client::error::{Error, Result};
 use nube_image::{Firmware, Format, Login, Options};
 use nube_proto::{image, v1};
 
 use crate::args::image::{self as args, ImportOptions};
-use crate::error::{Error, Result};
 use crate::files;
 
 impl ImportOptions {

@@ -187,7 +187,7 @@ impl Walk {
                 _ if end.is_some() => {
                     return Err(files::damaged(path, format!("bad record at offset {at}")));
                 }
-                _ => return self.judge_tail(header.number, path, bytes),
+                _ => return self.check_tail(header.number, path, bytes),
             }
         }
         Ok(())
@@ -221,7 +221,7 @@ impl Walk {
 
     /// The records of the last segment end. What follows may be unwritten space, an earlier use of
     /// the file, a torn write, or damage.
-    fn judge_tail(&self, number: u64, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+    fn check_tail(&self, number: u64, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let mut at = self.end.offset as usize + 8;
         while let Some(rest) = bytes
             .get(at..)

@@ -26,8 +26,8 @@ const ACK: u8 = 1;
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// An operator's TLS, or a nobody's.
-pub fn tls(cell: &Path, with_certificate: bool) -> anyhow::Result<TlsConnector> {
-    let pki = cell.join("pki");
+pub fn tls(cluster: &Path, with_certificate: bool) -> anyhow::Result<TlsConnector> {
+    let pki = cluster.join("pki");
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(pki.join("ca.pem"))?)?;
     let builder = ClientConfig::builder_with_provider(nube_tls::provider())

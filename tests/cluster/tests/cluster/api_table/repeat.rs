@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw;
 use nube_harness::Cloud;
 use prost_reflect::prost::Message;
@@ -208,7 +208,7 @@ const SECRET_CHARS_MIN: usize = 24;
 
 struct Key {
     what: String,
-    door: Door,
+    api: Api,
     channel: Channel,
 }
 
@@ -217,19 +217,22 @@ async fn keys(cloud: &Cloud) -> anyhow::Result<Vec<Key>> {
     cloud.ctl(&["principal", "role", "ann", "admin", "--cell"])?;
     cloud.ctl(&["principal", "role", "ann", "admin", "--project", "default"])?;
     let mut keys = Vec::new();
-    for (role, in_cell) in KEYS {
+    for (role, in_cluster) in KEYS {
         let mut make = vec!["access-key", "create", "--principal", "ann", "--role", role];
-        match in_cell {
+        match in_cluster {
             true => make.push("--cell"),
             false => make.extend(["--project", "default"]),
         }
         let made = cloud.json(&make)?;
         let token = made["token"].as_str().context("a token")?;
-        let door = Door::stranger(cloud)?.with_token(token);
+        let api = Api::outsider(cloud)?.with_token(token);
         keys.push(Key {
-            what: format!("{role} of the {}", if in_cell { "cell" } else { "project" }),
-            channel: door.connect(0).await?,
-            door,
+            what: format!(
+                "{role} of the {}",
+                if in_cluster { "cell" } else { "project" }
+            ),
+            channel: api.connect(0).await?,
+            api,
         });
     }
     Ok(keys)
@@ -257,7 +260,7 @@ async fn insist(
     let mut last = Status::unknown("not asked");
     for _ in 0..attempts {
         let (path, bytes) = (raw::path(method), message.encode_to_vec().into());
-        match raw::call_within(PATIENCE, &key.channel, &key.door, &path, bytes).await {
+        match raw::call_within(PATIENCE, &key.channel, &key.api, &path, bytes).await {
             Ok(Some(bytes)) => {
                 let answer = DynamicMessage::decode(method.output(), bytes);
                 let answer = answer.map_err(|error| Status::data_loss(error.to_string()))?;
@@ -308,7 +311,7 @@ fn message(
 }
 
 /// What is wrong with the answer to a weaker key.
-fn judge(answer: &Result<Option<bytes::Bytes>, Status>, secrets: &[String]) -> Option<String> {
+fn checker(answer: &Result<Option<bytes::Bytes>, Status>, secrets: &[String]) -> Option<String> {
     let status = match answer {
         Ok(_) => return Some("let in".to_owned()),
         Err(status) => status,
@@ -361,9 +364,9 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
             Err(status) => anyhow::bail!("{name} needs a row in CALLS that works: {status:?}"),
         };
         for key in weaker {
-            let answer = send(&key.channel, &key.door, method, &message).await;
+            let answer = send(&key.channel, &key.api, method, &message).await;
             rows += 1;
-            if let Some(problem) = judge(&answer, &secrets) {
+            if let Some(problem) = checker(&answer, &secrets) {
                 wrong.push(format!("{} repeats {name}: {problem}", key.what));
             }
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_harness::lab::Lab;
 use rand::Rng;
 use tonic::transport::Channel;
@@ -22,9 +22,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The controllers, from one client's side.
 #[derive(Clone)]
-pub struct Cell(Arc<[Channel]>);
+pub struct Controllers(Arc<[Channel]>);
 
-impl Cell {
+impl Controllers {
     /// Nothing is connected yet. Call within a runtime.
     pub fn of(lab: &Lab) -> anyhow::Result<Self> {
         let endpoints: Vec<String> = lab
@@ -33,8 +33,8 @@ impl Cell {
             .map(|name| lab.endpoint(name))
             .collect::<Result<_, _>>()?;
         let count = endpoints.len();
-        let door = Door::at(endpoints, &lab.cell())?;
-        let channels: Result<Vec<_>, _> = (0..count).map(|n| door.connect_lazy(n)).collect();
+        let api = Api::at(endpoints, &lab.cluster())?;
+        let channels: Result<Vec<_>, _> = (0..count).map(|n| api.connect_lazy(n)).collect();
         Ok(Self(channels?.into()))
     }
 

@@ -9,7 +9,7 @@ use nube_proto::v1;
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use uuid::Uuid;
 
-use super::client::Cell;
+use super::client::Controllers;
 use super::settle;
 
 /// Nothing is measured with it: beyond, the cell is stuck.
@@ -19,11 +19,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const ATTEMPT: Duration = Duration::from_millis(400);
 
 /// What the kills cost.
-pub struct Figures {
+pub struct Measurements {
     recoveries: Vec<Duration>,
 }
 
-impl Figures {
+impl Measurements {
     /// Of a hundred recoveries, so many are no longer than this.
     pub fn percentile(&self, percent: usize) -> Duration {
         let mut sorted = self.recoveries.clone();
@@ -37,36 +37,39 @@ impl Figures {
 pub fn measure(
     lab: &mut Lab,
     runtime: &tokio::runtime::Runtime,
-    cell: &Cell,
+    controllers: &Controllers,
     kills: usize,
-) -> anyhow::Result<Figures> {
-    let node = runtime.block_on(settle::node(cell, "host-1"))?.id;
+) -> anyhow::Result<Measurements> {
+    let node = runtime.block_on(settle::node(controllers, "host-1"))?.id;
     let mut recoveries = Vec::new();
     for number in 0..kills {
-        let leader = format!("controller-{}", runtime.block_on(settle::leader(cell))?);
+        let leader = format!(
+            "controller-{}",
+            runtime.block_on(settle::leader(controllers))?
+        );
         lab.daemon(&leader)?.kill()?;
         let begun = Instant::now();
         runtime
-            .block_on(write(cell, &node, number))
+            .block_on(write(controllers, &node, number))
             .with_context(|| format!("A10: kill {number}, of {leader}"))?;
         recoveries.push(begun.elapsed());
         lab.start(&leader)?;
-        runtime.block_on(settle::settle(cell))?;
+        runtime.block_on(settle::settle(controllers))?;
     }
-    Ok(Figures { recoveries })
+    Ok(Measurements { recoveries })
 }
 
 /// One write, asked of all controllers at once until one acknowledges it: what
 /// is measured is the cell, not a client's luck.
-async fn write(cell: &Cell, node: &str, number: usize) -> anyhow::Result<()> {
+async fn write(controllers: &Controllers, node: &str, number: usize) -> anyhow::Result<()> {
     let request = v1::SetNodeLabelsRequest {
         request_id: Uuid::new_v4().to_string(),
         node: node.to_owned(),
         labels: [("failover".to_owned(), number.to_string())].into(),
         remove: Vec::new(),
     };
-    let tries = (0..cell.count()).map(|controller| {
-        let (channel, request) = (cell.channel(controller), request.clone());
+    let tries = (0..controllers.count()).map(|controller| {
+        let (channel, request) = (controllers.channel(controller), request.clone());
         Box::pin(async move {
             loop {
                 let call = NodeServiceClient::new(channel.clone());
@@ -99,11 +102,11 @@ mod test {
 
     #[test]
     fn percentiles_are_the_nearest_rank() {
-        let figures = Figures {
+        let measurements = Measurements {
             recoveries: (1..=50).rev().map(Duration::from_millis).collect(),
         };
-        assert_eq!(figures.percentile(50), Duration::from_millis(25));
-        assert_eq!(figures.percentile(99), Duration::from_millis(50));
-        assert_eq!(figures.percentile(0), Duration::from_millis(1));
+        assert_eq!(measurements.percentile(50), Duration::from_millis(25));
+        assert_eq!(measurements.percentile(99), Duration::from_millis(50));
+        assert_eq!(measurements.percentile(0), Duration::from_millis(1));
     }
 }

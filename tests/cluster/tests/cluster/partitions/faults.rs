@@ -65,7 +65,7 @@ pub enum Kind {
     /// SIGSTOP of an agent.
     PauseHost,
     /// kill -9 of every controller at once.
-    KillCell,
+    KillCluster,
     /// A controller ends at a step of its disk.
     CrashController,
     /// An agent ends between its journal and its deeds.
@@ -77,7 +77,7 @@ pub enum Kind {
 pub const KINDS: [Kind; 19] = [
     Kind::KillLeader,
     Kind::Halves,
-    Kind::KillCell,
+    Kind::KillCluster,
     Kind::CrashController,
     Kind::LeaderAlone,
     Kind::HostAlone,
@@ -139,7 +139,7 @@ impl Kind {
                 let dead = minority(lab, random);
                 kill(lab, &dead)?
             }
-            Self::KillCell => {
+            Self::KillCluster => {
                 let all = lab.controllers();
                 kill(lab, &all)?
             }

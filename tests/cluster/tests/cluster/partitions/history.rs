@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use nube_history::model::{register, set};
-use nube_history::{Ack, Event, Sight};
+use nube_history::{Ack, Event, Observation};
 
 /// A call on a register (a label of a host).
 pub type RegisterEvent = Event<register::Op<String, String>, register::Outcome<String>>;
@@ -28,7 +28,7 @@ pub struct History {
     pub registers: Vec<RegisterEvent>,
     pub keys: Vec<KeyEvent>,
     pub lists: Vec<KeyList>,
-    pub sights: Vec<Sight>,
+    pub observations: Vec<Observation>,
     /// Answers that told what was made, and where.
     pub acks: Vec<Ack>,
     /// Requests that were acknowledged, whatever the answer told.
@@ -101,7 +101,7 @@ impl Recorder {
 
     /// A list, and the revision of the state it shows.
     pub fn listed(&self, list: KeyList, revision: u64) {
-        let sight = Sight {
+        let observation = Observation {
             client: list.client,
             called_at: list.called_at,
             returned_at: list.returned_at,
@@ -109,19 +109,19 @@ impl Recorder {
             wrote: false,
         };
         let mut history = self.open();
-        history.sights.push(sight);
+        history.observations.push(observation);
         history.lists.push(list);
     }
 
     /// An answer that told the log index of what it made.
-    pub fn made(&self, sight: Sight, request: uuid::Uuid, id: &str) {
+    pub fn made(&self, observation: Observation, request: uuid::Uuid, id: &str) {
         let mut history = self.open();
         history.acks.push(Ack {
             request: request.simple().to_string(),
-            at: sight.revision,
+            at: observation.revision,
             made: id.to_owned(),
         });
-        history.sights.push(sight);
+        history.observations.push(observation);
     }
 
     /// The same request, sent again and answered again.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nube_harness::lab::ZONE_SIMULATED;
-use nube_history::Sight;
+use nube_history::Observation;
 use nube_history::model::{register, set};
 use nube_proto::v1;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 use tonic::Code;
 use uuid::Uuid;
 
-use super::client::Cell;
+use super::client::Controllers;
 use super::history::{KeyList, Recorder};
 
 /// Clients on the registers: enough to overlap, few enough to be checked.
@@ -32,7 +32,7 @@ pub const PAGE: u32 = 1_000;
 /// Everything a client needs.
 #[derive(Clone)]
 struct Client {
-    cell: Cell,
+    controllers: Controllers,
     recorder: Recorder,
     /// Of the round: names are unique over all rounds.
     seed: u64,
@@ -50,11 +50,11 @@ pub struct Load {
 
 impl Load {
     /// Starts all clients. Call within a runtime.
-    pub fn start(cell: &Cell, recorder: &Recorder, node: &str, seed: u64) -> Self {
+    pub fn start(controllers: &Controllers, recorder: &Recorder, node: &str, seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = tokio::task::JoinSet::new();
         let client = |number| Client {
-            cell: cell.clone(),
+            controllers: controllers.clone(),
             recorder: recorder.clone(),
             seed,
             number,
@@ -123,7 +123,7 @@ impl Client {
         };
         let op = register::Op::Write(key.to_owned(), Some(value));
         let ticket = self.recorder.touch(self.number, op);
-        match label(&self.cell, message).await {
+        match label(&self.controllers, message).await {
             Ok(_) => {
                 self.recorder.touched(ticket, register::Outcome::Done);
                 self.recorder.acknowledged(request);
@@ -136,7 +136,7 @@ impl Client {
         let op = register::Op::Read(key.to_owned());
         let ticket = self.recorder.touch(self.number, op);
         let node = self.node.clone();
-        let call = self.cell.call(|channel| {
+        let call = self.controllers.call(|channel| {
             let message = v1::GetNodeRequest { node: node.clone() };
             async move { NodeServiceClient::new(channel).get_node(message).await }
         });
@@ -153,10 +153,10 @@ impl Client {
 
 /// Labels a host; the answer is its record.
 pub async fn label(
-    cell: &Cell,
+    controllers: &Controllers,
     message: v1::SetNodeLabelsRequest,
 ) -> Result<v1::Node, tonic::Status> {
-    let call = cell.call(|channel| {
+    let call = controllers.call(|channel| {
         let message = message.clone();
         async move {
             NodeServiceClient::new(channel)
@@ -174,7 +174,7 @@ async fn keys(client: Client) {
     while client.goes_on() {
         count += 1;
         match random.random_range(0..3) {
-            0 => list_keys(&client.cell, &client.recorder, client.number).await,
+            0 => list_keys(&client.controllers, &client.recorder, client.number).await,
             _ if kept.len() > KEYS_KEPT || kept.len() > 1 && random.random_bool(0.4) => {
                 let (name, id) = kept.swap_remove(random.random_range(0..kept.len()));
                 client.delete_key(name, id).await;
@@ -193,9 +193,9 @@ async fn keys(client: Client) {
 }
 
 /// All keys, as some controller says.
-pub async fn list_keys(cell: &Cell, recorder: &Recorder, client: u64) {
+pub async fn list_keys(controllers: &Controllers, recorder: &Recorder, client: u64) {
     let called_at = recorder.now();
-    let call = cell.call(|channel| async move {
+    let call = controllers.call(|channel| async move {
         let request = v1::ListSshKeysRequest {
             page_size: PAGE,
             ..v1::ListSshKeysRequest::default()
@@ -233,14 +233,14 @@ impl Client {
             }
         };
         self.recorder.changed(ticket);
-        let sight = Sight {
+        let observation = Observation {
             client: self.number,
             called_at,
             returned_at: self.recorder.now(),
             revision: key.revision,
             wrote: true,
         };
-        self.recorder.made(sight, request, &key.id);
+        self.recorder.made(observation, request, &key.id);
         // The answer was lost, says the client, and asks again (A3).
         match self.generate(request, &name).await {
             Ok(again) => self.recorder.made_again(request, again.revision, &again.id),
@@ -250,7 +250,7 @@ impl Client {
     }
 
     async fn generate(&self, request: Uuid, name: &str) -> Result<v1::SshKey, tonic::Status> {
-        let call = self.cell.call(|channel| {
+        let call = self.controllers.call(|channel| {
             let message = v1::GenerateSshKeyRequest {
                 request_id: request.to_string(),
                 name: name.to_owned(),
@@ -268,7 +268,7 @@ impl Client {
     async fn delete_key(&self, name: String, id: String) {
         let request = Uuid::new_v4();
         let ticket = self.recorder.change(self.number, set::Op::Remove(name));
-        let call = self.cell.call(|channel| {
+        let call = self.controllers.call(|channel| {
             let message = v1::DeleteSshKeyRequest {
                 request_id: request.to_string(),
                 ssh_key: id.clone(),
@@ -313,7 +313,7 @@ async fn instances(client: Client) {
 impl Client {
     async fn rent(&self, name: String) -> Option<String> {
         let request = Uuid::new_v4();
-        let call = self.cell.call(|channel| {
+        let call = self.controllers.call(|channel| {
             let message = v1::LaunchInstancesRequest {
                 request_id: request.to_string(),
                 name: name.clone(),
@@ -343,7 +343,7 @@ impl Client {
 
     async fn give_back(&self, id: String) {
         let request = Uuid::new_v4();
-        let call = self.cell.call(|channel| {
+        let call = self.controllers.call(|channel| {
             let message = v1::ChangeInstanceRequest {
                 request_id: request.to_string(),
                 instance: id.clone(),

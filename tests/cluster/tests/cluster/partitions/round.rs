@@ -11,13 +11,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 
-use super::client::Cell;
+use super::client::Controllers;
 use super::faults::{BUSY, Fault, Kind};
 use super::guests::{self, Guest, Life, Trace};
 use super::history::{History, Recorder};
 use super::load::{self, Load};
 use super::watcher::Watcher;
-use super::{judge, settle};
+use super::{checker, settle};
 
 /// Clients are under way when the fault comes.
 const BEFORE: Duration = Duration::from_millis(400);
@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// All rounds of one cell.
 pub struct Rounds<'a> {
     runtime: &'a Runtime,
-    cell: &'a Cell,
+    controllers: &'a Controllers,
     recorder: Recorder,
     watchers: Vec<Watcher>,
     guests: Vec<(Guest, Life)>,
@@ -50,7 +50,11 @@ pub struct Rounds<'a> {
 
 impl<'a> Rounds<'a> {
     /// Launches the guests and lets the watchers begin.
-    pub fn begin(lab: &Lab, runtime: &'a Runtime, cell: &'a Cell) -> anyhow::Result<Self> {
+    pub fn begin(
+        lab: &Lab,
+        runtime: &'a Runtime,
+        controllers: &'a Controllers,
+    ) -> anyhow::Result<Self> {
         let trace = Trace::start();
         let mut guests = Vec::new();
         for number in 1..=GUESTS {
@@ -59,15 +63,17 @@ impl<'a> Rounds<'a> {
             guests.push((guest, life));
         }
         let _inside = runtime.enter();
-        let watchers = (0..WATCHERS).map(|n| Watcher::start(cell.clone(), n));
+        let watchers = (0..WATCHERS).map(|n| Watcher::start(controllers.clone(), n));
         let mut rounds = Self {
             runtime,
-            cell,
+            controllers,
             recorder: Recorder::new(),
             watchers: watchers.collect(),
             guests,
             trace,
-            node: runtime.block_on(settle::node(cell, REGISTERS_OF))?.id,
+            node: runtime
+                .block_on(settle::node(controllers, REGISTERS_OF))?
+                .id,
             standing: BTreeSet::new(),
             revision: 0,
             calls: 0,
@@ -87,11 +93,11 @@ impl<'a> Rounds<'a> {
         let mut random = StdRng::seed_from_u64(seed);
         let registers = self
             .runtime
-            .block_on(settle::node(self.cell, REGISTERS_OF))?;
-        let leader = self.runtime.block_on(settle::leader(self.cell))?;
+            .block_on(settle::node(self.controllers, REGISTERS_OF))?;
+        let leader = self.runtime.block_on(settle::leader(self.controllers))?;
         let running = {
             let _inside = self.runtime.enter();
-            Load::start(self.cell, &self.recorder, &self.node, seed)
+            Load::start(self.controllers, &self.recorder, &self.node, seed)
         };
         std::thread::sleep(BEFORE);
         let fault = self.fault(lab, seed, &mut random, &format!("controller-{leader}"))?;
@@ -105,9 +111,9 @@ impl<'a> Rounds<'a> {
         let history = self.recorder.take();
         let calls = history.calls();
         let registers = registers.labels.into_iter().collect();
-        self.judge(&history, &registers, revision)
+        self.checker(&history, &registers, revision)
             .with_context(|| fault.told.clone())?;
-        self.judge_guests(lab).with_context(|| fault.told.clone())?;
+        self.check_guests(lab).with_context(|| fault.told.clone())?;
         self.calls += calls;
         println!(
             "round {seed}: {:?}, {}: {calls} calls, answered after {} ms, settled after {} ms, \
@@ -155,8 +161,8 @@ impl<'a> Rounds<'a> {
             labels: [("rest".to_owned(), uuid::Uuid::new_v4().to_string())].into(),
             remove: Vec::new(),
         };
-        let revision = load::label(self.cell, message).await?.revision;
-        settle::settle(self.cell).await?;
+        let revision = load::label(self.controllers, message).await?.revision;
+        settle::settle(self.controllers).await?;
         loop {
             let behind = self.watchers.iter().find(|w| w.revision() < revision);
             let Some(behind) = behind else {
@@ -171,17 +177,17 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    fn judge(
+    fn checker(
         &mut self,
         history: &History,
         registers: &BTreeMap<String, String>,
         revision: u64,
     ) -> anyhow::Result<()> {
         let said = |verdict: Result<(), String>| verdict.map_err(anyhow::Error::msg);
-        said(judge::answers(history))?;
-        said(judge::registers(history, registers))?;
-        said(judge::keys(history, &self.standing))?;
-        self.standing = judge::standing(history, &self.standing).context("a call without end")?;
+        said(checker::answers(history))?;
+        said(checker::registers(history, registers))?;
+        said(checker::keys(history, &self.standing))?;
+        self.standing = checker::standing(history, &self.standing).context("a call without end")?;
         // Watchers may be ahead of `revision`: the audit is asked for after them.
         let mut streams = Vec::new();
         for watcher in &self.watchers {
@@ -191,11 +197,14 @@ impl<'a> Rounds<'a> {
         }
         let oldest = streams.iter().map(|stream| stream.after).min();
         let from = oldest.unwrap_or(self.revision).min(self.revision);
-        let audit = self.runtime.block_on(settle::audit(self.cell, from))?;
-        said(judge::effects(history, &audit))?;
-        said(judge::watch(&streams, &audit))?;
+        let audit = self
+            .runtime
+            .block_on(settle::audit(self.controllers, from))?;
+        said(checker::effects(history, &audit))?;
+        said(checker::watch(&streams, &audit))?;
         self.runtime.block_on(self.keys_are(&self.standing))?;
-        self.runtime.block_on(settle::verify_bill(self.cell))?;
+        self.runtime
+            .block_on(settle::verify_bill(self.controllers))?;
         self.revision = revision;
         Ok(())
     }
@@ -203,11 +212,11 @@ impl<'a> Rounds<'a> {
     /// A1 at rest, as each controller says.
     async fn keys_are(&self, wanted: &BTreeSet<String>) -> anyhow::Result<()> {
         let recorder = Recorder::new();
-        for _ in 0..self.cell.count() {
-            load::list_keys(self.cell, &recorder, 0).await;
+        for _ in 0..self.controllers.count() {
+            load::list_keys(self.controllers, &recorder, 0).await;
         }
         let found = recorder.take();
-        judge::answers(&found).map_err(anyhow::Error::msg)?;
+        checker::answers(&found).map_err(anyhow::Error::msg)?;
         for list in found.lists {
             anyhow::ensure!(
                 list.names == *wanted,
@@ -218,7 +227,7 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    fn judge_guests(&mut self, lab: &Lab) -> anyhow::Result<()> {
+    fn check_guests(&mut self, lab: &Lab) -> anyhow::Result<()> {
         for (guest, life) in &mut self.guests {
             *life = guest.runs_on(lab, life)?;
             let processes = self.trace.processes_of(&guest.id);

@@ -11,7 +11,7 @@ use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::node_service_client::NodeServiceClient;
 
-use super::client::{ATTEMPT, Cell};
+use super::client::{ATTEMPT, Controllers};
 use super::load::PAGE;
 
 /// Faults have stopped: by then all is well, or never (A10).
@@ -21,21 +21,21 @@ const LOOK: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(5);
 
 /// What one controller says of itself, without asking the others.
-pub async fn view(cell: &Cell, number: usize) -> anyhow::Result<v1::Cluster> {
+pub async fn view(controllers: &Controllers, number: usize) -> anyhow::Result<v1::Cluster> {
     let ask = |channel| async move {
         let request = v1::GetClusterRequest { stale: true };
         ClusterServiceClient::new(channel)
             .get_cluster(request)
             .await
     };
-    Ok(cell.ask(number, ATTEMPT, ask).await?)
+    Ok(controllers.ask(number, ATTEMPT, ask).await?)
 }
 
 /// The leader that the answering controllers know in the highest term.
-pub async fn leader(cell: &Cell) -> anyhow::Result<u64> {
+pub async fn leader(controllers: &Controllers) -> anyhow::Result<u64> {
     let begun = Instant::now();
     loop {
-        let views = (0..cell.count()).map(|number| view(cell, number));
+        let views = (0..controllers.count()).map(|number| view(controllers, number));
         let views = futures::future::join_all(views).await;
         let newest = views.into_iter().flatten().max_by_key(|view| view.term);
         match newest.filter(|view| view.leader_id != 0) {
@@ -48,10 +48,10 @@ pub async fn leader(cell: &Cell) -> anyhow::Result<u64> {
 
 /// Waits until all controllers follow one leader and hold one state, and all
 /// hosts are ready. States that differ at one index end the test at once (A4).
-pub async fn settle(cell: &Cell) -> anyhow::Result<v1::Cluster> {
+pub async fn settle(controllers: &Controllers) -> anyhow::Result<v1::Cluster> {
     let (begun, mut told) = (Instant::now(), SLOW);
     loop {
-        let lack = match look(cell).await? {
+        let lack = match look(controllers).await? {
             Ok(cluster) => return Ok(cluster),
             Err(lack) => lack,
         };
@@ -64,8 +64,8 @@ pub async fn settle(cell: &Cell) -> anyhow::Result<v1::Cluster> {
     }
 }
 
-async fn look(cell: &Cell) -> anyhow::Result<Result<v1::Cluster, String>> {
-    let views = (0..cell.count()).map(|number| view(cell, number));
+async fn look(controllers: &Controllers) -> anyhow::Result<Result<v1::Cluster, String>> {
+    let views = (0..controllers.count()).map(|number| view(controllers, number));
     let mut views: Vec<v1::Cluster> = match futures::future::try_join_all(views).await {
         Ok(views) => views,
         Err(error) => return Ok(Err(format!("{error:#}"))),
@@ -94,15 +94,15 @@ async fn look(cell: &Cell) -> anyhow::Result<Result<v1::Cluster, String>> {
 }
 
 /// D1: the bill follows from the log, as each controller says.
-pub async fn verify_bill(cell: &Cell) -> anyhow::Result<()> {
-    for number in 0..cell.count() {
+pub async fn verify_bill(controllers: &Controllers) -> anyhow::Result<()> {
+    for number in 0..controllers.count() {
         let ask = |channel| async move {
             BillingServiceClient::new(channel)
                 .verify_bill(v1::VerifyBillRequest {})
                 .await
         };
         // It replays the whole log, which takes its time on a busy machine.
-        let verified = cell.ask(number, PATIENCE, ask).await?;
+        let verified = controllers.ask(number, PATIENCE, ask).await?;
         anyhow::ensure!(
             verified.exact,
             "D1: controller {}: {verified:#?}",
@@ -113,10 +113,10 @@ pub async fn verify_bill(cell: &Cell) -> anyhow::Result<()> {
 }
 
 /// All audit records after a revision, the oldest first.
-pub async fn audit(cell: &Cell, after: u64) -> anyhow::Result<Vec<v1::Event>> {
+pub async fn audit(controllers: &Controllers, after: u64) -> anyhow::Result<Vec<v1::Event>> {
     let (mut all, mut token) = (Vec::new(), String::new());
     loop {
-        let page = cell
+        let page = controllers
             .call(|channel| {
                 let request = v1::ListEventsRequest {
                     page_size: PAGE,
@@ -138,12 +138,12 @@ pub async fn audit(cell: &Cell, after: u64) -> anyhow::Result<Vec<v1::Event>> {
 }
 
 /// A host's id and labels, by its name.
-pub async fn node(cell: &Cell, name: &str) -> anyhow::Result<v1::Node> {
+pub async fn node(controllers: &Controllers, name: &str) -> anyhow::Result<v1::Node> {
     let ask = |channel| async move {
         let request = v1::ListNodesRequest::default();
         NodeServiceClient::new(channel).list_nodes(request).await
     };
-    let list = cell.call(ask).await?;
+    let list = controllers.call(ask).await?;
     let found = list.nodes.into_iter().find(|node| node.name == name);
     found.with_context(|| format!("no host {name}"))
 }

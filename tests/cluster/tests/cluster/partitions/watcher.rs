@@ -9,7 +9,7 @@ use nube_proto::v1;
 use nube_proto::v1::watch_service_client::WatchServiceClient;
 use tonic::Code;
 
-use super::client::Cell;
+use super::client::Controllers;
 
 /// A controller that says nothing for so long is left for another.
 const SILENCE: Duration = Duration::from_secs(4);
@@ -38,12 +38,12 @@ impl Drop for Watcher {
 
 impl Watcher {
     /// Starts at some controller. Call within a runtime.
-    pub fn start(cell: Cell, first: usize) -> Self {
+    pub fn start(controllers: Controllers, first: usize) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
             watcher: first as u64,
             ..Seen::default()
         }));
-        let task = tokio::spawn(run(cell, first, Arc::clone(&seen)));
+        let task = tokio::spawn(run(controllers, first, Arc::clone(&seen)));
         Self { seen, task }
     }
 
@@ -66,17 +66,17 @@ impl Watcher {
     }
 }
 
-async fn run(cell: Cell, first: usize, seen: Arc<Mutex<Seen>>) {
+async fn run(controllers: Controllers, first: usize, seen: Arc<Mutex<Seen>>) {
     let mut compacted = 0;
     for number in first.. {
         let open = || seen.lock().unwrap_or_else(PoisonError::into_inner);
         let mut after = open().covered;
         // A controller remembers what it applied since its own start: only when
         // all say so is the past gone.
-        if compacted >= cell.count() {
+        if compacted >= controllers.count() {
             after = 0;
         }
-        match follow(&cell, number, after, &seen).await {
+        match follow(&controllers, number, after, &seen).await {
             Err(status) if status.code() == Code::OutOfRange => compacted += 1,
             _ => compacted = 0,
         }
@@ -86,7 +86,7 @@ async fn run(cell: Cell, first: usize, seen: Arc<Mutex<Seen>>) {
 }
 
 async fn follow(
-    cell: &Cell,
+    controllers: &Controllers,
     number: usize,
     after: u64,
     seen: &Mutex<Seen>,
@@ -97,7 +97,7 @@ async fn follow(
         all_projects: true,
     };
     let silent = |_| tonic::Status::deadline_exceeded("silent");
-    let mut client = WatchServiceClient::new(cell.channel(number));
+    let mut client = WatchServiceClient::new(controllers.channel(number));
     let opened = tokio::time::timeout(SILENCE, client.watch(request)).await;
     let mut stream = opened.map_err(silent)??.into_inner();
     if after > 0 {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw;
 use nube_harness::{Cloud, Size, eventually, isolated};
 use nube_proto::v1::RenewCertificateRequest;
@@ -51,27 +51,27 @@ fn expire(cloud: &Cloud, holder: &str, ago: Duration) -> anyhow::Result<()> {
     Ok(std::fs::write(path.with_extension("key"), key)?)
 }
 
-fn late_agent(cloud: &Cloud, ago: Duration) -> anyhow::Result<Door> {
+fn late_agent(cloud: &Cloud, ago: Duration) -> anyhow::Result<Api> {
     let (certificate, key) = expired(cloud, "node-1/tls", ago)?;
-    Ok(Door::stranger(cloud)?.with_certificate(certificate.into(), key.into()))
+    Ok(Api::outsider(cloud)?.with_certificate(certificate.into(), key.into()))
 }
 
-fn renewal(door: &Door) -> anyhow::Result<Code> {
+fn renewal(api: &Api) -> anyhow::Result<Code> {
     let request = RenewCertificateRequest {
         certificate_signing_request: nube_tls::KeyRequest::generate()?.der.into(),
     };
     block_on(async {
-        let mut client = JoinServiceClient::new(door.connect_lazy(0)?);
+        let mut client = JoinServiceClient::new(api.connect_lazy(0)?);
         let answer = client.renew_certificate(request).await;
         Ok(answer.map_or_else(|status| status.code(), |_| Code::Ok))
     })
 }
 
-async fn may_call_nothing_else(door: &Door) -> anyhow::Result<()> {
-    for method in raw::methods(&raw::contract()) {
+async fn may_call_nothing_else(api: &Api) -> anyhow::Result<()> {
+    for method in raw::methods(&raw::api()) {
         if method.name() != "RenewCertificate" {
-            let (channel, path) = (door.connect(0).await?, raw::path(&method));
-            let answer = raw::call(&channel, door, &path, bytes::Bytes::new()).await;
+            let (channel, path) = (api.connect(0).await?, raw::path(&method));
+            let answer = raw::call(&channel, api, &path, bytes::Bytes::new()).await;
             let refusal = answer.err().with_context(|| format!("{path} is open"))?;
             assert_eq!(refusal.message(), "this certificate has expired", "{path}");
         }
@@ -105,11 +105,11 @@ fn an_expired_host_comes_back_and_a_removed_one_stays_out() -> anyhow::Result<()
         let handshake = [Code::Unknown, Code::Unavailable, Code::Cancelled];
         assert!(handshake.contains(&too_old), "{too_old:?}");
 
-        let valid = Door::stranger(&cloud)?.with_files(&cloud.dir().join("node-1/tls"))?;
+        let valid = Api::outsider(&cloud)?.with_files(&cloud.dir().join("node-1/tls"))?;
         assert_eq!(renewal(&valid)?, Code::Ok);
         cloud.ctl(&["node", "remove", "node-1", "--force", "--yes"])?;
-        for door in [late, valid] {
-            assert_eq!(renewal(&door)?, Code::PermissionDenied);
+        for api in [late, valid] {
+            assert_eq!(renewal(&api)?, Code::PermissionDenied);
         }
         Ok(())
     })

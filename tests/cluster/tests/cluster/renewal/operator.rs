@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_cluster_tests::door::Door;
+use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw;
 use nube_harness::{Cloud, Size, eventually, isolated};
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -21,10 +21,10 @@ const REVOKE: [&str; 3] = ["cluster", "revoke-certificates", "--yes"];
 /// What the API promises for the open calls of a revoked caller.
 const STREAMS_END: Duration = Duration::from_secs(5);
 
-fn admission(door: &Door) -> anyhow::Result<Code> {
+fn admission(api: &Api) -> anyhow::Result<Code> {
     block_on(async {
-        let (channel, path) = (door.connect(0).await?, "/nube.v1.NodeService/ListNodes");
-        let answer = raw::call(&channel, door, path, bytes::Bytes::new()).await;
+        let (channel, path) = (api.connect(0).await?, "/nube.v1.NodeService/ListNodes");
+        let answer = raw::call(&channel, api, path, bytes::Bytes::new()).await;
         Ok(answer.map_or_else(|status| status.code(), |_| Code::Ok))
     })
 }
@@ -43,7 +43,7 @@ fn await_version(cloud: &Cloud) -> anyhow::Result<()> {
 /// Revokes with the operator's own certificate, while a copy of it has a watch open.
 fn revocation_ends_copies(cloud: &Cloud) -> anyhow::Result<()> {
     await_version(cloud)?;
-    let copy = Door::operator(cloud)?;
+    let copy = Api::operator(cloud)?;
     block_on(async {
         let mut client = WatchServiceClient::new(copy.connect(0).await?);
         let mut watch = client.watch(WatchRequest::default()).await?.into_inner();
@@ -65,7 +65,7 @@ fn revocation_ends_copies(cloud: &Cloud) -> anyhow::Result<()> {
         Ok(())
     })?;
     assert_eq!(admission(&copy)?, Code::Unauthenticated);
-    assert_eq!(admission(&Door::operator(cloud)?)?, Code::Ok);
+    assert_eq!(admission(&Api::operator(cloud)?)?, Code::Ok);
     Ok(())
 }
 
@@ -82,12 +82,12 @@ fn an_access_key_revokes_all(cloud: &Cloud) -> anyhow::Result<()> {
         token.to_str().context("UTF-8")?,
     ];
     cloud.ctl(&[&create[..], &save].concat())?;
-    let door = Door::stranger(cloud)?.with_token(std::fs::read_to_string(&token)?.trim());
-    let request = door.request(RenewOperatorCertificateRequest {
+    let api = Api::outsider(cloud)?.with_token(std::fs::read_to_string(&token)?.trim());
+    let request = api.request(RenewOperatorCertificateRequest {
         certificate_signing_request: nube_tls::KeyRequest::generate()?.der.into(),
     })?;
     let answer = block_on(async {
-        let mut client = ClusterServiceClient::new(door.connect(0).await?);
+        let mut client = ClusterServiceClient::new(api.connect(0).await?);
         Ok(client.renew_operator_certificate(request).await)
     })?;
     assert_eq!(
@@ -101,7 +101,7 @@ fn an_access_key_revokes_all(cloud: &Cloud) -> anyhow::Result<()> {
         let refusal = cloud.try_ctl(&command)?.refused(7)?;
         assert!(refusal.contains("certify-operator"), "{refusal}");
     }
-    assert_eq!(admission(&door)?, Code::Ok);
+    assert_eq!(admission(&api)?, Code::Ok);
     cloud.certify_operator()
 }
 
@@ -110,7 +110,7 @@ fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyho
     isolated(|_| {
         let cloud = Cloud::up_bare(SIZE)?;
         let certificate = || std::fs::read(cloud.dir().join("pki/operator.pem"));
-        let (first, before) = (Door::operator(&cloud)?, certificate()?);
+        let (first, before) = (Api::operator(&cloud)?, certificate()?);
         cloud.start()?;
         assert_eq!(certificate()?, before, "`up` keeps one that is not due");
         cloud.ctl(&["cluster", "renew-certificate"])?;

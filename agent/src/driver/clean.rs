@@ -1,0 +1,131 @@
+//! Removes everything of one node from this machine, also what no record
+//! explains: for `cloudctl down --purge` and for tests. The agent of that node
+//! must be stopped.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nube_types::NodeId;
+use sha2::{Digest, Sha256};
+
+use crate::host::cgroup::Cgroups;
+use crate::host::link::Links;
+use crate::host::namespace::Namespace;
+use crate::host::{namespace, nft, process, uid};
+use crate::network::tenant::{host_table, namespace_prefix};
+use crate::network::{elastic, firewall, wireguard};
+
+/// What names on this machine are made of: the node's id alone would not do, for a cloud
+/// that was restored from a backup calls its hosts as the original does, and may live on
+/// the same machine. Their data directories differ.
+#[must_use]
+pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
+    let path = data_dir.canonicalize();
+    let path = path.unwrap_or_else(|_| data_dir.to_owned());
+    let digest: [u8; 32] = Sha256::digest(path.as_os_str().as_encoded_bytes()).into();
+    let [a, b, c, d, e, f, g, h, ..] = digest;
+    NodeId(node.0 ^ u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+}
+
+/// Whose traces.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// See [`local_id`].
+    pub node: NodeId,
+    /// Where its instances have their directories.
+    pub instances_dir: PathBuf,
+    /// First uid of its guests.
+    pub uid_base: u32,
+    /// The emulated host that its agent ran in, if any.
+    pub host_namespace: Option<String>,
+}
+
+/// Removes processes, taps, namespaces, rules, cgroups and directories. Returns
+/// what was there, for people. May be repeated.
+pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
+    let mut removed = Vec::new();
+    let cgroups = Cgroups::detect(target.node.hex())?;
+    let names = cgroups.list();
+
+    let boot_id = process::boot_id()?;
+    let mut pids: Vec<u32> = uid::range(target.uid_base)
+        .ok_or_else(|| io::Error::other("uids of guests begin at 65536"))
+        .and_then(|uids| process::by_uid(&uids))?
+        .into_values()
+        .flatten()
+        .collect();
+    for name in &names {
+        pids.extend(cgroups.processes(name)?);
+    }
+    pids.sort_unstable();
+    pids.dedup();
+    process::kill_all(&pids, &boot_id).await?;
+    removed.extend(pids.iter().map(|pid| format!("process {pid}")));
+
+    for name in namespace::list(&namespace_prefix(target.node))? {
+        Namespace::named(name.clone()).delete()?;
+        removed.push(format!("network namespace {name}"));
+    }
+    clean_host(target).await?;
+    for name in names {
+        cgroups.remove(&name).await?;
+        removed.push(format!("cgroup {name}"));
+    }
+    cgroups.remove_node()?;
+    cgroups.remove_top()?;
+    let beside = ["moments", "blank-disks"].map(|name| target.instances_dir.with_file_name(name));
+    for directory in beside.iter().chain([&target.instances_dir]) {
+        match std::fs::remove_dir_all(directory) {
+            Ok(()) => removed.push(format!("directory {}", directory.display())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(removed)
+}
+
+/// Rules and links in the host namespace, unless it is gone with all in it.
+async fn clean_host(target: &Target) -> io::Result<()> {
+    let host = Namespace::of(target.host_namespace.as_deref());
+    if !host.exists() {
+        return Ok(());
+    }
+    let (table, device) = (host_table(target.node), wireguard::device_name(target.node));
+    host.run_async(move || async move {
+        // Their routes lead into networks that are gone; nobody answers for them.
+        elastic::withdraw(&elastic::Announced::new()).await?;
+        nft::apply(&nft::no_table("inet", &table))?;
+        let links = Links::open()?;
+        // Its place is another namespace; an agent may have died before it was there.
+        links.delete(&device).await?;
+        let prefix = firewall::UPLINK_PATTERN.trim_end_matches('*');
+        for name in links.names().await?.into_values() {
+            if name.starts_with(prefix) {
+                links.delete(&name).await?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn two_clouds_that_call_a_host_the_same_have_names_of_their_own() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let node = NodeId(7);
+        let own = |name: &str| {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(&path).expect("made");
+            local_id(node, &path)
+        };
+        let (original, restored) = (own("original"), own("restored"));
+        assert_eq!(original, own("original"), "also after a restart");
+        assert_ne!(namespace_prefix(original), namespace_prefix(restored));
+        assert_ne!(host_table(original), host_table(restored));
+        assert_ne!(original.hex(), restored.hex(), "cgroups");
+    }
+}

@@ -1,0 +1,405 @@
+//! The driver for real instances: one lifecycle for VMs and containers.
+//!
+//! ```text
+//!  prepare: record ─► disk, cgroup and port
+//!  start:   adopt a process that exists, or let the runtime start one
+//!  remove:  mark ─► processes ─► port ─► cgroup ─► files, the record last
+//!  recover: records × processes ─► adopt, finish removals, report the rest
+//! ```
+//!
+//! Each instance has a lock that orders its operations. Instances wait for each other only
+//! where they change the host's network. Dropping the driver leaves them running.
+
+mod prepare;
+mod recover;
+mod remove;
+mod start;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use nube_proto::v1::{CopyFiles, ExecCommand};
+use nube_types::{InstanceId, PlacementEpoch};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::starts::Starts;
+use super::{Driver, Recovered};
+use crate::error::DriverError;
+use crate::guest::{GuestSpec, ImageFiles, Kind};
+use crate::host::cgroup::Cgroups;
+use crate::host::process::{self, Run};
+use crate::host::tcp_probe::probe;
+use crate::host::{lock, uid};
+use crate::network::guests::Guests;
+use crate::network::meter::Meter;
+use crate::network::port::Networks;
+use crate::runtime::container::Containers;
+use crate::runtime::exec::{Failed, Running};
+use crate::runtime::qemu::{self, Qemu};
+use crate::runtime::{Allocate, DiskCopy, Locked, Runtime};
+use crate::sandbox::console::Console;
+use crate::sandbox::console::port::Port;
+use crate::sandbox::record::{self, Directory, Record};
+use crate::sandbox::watch::{Context, GuestEnded, Live};
+use crate::sandbox::{Host, Settings, pause};
+
+/// Number of ended runs that may wait for the reconciler. If there are more, the tasks
+/// that watch the guests wait.
+const ENDED_QUEUED: usize = 1024;
+/// Time limit for a connection to a guest. A guest that listens answers in
+/// milliseconds. One that is booting loses the first packet, and answers the second one
+/// a second later.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+#[derive(Debug)]
+pub struct LocalDriver {
+    host: Arc<Host>,
+    qemu: Qemu,
+    containers: Containers,
+    uids: Range<u32>,
+    held_uids: Mutex<BTreeMap<InstanceId, u32>>,
+    slots: Mutex<HashMap<InstanceId, Arc<tokio::sync::Mutex<Slot>>>>,
+    /// Outlive runs: who follows a log goes on over a stop and a start.
+    ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
+    paused: pause::Paused,
+    starts: Starts,
+    ended: mpsc::Sender<GuestEnded>,
+    ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
+    stop: CancellationToken,
+    _stop_on_drop: DropGuard,
+}
+
+/// What this process of the agent knows about one guest.
+#[derive(Debug, Default)]
+struct Slot {
+    live: Option<Live>,
+    /// Cgroup and port were made or checked in this life for this record.
+    standing: Option<Record>,
+}
+
+impl Slot {
+    fn running(&self) -> Option<&Live> {
+        self.live.as_ref().filter(|live| live.is_running())
+    }
+}
+
+impl LocalDriver {
+    /// Opens the host. Reads which uids are taken; call `recover` next.
+    pub fn open(config: Settings) -> Result<Self, DriverError> {
+        let uids = uid::range(config.uid_base)
+            .ok_or_else(|| DriverError::host("open driver", "uid_base must be 65536 or more"))?;
+        let uids = uids.start..uid::of_snapshot_builder(config.uid_base);
+        let fault = |error: io::Error| DriverError::host("open driver", error);
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&config.instances_dir)
+            .map_err(fault)?;
+        let mut held = BTreeMap::new();
+        for instance in record::list(&config.instances_dir).map_err(fault)?.0 {
+            // A record that cannot be read is reported by `recover`.
+            if let Ok(Some(record)) = Directory::of(&config.instances_dir, instance).read() {
+                held.insert(instance, record.uid);
+            }
+        }
+        let (ended, ended_taken) = mpsc::channel(ENDED_QUEUED);
+        let stop = CancellationToken::new();
+        let cgroups = Cgroups::detect(config.node.hex()).map_err(fault)?;
+        let meter =
+            Meter::open(config.instances_dir.with_file_name("traffic.json")).map_err(fault)?;
+        let namespace = config.host_namespace.as_deref();
+        let host = Arc::new(Host {
+            boot_id: process::boot_id().map_err(fault)?,
+            cgroups,
+            networks: Arc::new(Networks::new(
+                config.node,
+                namespace,
+                config.closed.clone(),
+                meter,
+            )),
+            guests: Guests::default(),
+            config,
+        });
+        Ok(Self {
+            qemu: Qemu::new(Arc::clone(&host), stop.clone()),
+            containers: Containers {
+                host: Arc::clone(&host),
+            },
+            host,
+            uids,
+            held_uids: Mutex::new(held),
+            slots: Mutex::default(),
+            ports: Mutex::default(),
+            paused: pause::Paused::default(),
+            starts: Starts::default(),
+            ended,
+            ended_taken: Mutex::new(Some(ended_taken)),
+            _stop_on_drop: stop.clone().drop_guard(),
+            stop,
+        })
+    }
+
+    /// The networks of this host's guests, for the code that sets their rules.
+    #[must_use]
+    pub fn networks(&self) -> Arc<Networks> {
+        Arc::clone(&self.host.networks)
+    }
+
+    /// Whether recent starts on this host have failed.
+    #[must_use]
+    pub fn starts(&self) -> Starts {
+        self.starts.clone()
+    }
+
+    /// The guests that have a network port on this host.
+    #[must_use]
+    pub fn guests(&self) -> &Guests {
+        &self.host.guests
+    }
+
+    /// The guest's turn. A slot that was removed while its lock was awaited is
+    /// not used: the guest may have come back in another one.
+    async fn slot(&self, instance: InstanceId) -> OwnedMutexGuard<Slot> {
+        let current = || Arc::clone(lock(&self.slots).entry(instance).or_default());
+        loop {
+            let slot = current();
+            let guard = Arc::clone(&slot).lock_owned().await;
+            if Arc::ptr_eq(&slot, &current()) {
+                return guard;
+            }
+        }
+    }
+
+    fn runtime(&self, spec: &GuestSpec) -> &dyn Runtime {
+        match spec.kind() {
+            Kind::Vm => &self.qemu,
+            Kind::Container => &self.containers,
+        }
+    }
+
+    /// Locks an instance whose disk belongs to this placement.
+    async fn lock_disk(
+        &self,
+        instance: InstanceId,
+        epoch: PlacementEpoch,
+    ) -> Result<(Record, Locked), DriverError> {
+        let slot = self.slot(instance).await;
+        let record = self.record(instance)?;
+        if record.spec.epoch != epoch {
+            let cause = "its disk is created at its next start: start it first";
+            return Err(DriverError::host("copy disk", cause));
+        }
+        if self.host.directory(instance).is_removing() {
+            return Err(DriverError::Absent(instance));
+        }
+        let live = slot.running().cloned();
+        let lock = Arc::new(slot);
+        Ok((record, Locked { lock, live }))
+    }
+
+    /// The guest's serial port.
+    fn port(&self, instance: InstanceId) -> Arc<Port> {
+        let open = || Arc::new(Port::of(self.host.directory(instance).path()));
+        Arc::clone(lock(&self.ports).entry(instance).or_insert_with(open))
+    }
+
+    fn record(&self, instance: InstanceId) -> Result<Record, DriverError> {
+        self.host
+            .directory(instance)
+            .read()
+            .map_err(|error| DriverError::host("read record", error))?
+            .ok_or(DriverError::Absent(instance))
+    }
+
+    fn context(&self, instance: InstanceId) -> Context {
+        Context {
+            instance,
+            directory: self.host.directory(instance).path().to_owned(),
+            port: self.port(instance),
+            cgroups: self.host.cgroups.clone(),
+            paused: self.paused.clone(),
+            ended: self.ended.clone(),
+            stop: self.stop.clone(),
+        }
+    }
+
+    /// Calls `connect` with a socket of the guest's gateway and the address of this port.
+    async fn dial<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        instance: InstanceId,
+        port: u16,
+        connect: impl FnOnce(TcpSocket, SocketAddr) -> F,
+    ) -> Result<T, DriverError> {
+        let fault = |error| DriverError::host("connect to guest", error);
+        let place = self.record(instance)?.spec.port;
+        let socket = self.host.networks.socket(&place).await.map_err(fault)?;
+        let socket = TcpSocket::from_std_stream(socket.into());
+        let source = SocketAddrV4::new(place.gateway, 0);
+        let target = SocketAddrV4::new(place.address, port);
+        socket.bind(SocketAddr::V4(source)).map_err(fault)?;
+        let connecting = connect(socket, SocketAddr::V4(target));
+        match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {
+            Ok(connected) => connected.map_err(fault),
+            Err(_) => Err(fault(io::Error::from(io::ErrorKind::TimedOut))),
+        }
+    }
+}
+
+impl Driver for LocalDriver {
+    fn name(&self) -> &'static str {
+        "qemu"
+    }
+
+    async fn recover(&self) -> Result<(Vec<Recovered>, Vec<String>), DriverError> {
+        self.recover_all().await
+    }
+
+    async fn await_turn(&self, spec: &GuestSpec, files: &ImageFiles) {
+        self.runtime(spec).await_turn(spec, files).await;
+    }
+
+    async fn prepare(&self, spec: &GuestSpec, files: &ImageFiles) -> Result<(), DriverError> {
+        // Not a failure of the host to start guests, so it is not counted as one.
+        qemu::check_isolation(spec, self.host.config.accelerator())?;
+        let prepared = self.prepare_guest(spec, files).await;
+        prepared.inspect_err(|error| self.starts.failed(spec, error))
+    }
+
+    async fn start(&self, instance: InstanceId) -> Result<Run, DriverError> {
+        let spec = self.record(instance)?.spec;
+        let started = self.start_guest(instance).await;
+        started
+            .inspect(|_| self.starts.succeeded(&spec))
+            .inspect_err(|error| self.starts.failed(&spec, error))
+    }
+
+    async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
+        let slot = self.slot(instance).await;
+        self.record(instance)?;
+        let Some(live) = slot.running() else {
+            return Ok(());
+        };
+        let pressed = live.power_button().await;
+        pressed.map_err(|error| DriverError::host("press power button", error))
+    }
+
+    async fn power_cut(&self, instance: InstanceId) -> Result<(), DriverError> {
+        let mut slot = self.slot(instance).await;
+        let uid = self.record(instance)?.uid;
+        self.end_processes(&mut slot, instance, Some(uid)).await
+    }
+
+    fn remove(&self, instance: InstanceId) -> impl Future<Output = Result<(), DriverError>> + Send {
+        self.remove_guest(instance)
+    }
+
+    fn connect(
+        &self,
+        instance: InstanceId,
+        port: u16,
+    ) -> impl Future<Output = Result<TcpStream, DriverError>> + Send {
+        self.dial(instance, port, TcpSocket::connect)
+    }
+
+    async fn probe(&self, instance: InstanceId, port: u16) -> Result<(), DriverError> {
+        self.dial(instance, port, probe).await
+    }
+
+    async fn serial_log(
+        &self,
+        instance: InstanceId,
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, DriverError> {
+        self.record(instance)?;
+        self.port(instance)
+            .tail(bytes_max)
+            .map_err(|error| DriverError::host("read serial log", error))
+    }
+
+    async fn follow_log(
+        &self,
+        instance: InstanceId,
+        bytes_max: u64,
+    ) -> Result<BoxStream<'static, Bytes>, DriverError> {
+        self.record(instance)?;
+        Ok(self.port(instance).follow(bytes_max))
+    }
+
+    async fn console(&self, instance: InstanceId) -> Result<Console, DriverError> {
+        self.record(instance)?;
+        let console = self.port(instance).console();
+        console.ok_or_else(|| DriverError::host("open console", "the machine does not run"))
+    }
+
+    async fn exec(&self, instance: InstanceId, command: &ExecCommand) -> Result<Running, Failed> {
+        let record = self.record(instance)?;
+        let live = self.slot(instance).await.running().cloned();
+        self.runtime(&record.spec)
+            .exec(&record, live, command)
+            .await
+    }
+
+    async fn copy_files(&self, instance: InstanceId, files: &CopyFiles) -> Result<Running, Failed> {
+        let record = self.record(instance)?;
+        let live = self.slot(instance).await.running().cloned();
+        self.runtime(&record.spec)
+            .copy_files(&record, live, files)
+            .await
+    }
+
+    async fn copy_disk(
+        &self,
+        instance: InstanceId,
+        epoch: PlacementEpoch,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError> {
+        let (record, locked) = self.lock_disk(instance, epoch).await?;
+        let relock = Box::pin(async move { Ok(self.lock_disk(instance, epoch).await?.1) });
+        let runtime = self.runtime(&record.spec);
+        runtime.copy_disk(&record, locked, relock, space).await
+    }
+
+    async fn grow_disk(
+        &self,
+        instance: InstanceId,
+        epoch: PlacementEpoch,
+        disk_mib: u64,
+    ) -> Result<(), DriverError> {
+        let slot = self.slot(instance).await;
+        let mut record = self.record(instance)?;
+        let Some(live) = slot.running().filter(|_| record.spec.epoch == epoch) else {
+            let cause = "it does not run; its disk grows when it starts";
+            return Err(DriverError::host("grow disk", cause));
+        };
+        if disk_mib > record.spec.disk_mib {
+            let runtime = self.runtime(&record.spec);
+            runtime.grow_running_disk(&record, live, disk_mib).await?;
+            // A crash before this is harmless: the next start checks the disk itself.
+            record.spec.disk_mib = disk_mib;
+            let written = self.host.directory(instance).write(&record);
+            written.map_err(|error| DriverError::host("grow disk", error))?;
+        }
+        Ok(())
+    }
+
+    fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
+        self.paused.subscribe()
+    }
+
+    fn ended(&self) -> mpsc::Receiver<GuestEnded> {
+        // Any later caller gets a channel that is closed already.
+        let taken = lock(&self.ended_taken).take();
+        taken.unwrap_or_else(|| mpsc::channel(1).1)
+    }
+}
+
+#[cfg(test)]
+mod test;

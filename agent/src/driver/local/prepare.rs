@@ -1,0 +1,114 @@
+//! Makes all that a guest needs before its process can start: record, disk, cgroup and port.
+//! Every step may be repeated; the record comes before anything that it describes.
+
+use std::collections::BTreeSet;
+
+use nube_types::InstanceId;
+
+use super::{LocalDriver, Slot};
+use crate::error::DriverError;
+use crate::guest::{GuestSpec, ImageFiles};
+use crate::host::{lock, uid};
+use crate::sandbox::record::Record;
+
+impl LocalDriver {
+    pub(super) async fn prepare_guest(
+        &self,
+        spec: &GuestSpec,
+        files: &ImageFiles,
+    ) -> Result<(), DriverError> {
+        let directory = self.host.directory(spec.instance);
+        if directory.is_removing() {
+            // The guest was here before, and its removal did not come to an end.
+            self.remove_guest(spec.instance).await?;
+        }
+        let mut slot = self.slot(spec.instance).await;
+        let before = directory
+            .read()
+            .map_err(|error| DriverError::host("read record", error))?;
+        let record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
+        if let Some(before) = &before {
+            self.check_change(&slot, before, &record)?;
+            // Only the old record knows the old port, so that goes before the record does.
+            if before.spec.port != spec.port {
+                slot.standing = None;
+                self.host
+                    .networks
+                    .remove(spec.instance, &before.spec.port, &self.host.guests)
+                    .await?;
+            }
+        }
+        // From here on a crash leaves something, and the record says what.
+        if before.as_ref() != Some(&record) {
+            directory
+                .write(&record)
+                .map_err(|error| DriverError::host("write record", error))?;
+        }
+        // Both are awaited even if one fails, so that no network is left half made.
+        let runtime = self.runtime(spec);
+        let (disk, port) =
+            tokio::join!(runtime.create_disk(&record), self.stand(&mut slot, &record));
+        disk.and(port)?;
+        // Only now: if this placement cannot begin, the disk of the one before is still there.
+        directory
+            .remove_disks_before(spec.epoch)
+            .map_err(|error| DriverError::host("remove old disk", error))?;
+        if slot.running().is_none() {
+            runtime.grow_stopped_disk(&record).await?;
+        }
+        Ok(())
+    }
+
+    /// A placement's disk stays on the image that it was made on, and the parts of a
+    /// running machine stay as they are.
+    fn check_change(
+        &self,
+        slot: &Slot,
+        before: &Record,
+        after: &Record,
+    ) -> Result<(), DriverError> {
+        let same_placement = before.spec.epoch == after.spec.epoch;
+        if same_placement && before.spec.image.disk_sha256 != after.spec.image.disk_sha256 {
+            let cause = "the guest's disk was made on another image";
+            return Err(DriverError::host("prepare", cause));
+        }
+        let running = slot.running().is_some();
+        if running && !same_placement {
+            let cause = "the guest runs with the disk of an earlier placement";
+            return Err(DriverError::host("prepare", cause));
+        }
+        if running && before.spec.port != after.spec.port {
+            let cause = "the guest runs with another port";
+            return Err(DriverError::host("prepare", cause));
+        }
+        Ok(())
+    }
+
+    fn allocate_uid(&self, instance: InstanceId) -> Result<u32, DriverError> {
+        let mut held = lock(&self.held_uids);
+        if let Some(uid) = held.get(&instance) {
+            return Ok(*uid);
+        }
+        let taken: BTreeSet<u32> = held.values().copied().collect();
+        let uid = uid::lowest_free(self.uids.clone(), &taken)
+            .ok_or_else(|| DriverError::host("allocate uid", "all are taken"))?;
+        held.insert(instance, uid);
+        Ok(uid)
+    }
+
+    /// Creates the cgroup and the port, once per record while this agent runs.
+    pub(super) async fn stand(&self, slot: &mut Slot, record: &Record) -> Result<(), DriverError> {
+        if slot.standing.as_ref() == Some(record) {
+            return Ok(());
+        }
+        let spec = &record.spec;
+        let runtime = self.runtime(spec);
+        self.host
+            .cgroups
+            .ensure(&spec.instance.hex(), &runtime.limits(spec))
+            .map_err(|error| DriverError::host("create cgroup", error))?;
+        runtime.create_port(spec).await?;
+        slot.standing = Some(record.clone());
+        Ok(())
+    }
+}

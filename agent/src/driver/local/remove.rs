@@ -1,0 +1,85 @@
+//! Removes a guest from this host: first its processes, then network, cgroup and files, and
+//! its record last. A mark on disk comes before all this, so that a removal that a crash has
+//! interrupted is finished when the agent starts again.
+
+use nube_types::InstanceId;
+
+use super::{LocalDriver, Slot};
+use crate::error::DriverError;
+use crate::host::{lock, process};
+
+impl LocalDriver {
+    pub(super) async fn remove_guest(&self, instance: InstanceId) -> Result<(), DriverError> {
+        let mut slot = self.slot(instance).await;
+        let directory = self.host.directory(instance);
+        let record = directory.read();
+        if !matches!(record, Ok(None)) {
+            directory
+                .mark_removing()
+                .map_err(|error| DriverError::host("mark removal", error))?;
+            let record = record.ok().flatten();
+            let uid = record.as_ref().map(|record| record.uid);
+            self.end_processes(&mut slot, instance, uid).await?;
+            self.host.guests.remove(instance);
+            match record {
+                Some(record) => {
+                    let port = &record.spec.port;
+                    self.host
+                        .networks
+                        .remove(instance, port, &self.host.guests)
+                        .await?;
+                }
+                // The record cannot be read, so all networks are searched for the port.
+                None => {
+                    self.host
+                        .networks
+                        .remove_anywhere(instance, &self.host.guests)
+                        .await?;
+                }
+            }
+            self.host
+                .cgroups
+                .remove(&instance.hex())
+                .await
+                .map_err(|error| DriverError::host("remove cgroup", error))?;
+        }
+        // Readers of the serial log open its files by path, so they must end before these go.
+        self.port(instance).remove();
+        lock(&self.ports).remove(&instance);
+        directory
+            .remove()
+            .map_err(|error| DriverError::host("remove files", error))?;
+        *slot = Slot::default();
+        lock(&self.held_uids).remove(&instance);
+        lock(&self.slots).remove(&instance);
+        Ok(())
+    }
+
+    /// Ends the guest's main process, and all others in its cgroup or with its uid.
+    pub(super) async fn end_processes(
+        &self,
+        slot: &mut Slot,
+        instance: InstanceId,
+        uid: Option<u32>,
+    ) -> Result<(), DriverError> {
+        let fault = |error| DriverError::host("end process", error);
+        if let Some(live) = slot.running() {
+            live.power_cut().await.map_err(fault)?;
+            live.noticed().await;
+        }
+        // Not before this, because a process that could not be ended must stay watched.
+        slot.live = None;
+        let mut pids = self
+            .host
+            .cgroups
+            .processes(&instance.hex())
+            .map_err(fault)?;
+        if let Some(uid) = uid {
+            let by_uid = process::by_uid(&(uid..uid + 1)).map_err(fault)?;
+            pids.extend(by_uid.into_values().flatten());
+        }
+        process::kill_all(&pids, &self.host.boot_id)
+            .await
+            .map_err(fault)
+    }
+}

@@ -1,0 +1,48 @@
+//! Guests that continue from a kept moment, and one that cannot.
+
+use super::*;
+use crate::runtime::qemu::boot_snapshot::test::{are_ready, spoil};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guest_continues_from_a_kept_snapshot_or_boots() {
+    let (image, files) = micro_image();
+    let bench = Bench::new(15);
+    let (host, _) = key_pair(bench.directory.path(), "host");
+    let host = std::fs::read_to_string(host).expect("host key");
+    let driver = bench.driver();
+    let specs = [1, 2, 3, 4].map(|number| {
+        let mut spec = spec(number, image.clone());
+        spec.ssh_host_private_key = host.clone();
+        spec
+    });
+    let start = async |spec: &GuestSpec| {
+        driver.prepare(spec, &files).await.expect("prepared");
+        let began = Instant::now();
+        let run = driver.start(spec.instance).await.expect("started");
+        banner(&driver, spec.instance, Duration::from_secs(60)).await;
+        println!("start to banner: {:?}", began.elapsed());
+        run.resumed
+    };
+    assert!(
+        !start(&specs[0]).await,
+        "there was nothing to continue from"
+    );
+    let made = async || {
+        for _ in 0..600 {
+            if are_ready(&driver.qemu.snapshots) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    made().await;
+    assert!(start(&specs[1]).await, "it is there now");
+    spoil(&driver.qemu.snapshots);
+    assert!(!start(&specs[2]).await, "it boots when it cannot continue");
+    made().await;
+    assert!(start(&specs[3]).await, "another moment was made");
+    for spec in &specs {
+        driver.remove(spec.instance).await.expect("removed");
+    }
+    assert_eq!(bench.leftovers().await, Vec::<String>::new());
+}

@@ -1,0 +1,206 @@
+//! Copies of disks, of guests that run and of others.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::fd::AsRawFd;
+
+use super::*;
+
+/// Twenty bytes of each MiB of the image have a mark.
+fn marked_image(directory: &Path) -> (ImageSpec, ImageFiles) {
+    let (image, files) = empty_image(directory);
+    let mut bytes = vec![0; 1 << 20];
+    bytes[4096..4116].copy_from_slice(b"what the image holds");
+    std::fs::write(&files.disk, bytes).expect("disk");
+    (image, files)
+}
+
+fn space(_: u64) -> Result<File, String> {
+    tempfile::tempfile().map_err(|error| error.to_string())
+}
+
+/// The whole disk, read by another program.
+fn content(directory: &Path, copy: &mut File) -> Vec<u8> {
+    let (qcow2, raw) = (directory.join("copy.qcow2"), directory.join("copy.raw"));
+    let mut bytes = Vec::new();
+    copy.read_to_end(&mut bytes).expect("read");
+    std::fs::write(&qcow2, bytes).expect("written");
+    let convert = Command::new("qemu-img")
+        .args(["convert", "-f", "qcow2", "-O", "raw"])
+        .args([&qcow2, &raw])
+        .output()
+        .expect("qemu-img runs");
+    assert!(convert.status.success(), "{convert:?}");
+    std::fs::read(&raw).expect("read")
+}
+
+fn check(directory: &Path, mut copy: DiskCopy) {
+    assert_eq!(copy.virtual_size_bytes, 128 << 20);
+    let bytes = content(directory, &mut copy.file);
+    assert_eq!(bytes.len(), 128 << 20);
+    assert_eq!(&bytes[4096..4116], b"what the image holds");
+    assert!(bytes[8192..].iter().all(|byte| *byte == 0));
+    assert!(
+        copy.file.write_all(b"x").is_err(),
+        "{}",
+        copy.file.as_raw_fd()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
+    let bench = Bench::new(9);
+    let directory = bench.directory.path();
+    let (image, files) = marked_image(directory);
+    let spec = spec(1, image);
+    let driver = bench.driver();
+    let id = spec.instance;
+    let absent = driver.copy_disk(id, PlacementEpoch(1), &space).await;
+    assert!(matches!(absent, Err(DriverError::Absent(_))));
+
+    driver.prepare(&spec, &files).await.expect("prepared");
+    check(
+        directory,
+        driver
+            .copy_disk(id, PlacementEpoch(1), &space)
+            .await
+            .expect("copied"),
+    );
+
+    let run = driver.start(id).await.expect("its disk is free again");
+    check(
+        directory,
+        driver
+            .copy_disk(id, PlacementEpoch(1), &space)
+            .await
+            .expect("copied"),
+    );
+    // A caller that leaves in the middle leaves nothing that is in the way.
+    let early = tokio::time::timeout(
+        Duration::from_millis(5),
+        driver.copy_disk(id, PlacementEpoch(1), &space),
+    );
+    drop(early.await);
+    check(
+        directory,
+        driver
+            .copy_disk(id, PlacementEpoch(1), &space)
+            .await
+            .expect("copied"),
+    );
+    let full = |_| Err("no room".to_owned());
+    let refused = driver
+        .copy_disk(id, PlacementEpoch(1), &full)
+        .await
+        .expect_err("refused");
+    assert!(refused.to_string().contains("no room"), "{refused}");
+
+    // An agent that dies in the middle: the next one clears the machine.
+    let begun = tokio::time::timeout(
+        Duration::from_millis(20),
+        driver.copy_disk(id, PlacementEpoch(1), &space),
+    );
+    drop(begun.await);
+    drop(driver);
+    let driver = bench.driver();
+    driver.recover().await.expect("recovered");
+    check(
+        directory,
+        driver
+            .copy_disk(id, PlacementEpoch(1), &space)
+            .await
+            .expect("copied"),
+    );
+    assert_eq!(driver.start(id).await.expect("it runs"), run, "it went on");
+    driver.remove(id).await.expect("removed");
+    assert_eq!(bench.leftovers().await, Vec::<String>::new());
+}
+
+/// The second placement begins with the disk of another image; the first one's stays
+/// until that is there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_placement_has_another_disk() {
+    let bench = Bench::new(10);
+    let directory = bench.directory.path();
+    let (image, files) = marked_image(directory);
+    let mut first = spec(1, image);
+    let driver = bench.driver();
+    let id = first.instance;
+    driver.prepare(&first, &files).await.expect("prepared");
+    driver.start(id).await.expect("it runs");
+
+    let other = directory.join("other.raw");
+    std::fs::write(&other, vec![7; 1 << 20]).expect("disk");
+    let other = ImageFiles {
+        disk: other,
+        boot: None,
+    };
+    first.image.disk_sha256 = "11".repeat(32);
+    let kept = driver.prepare(&first, &other).await.expect_err("refused");
+    assert!(kept.to_string().contains("another image"), "{kept}");
+    first.epoch = PlacementEpoch(2);
+    let runs = driver.prepare(&first, &other).await.expect_err("refused");
+    assert!(runs.to_string().contains("earlier placement"), "{runs}");
+    driver.power_cut(id).await.expect("cut");
+    // No room for the new disk: what was there is still there.
+    let mut larger = first.clone();
+    larger.disk_mib = u64::MAX >> 20;
+    driver.prepare(&larger, &other).await.expect_err("no room");
+    let disks = || {
+        let entries = std::fs::read_dir(bench.config.instances_dir.join(id.hex()));
+        let names = entries
+            .expect("directory")
+            .map(|entry| entry.expect("entry").file_name());
+        let mut names: Vec<_> = names
+            .map(|name| name.to_string_lossy().into_owned())
+            .collect();
+        names.retain(|name| name.starts_with("root-"));
+        names
+    };
+    assert_eq!(disks(), ["root-1.qcow2"]);
+
+    driver.prepare(&first, &other).await.expect("prepared");
+    assert_eq!(disks(), ["root-2.qcow2"]);
+    let over = driver.copy_disk(id, PlacementEpoch(1), &space).await;
+    assert!(over.expect_err("refused").to_string().contains("start it"));
+    let copy = driver.copy_disk(id, PlacementEpoch(2), &space).await;
+    let bytes = content(directory, &mut copy.expect("copied").file);
+    assert!(bytes[..1 << 20].iter().all(|byte| *byte == 7));
+    driver.start(id).await.expect("it runs");
+    driver.remove(id).await.expect("removed");
+    assert_eq!(bench.leftovers().await, Vec::<String>::new());
+}
+
+/// What a copy of the disk says, which is what a guest sees.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_grows_whether_its_guest_runs_or_not() {
+    let bench = Bench::new(11);
+    let directory = bench.directory.path();
+    let (image, files) = marked_image(directory);
+    let mut spec = spec(1, image);
+    let driver = bench.driver();
+    let (id, epoch) = (spec.instance, spec.epoch);
+    driver.prepare(&spec, &files).await.expect("prepared");
+    let run = driver.start(id).await.expect("it runs");
+    let seen = async |mib: u64| {
+        let copy = driver.copy_disk(id, epoch, &space).await;
+        let mut copy = copy.expect("copied");
+        let bytes = content(directory, &mut copy.file);
+        assert_eq!(bytes.len() as u64, mib << 20);
+        assert_eq!(&bytes[4096..4116], b"what the image holds");
+    };
+    driver.grow_disk(id, epoch, 256).await.expect("grown");
+    seen(256).await;
+    driver.grow_disk(id, epoch, 128).await.expect("no less");
+    seen(256).await;
+    assert_eq!(driver.start(id).await.expect("it runs"), run, "it went on");
+
+    // Nobody could tell the machine: its next start has the size.
+    driver.power_cut(id).await.expect("cut");
+    spec.disk_mib = 512;
+    driver.prepare(&spec, &files).await.expect("prepared");
+    driver.start(id).await.expect("its disk is free again");
+    seen(512).await;
+    driver.remove(id).await.expect("removed");
+    assert_eq!(bench.leftovers().await, Vec::<String>::new());
+}

@@ -1,0 +1,149 @@
+//! The specification of an instance, and the seed data that its guest reads.
+
+pub mod seed;
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
+
+use nube_types::{InstanceId, NetworkId, PlacementEpoch};
+
+/// Everything that a guest is made of, already checked. Texts from users are only ever
+/// written into files for the guest.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct GuestSpec {
+    /// Everything on the host is named after this id: directory, cgroup, tap and uid.
+    pub instance: InstanceId,
+    /// How often the instance had been placed when this was decided.
+    pub epoch: PlacementEpoch,
+    /// RFC 1123 label. Only the guest sees it.
+    pub hostname: String,
+    pub vcpus: u32,
+    pub memory_mib: u64,
+    /// Size of the root disk, to which the guest's own disk is enlarged.
+    pub disk_mib: u64,
+    pub image: ImageSpec,
+    pub port: PortSpec,
+    /// Public keys as OpenSSH lines.
+    pub authorized_keys: Vec<String>,
+    /// At most 16 KiB, passed to the guest unchanged.
+    pub user_data: Vec<u8>,
+    /// OpenSSH private key that the guest presents. Secret: never logged.
+    pub ssh_host_private_key: String,
+    /// It may run only while the host holds a lease: another host may start it
+    /// when this one is lost. Older records know only guests that may always.
+    #[serde(default)]
+    pub leased: bool,
+    /// The image looks at the metadata service alone: no seed is attached.
+    #[serde(default)]
+    pub metadata_only: bool,
+    /// It boots, also where it could continue from a kept moment.
+    #[serde(default)]
+    pub cold: bool,
+    /// The image reads NoCloud over HTTP, which knows no tokens. No seed is attached.
+    #[serde(default)]
+    pub without_token: bool,
+    /// It was placed with hardware isolation or KVM as a condition, and is never emulated.
+    #[serde(default)]
+    pub requires_kvm: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Vm,
+    Container,
+}
+
+impl GuestSpec {
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        match self.image.disk_format {
+            DiskFormat::Rootfs => Kind::Container,
+            DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => Kind::Vm,
+        }
+    }
+}
+
+/// Files of an image, by SHA-256 in lower-case hexadecimal.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ImageSpec {
+    pub disk_sha256: String,
+    /// Size of the disk's file, which is checked after the download.
+    pub disk_size_bytes: u64,
+    /// The format is always given to QEMU. Guessing it would trust what a guest may
+    /// have written.
+    pub disk_format: DiskFormat,
+    /// Present if QEMU should start the kernel directly, without a boot loader on the
+    /// disk.
+    pub boot: Option<DirectBoot>,
+    /// Its guests read a NoCloud volume, also with direct boot. Older records know
+    /// only those that read the configuration device then.
+    #[serde(default)]
+    pub seed_volume: bool,
+    /// UEFI starts the disk, not a BIOS.
+    #[serde(default)]
+    pub uefi: bool,
+}
+
+/// Kernel, initrd and command line for direct boot.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DirectBoot {
+    pub kernel_sha256: String,
+    pub kernel_size_bytes: u64,
+    pub initrd_sha256: String,
+    pub initrd_size_bytes: u64,
+    /// Kernel command line from the image's publisher; printable ASCII.
+    pub cmdline: String,
+}
+
+/// How a disk image is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum DiskFormat {
+    /// Plain bytes.
+    Raw,
+    /// QEMU copy-on-write, version 2 or 3.
+    Qcow2,
+    /// No disk: a tar archive of a root file system, for containers.
+    Rootfs,
+    /// A disc in a drive of its own, beside a disk that is empty at first.
+    Cd,
+}
+
+/// The address of a guest in its network.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PortSpec {
+    pub network: NetworkId,
+    /// Number of the network, which the names of namespaces and devices contain.
+    pub network_number: u32,
+    pub address: Ipv4Addr,
+    /// Prefix length of the subnet.
+    pub prefix_length: u8,
+    /// First address of the subnet. The host answers it.
+    pub gateway: Ipv4Addr,
+    pub mac: [u8; 6],
+    /// MTU of the guest's interface.
+    pub mtu: u16,
+    /// Its address of IPv6; older records know none.
+    #[serde(default)]
+    pub address_v6: Option<Ipv6Addr>,
+    /// Middle label of the guest's DNS name; unknown to older records.
+    #[serde(default)]
+    pub network_name: String,
+    /// cloud-init may rename the interface to eth0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_eth0: bool,
+}
+
+/// Where the files of an image are in the host's cache. Their digests have been
+/// checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageFiles {
+    /// The read-only base disk.
+    pub disk: PathBuf,
+    /// Kernel and initrd for direct boot.
+    pub boot: Option<(PathBuf, PathBuf)>,
+}
+
+/// Domain of a network's names.
+pub(crate) fn domain_of(network_name: &str) -> String {
+    format!("{network_name}.internal")
+}

@@ -1,0 +1,154 @@
+//! Disks that were copied on this host: written without a name, and kept in the
+//! cache under their digest. A clone that starts here needs no download.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::pin::Pin;
+
+use rustix::fs::{AtFlags, CWD, FallocateFlags};
+
+use super::{BlobSource, Cache, Error, Images, header};
+use crate::guest::{DiskFormat, ImageSpec};
+use crate::host::durable;
+
+/// Done when it is done; its caller knows only the trait.
+pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+
+/// Where a copy of a disk is made and kept.
+pub trait CopyStore: Send + Sync + 'static {
+    /// An empty file without a name, with room for so many bytes. It is gone with
+    /// whoever holds it.
+    fn scratch(&self, bytes: u64) -> Result<File, Error>;
+
+    /// Gives a finished copy its place among the images. Nobody may be able to write it
+    /// any more. Whether it is new here.
+    fn keep(&self, file: &File, sha256: &str, format: DiskFormat) -> Result<bool, Error>;
+
+    /// Takes away a copy that no controller wanted.
+    fn discard(&self, sha256: &str);
+
+    /// Brings the files of an image here before an instance is told to need them.
+    fn fetch(&self, image: ImageSpec) -> Fetching<'_>;
+}
+
+impl<S: BlobSource> CopyStore for Cache<S> {
+    fn scratch(&self, bytes: u64) -> Result<File, Error> {
+        // No digest begins like this: every file counts.
+        self.allocate("copy", bytes)?;
+        let mut options = File::options();
+        options.read(true).write(true).mode(0o600);
+        let file = options.custom_flags(libc::O_TMPFILE).open(&self.dir)?;
+        if bytes > 0 {
+            // A disk that is too full says so now, and not to a guest that writes.
+            rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes)
+                .map_err(|error| no_space(error.into(), bytes))?;
+        }
+        Ok(file)
+    }
+
+    fn keep(&self, file: &File, sha256: &str, format: DiskFormat) -> Result<bool, Error> {
+        let mut head = Vec::new();
+        let mut reader = ReadAt { file, offset: 0 };
+        Read::by_ref(&mut reader)
+            .take(header::BYTES_MAX as u64)
+            .read_to_end(&mut head)?;
+        header::inspect(format, &head).map_err(|cause| Error::Refused {
+            sha256: sha256.to_owned(),
+            cause,
+        })?;
+        file.set_permissions(fs::Permissions::from_mode(0o444))?;
+        file.sync_all()?;
+        let nameless = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let linked = rustix::fs::linkat(
+            CWD,
+            nameless.as_str(),
+            CWD,
+            self.path(sha256),
+            AtFlags::SYMLINK_FOLLOW,
+        );
+        let is_new = match linked {
+            Ok(()) => true,
+            // The same content is here already.
+            Err(rustix::io::Errno::EXIST) => false,
+            Err(error) => return Err(io::Error::from(error).into()),
+        };
+        durable::sync_directory(&self.dir)?;
+        Ok(is_new)
+    }
+
+    fn discard(&self, sha256: &str) {
+        if let Err(error) = fs::remove_file(self.path(sha256)) {
+            tracing::warn!(%error, sha256, "a copy stays in the cache");
+        }
+    }
+
+    fn fetch(&self, image: ImageSpec) -> Fetching<'_> {
+        Box::pin(async move { self.ensure(&image).await.map(drop) })
+    }
+}
+
+fn no_space(error: io::Error, bytes: u64) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::StorageFull => {
+            let mib = bytes.div_ceil(1 << 20);
+            let text = format!("the host's disk has no room for a copy of up to {mib} MiB");
+            io::Error::new(error.kind(), text)
+        }
+        _ => error,
+    }
+}
+
+/// Reads a file without moving the place that others read from.
+struct ReadAt<'a> {
+    file: &'a File,
+    offset: u64,
+}
+
+impl Read for ReadAt<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.offset)?;
+        self.offset += count as u64;
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use std::io::Write;
+
+    use super::super::BlobStream;
+    use super::*;
+
+    struct Nothing;
+
+    impl BlobSource for Nothing {
+        async fn open(&self, _: &str, _: u64) -> Result<BlobStream, String> {
+            Err("nothing is fetched here".to_owned())
+        }
+    }
+
+    #[test]
+    fn a_copy_is_an_image_only_when_it_is_kept() {
+        let dir = tempfile::tempdir().expect("directory");
+        let cache = Cache::open(dir.path(), 1 << 20, Nothing).expect("cache");
+        let names = || fs::read_dir(&cache.dir).expect("directory").count();
+        let mut file = cache.scratch(64 << 10).expect("room");
+        file.write_all(b"QFI\xfb, and then nothing that makes sense")
+            .expect("written");
+        assert!(matches!(
+            cache.keep(&file, "aa", DiskFormat::Qcow2),
+            Err(Error::Refused { .. })
+        ));
+        assert_eq!(names(), 0);
+
+        let mut file = cache.scratch(0).expect("room");
+        crate::runtime::qemu::overlay::write_empty(&mut file, 64).expect("a disk");
+        for is_new in [true, false] {
+            let kept = cache.keep(&file, "bb", DiskFormat::Qcow2);
+            assert_eq!((kept.expect("kept"), names()), (is_new, 1));
+        }
+        assert!(matches!(cache.scratch(2 << 20), Err(Error::Full { .. })));
+    }
+}

@@ -1,0 +1,147 @@
+//! Ports of containers: in the place of a machine's tap, and under its name, one end
+//! of a pair whose other end is the container's interface. Rules, routes and services
+//! do not tell the two apart.
+//!
+//! The pair ends with the container's network namespace, that is with its run.
+
+use std::io;
+use std::net::Ipv6Addr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nube_types::InstanceId;
+use nube_types::net::GATEWAY_V6;
+use rtnetlink::RouteMessageBuilder;
+use tokio::sync::oneshot;
+
+use super::firewall::HostPolicy;
+use super::port::Networks;
+use super::tenant::{ensure_ports, tap_name, unplug};
+use crate::error::DriverError;
+use crate::guest::PortSpec;
+use crate::host::link::{Links, set_sysctl};
+use crate::host::namespace::{block_on, run_in};
+
+/// What containers call it.
+const INTERFACE: &str = "eth0";
+
+/// A container that begins and has no port yet.
+#[derive(Debug)]
+pub struct Unplugged {
+    instance: InstanceId,
+    port: PortSpec,
+    /// Its network namespace.
+    inside: OwnedFd,
+    answer: oneshot::Sender<Result<(), DriverError>>,
+}
+
+impl Networks {
+    /// Makes the port of a container that is about to begin, and its interface in the
+    /// network namespace `inside`, with addresses and the way out.
+    ///
+    /// Rules are changed by one after the other, and each change takes as long as that of ten
+    /// ports. So who has the turn makes the ports of all that wait for it.
+    pub async fn plug(
+        &self,
+        instance: InstanceId,
+        port: &PortSpec,
+        inside: OwnedFd,
+    ) -> Result<(), DriverError> {
+        let (answer, answered) = oneshot::channel();
+        lock(&self.unplugged).push(Unplugged {
+            instance,
+            port: port.clone(),
+            inside: inside.try_clone().map_err(fault)?,
+            answer,
+        });
+        let policy = self.turn().await;
+        let number = port.network_number;
+        let of_network = |one: &mut Unplugged| one.port.network_number == number;
+        let all: Vec<_> = lock(&self.unplugged).extract_if(.., of_network).collect();
+        // Whose start was given up needs none.
+        let all: Vec<_> = all
+            .into_iter()
+            .filter(|one| !one.answer.is_closed())
+            .collect();
+        if self.plug_all(&all, &policy).await.is_ok() {
+            all.into_iter()
+                .for_each(|one| drop(one.answer.send(Ok(()))));
+        } else {
+            // One of them is the reason, and the others do not pay for it.
+            for one in all {
+                let made = self.plug_all(std::slice::from_ref(&one), &policy).await;
+                drop(one.answer.send(made));
+            }
+        }
+        drop(policy);
+        answered.await.map_err(fault)??;
+        let port = port.clone();
+        run_in(Some(inside), move || block_on(settle_in(port)))
+            .await
+            .map_err(fault)
+    }
+
+    /// The network's side of these ports, all of one network.
+    async fn plug_all(
+        &self,
+        all: &[Unplugged],
+        policy: &Option<HostPolicy>,
+    ) -> Result<(), DriverError> {
+        let Some(first) = all.first() else {
+            return Ok(());
+        };
+        self.make_home(&first.port, policy).await?;
+        let peers = all.iter().map(|one| {
+            let peer = one.inside.try_clone()?;
+            Ok((one.instance, one.port.clone(), peer))
+        });
+        let peers: Vec<_> = peers.collect::<io::Result<_>>().map_err(fault)?;
+        let make = move || async move {
+            let links = Links::open()?;
+            let mut ports = Vec::new();
+            for (instance, port, peer) in peers {
+                let name = tap_name(instance);
+                unplug(&links, &name).await?;
+                links.add_veth(&name, INTERFACE, peer.as_fd()).await?;
+                ports.push((instance, port));
+            }
+            ensure_ports(ports).await
+        };
+        let namespace = self.namespace(first.port.network_number);
+        namespace.run_async(make).await.map_err(fault)
+    }
+}
+
+fn fault(error: impl std::fmt::Display) -> DriverError {
+    DriverError::host("create port", error)
+}
+
+fn lock(waiting: &Mutex<Vec<Unplugged>>) -> MutexGuard<'_, Vec<Unplugged>> {
+    waiting.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// In the container's namespace: what a machine would learn by DHCP.
+async fn settle_in(port: PortSpec) -> io::Result<()> {
+    let links = Links::open()?;
+    links.up(links.require("lo").await?).await?;
+    let index = links.require(INTERFACE).await?;
+    links.shape(index, port.mac, port.mtu).await?;
+    set_sysctl(&format!("ipv6/conf/{INTERFACE}/accept_ra"), "0")?;
+    // As under Docker: images that do not run as root listen on port 80.
+    set_sysctl("ipv4/ip_unprivileged_port_start", "0")?;
+    links
+        .address(index, port.address, port.prefix_length)
+        .await?;
+    links.up(index).await?;
+    links.route_to_link(port.gateway.into(), index).await?;
+    links.route_default(port.gateway).await?;
+    if let Some(address) = port.address_v6 {
+        links.address_v6(index, address, 128).await?;
+        let route = RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(Ipv6Addr::UNSPECIFIED, 0)
+            .gateway(GATEWAY_V6)
+            .output_interface(index);
+        links.route_message(route.build()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Keys of hosts. A private half is drawn on its host, and only WireGuard is told it.
+
+use std::{fmt, io};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use curve25519_dalek::montgomery::MontgomeryPoint;
+use curve25519_dalek::scalar::clamp_integer;
+use ring::rand::SystemRandom;
+use serde::{Deserialize, Serialize};
+
+/// What a host shows of its key.
+pub type PublicKey = [u8; 32];
+
+/// As WireGuard's tools read and write keys.
+#[must_use]
+pub fn text(key: &PublicKey) -> String {
+    BASE64_STANDARD.encode(key)
+}
+
+/// What other hosts know of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PublicKeys {
+    /// Its packets come under this one.
+    pub current: PublicKey,
+    /// It may begin to use this one at any moment.
+    pub next: Option<PublicKey>,
+}
+
+/// The half that stays on its host.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateKey([u8; 32]);
+
+impl PrivateKey {
+    /// A new one.
+    pub fn draw() -> io::Result<Self> {
+        let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
+        let random = random.map_err(|_| io::Error::other("the kernel gives no random bytes"))?;
+        // WireGuard says later which key it has, and says it in this form.
+        Ok(Self(clamp_integer(random.expose())))
+    }
+
+    /// What others may know.
+    #[must_use]
+    pub fn public(&self) -> PublicKey {
+        MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
+    }
+
+    /// For WireGuard's tool, through a pipe and never as an argument.
+    #[must_use]
+    pub fn text(&self) -> String {
+        BASE64_STANDARD.encode(self.0)
+    }
+}
+
+/// It must not come into a log.
+impl fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PrivateKey")
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_public_half_is_the_one_of_rfc_7748() {
+        let private = "77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a";
+        let public = "8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a";
+        let mut bytes = [0; 32];
+        hex::decode_to_slice(private, &mut bytes).expect("hexadecimal");
+        assert_eq!(hex::encode(PrivateKey(bytes).public()), public);
+    }
+
+    #[test]
+    fn no_log_shows_it() {
+        let key = PrivateKey::draw().expect("drawn");
+        assert_ne!(key, PrivateKey::draw().expect("drawn"));
+        assert_eq!(format!("{key:?}"), "PrivateKey");
+    }
+}

@@ -1,0 +1,105 @@
+//! What differs between VMs and containers. The driver owns records, locks, recovery and
+//! removal, and calls a [`Runtime`] for the rest. Every method can be repeated after a crash.
+
+pub mod container;
+pub mod exec;
+pub mod qemu;
+
+use std::fs::File;
+
+use futures::future::BoxFuture;
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+
+use self::exec::{Failed, Running};
+use crate::error::DriverError;
+use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
+use crate::host::cgroup::Limits;
+use crate::sandbox::process::{Lock, Process};
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::{Context, Live};
+
+/// An instance that the driver has locked.
+pub struct Locked {
+    pub lock: Lock,
+    /// Its process, if it runs.
+    pub live: Option<Live>,
+}
+
+/// Locks the instance again after a runtime has released it. Fails if its disk was replaced.
+pub type Relock<'a> = BoxFuture<'a, Result<Locked, DriverError>>;
+
+/// Makes an empty file without a name, on a disk with room for this many bytes.
+pub type Allocate<'a> = &'a (dyn Fn(u64) -> Result<File, String> + Send + Sync);
+
+/// A copy of a guest's disk.
+#[derive(Debug)]
+pub struct DiskCopy {
+    /// A file that needs no other file. It is open for reading, and nobody can write to it
+    /// any more.
+    pub file: File,
+    /// What it is: a disk, or an archive of what a container holds.
+    pub format: DiskFormat,
+    /// Bytes of the disk that a guest of this copy needs.
+    pub virtual_size_bytes: u64,
+    /// What the guest did with its disk at that moment.
+    pub disk_use: DiskUse,
+}
+
+#[tonic::async_trait]
+pub trait Runtime: Send + Sync {
+    fn limits(&self, spec: &GuestSpec) -> Limits;
+
+    /// See `Driver::await_turn`.
+    async fn await_turn(&self, _spec: &GuestSpec, _files: &ImageFiles) {}
+
+    /// Creates the disk of this placement, unless it exists.
+    async fn create_disk(&self, record: &Record) -> Result<(), DriverError>;
+
+    /// Creates the part of the instance's network that outlives a run, and lists the instance
+    /// in the host's `guests`.
+    async fn create_port(&self, spec: &GuestSpec) -> Result<(), DriverError>;
+
+    /// Grows the disk to the record's size, which may have changed while the instance was off.
+    async fn grow_stopped_disk(&self, record: &Record) -> Result<(), DriverError>;
+
+    async fn grow_running_disk(
+        &self,
+        record: &Record,
+        live: &Live,
+        disk_mib: u64,
+    ) -> Result<(), DriverError>;
+
+    async fn start(
+        &self,
+        record: &Record,
+        context: Context,
+        lock: Lock,
+    ) -> Result<Live, DriverError>;
+
+    /// Takes over one of the instance's processes from an earlier agent, and undoes what that
+    /// agent left unfinished. `None` if it is not the main process, or had to be killed.
+    async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError>;
+
+    async fn exec(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        command: &ExecCommand,
+    ) -> Result<Running, Failed>;
+
+    async fn copy_files(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        files: &CopyFiles,
+    ) -> Result<Running, Failed>;
+
+    /// Releases the lock wherever the instance may be stopped or started meanwhile.
+    async fn copy_disk(
+        &self,
+        record: &Record,
+        locked: Locked,
+        relock: Relock<'_>,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError>;
+}

@@ -1,0 +1,219 @@
+//! The process that stands in a container's place as QEMU stands in a machine's, one per
+//! container (`driver/qemu/nursery.rs` starts it).
+//!
+//! ```text
+//!  agent ─start─► keeper ─fork─► first of a pid namespace ─crun─► the container's init
+//!   │  control, serial ▲ │ terminal                                       ▲
+//!   └──────────────────┘ └────────────────────────────────────────────────┘
+//! ```
+//!
+//! It answers on the same two sockets as QEMU does and writes the same log, so the
+//! driver starts, watches, adopts, fences and ends both alike. All that a container
+//! has mounted lives in the keeper's own mount namespace, and all of its processes
+//! in a pid namespace below it: whoever kills the keeper ends the container, and the
+//! kernel leaves nothing of it but its disk.
+//!
+//! Runs before anything else of the agent: one thread, no runtime.
+
+pub mod application;
+mod archive;
+mod attributes;
+pub mod base;
+pub mod bundle;
+pub mod command;
+mod console;
+mod control;
+pub mod disk;
+mod exec;
+pub mod exec_helper;
+mod files;
+pub mod files_helper;
+mod first;
+#[doc(hidden)]
+pub mod fork_server;
+pub mod freeze;
+mod fuse;
+pub mod grow;
+pub mod namespaces;
+mod order;
+pub mod pack;
+mod root;
+mod seccomp;
+mod shim;
+mod speed;
+mod start;
+mod subtree;
+pub mod view;
+
+use std::io;
+use std::sync::Arc;
+
+use nube_proto::v1::{CopyFiles, ExecCommand};
+
+pub use self::order::{Descriptors, Order};
+pub use self::shim::{receive, run};
+use super::exec::{Failed, Running};
+use super::{Allocate, DiskCopy, Locked, Relock, Runtime};
+use crate::error::{DriverError, fault};
+use crate::guest::GuestSpec;
+use crate::host::cgroup::{Cgroups, Limits};
+use crate::host::process::is_outermost;
+use crate::sandbox::Host;
+use crate::sandbox::process::{Lock, Process, Spawned, reconnect};
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::{Context, Live};
+
+/// Memory of the shim and crun, besides the container's own.
+const OVERHEAD_MIB: u64 = 16;
+/// Processes and threads of a container: more than services need, far fewer than a host has.
+const TASKS: u32 = 2048;
+/// The runtime that makes the container.
+pub const RUNTIME: &str = "/usr/bin/crun";
+/// What the runtime is told of the container, among its keeper's mounts.
+pub const CONFIG: &str = "/tmp/config.json";
+/// Where the runtime keeps what it knows of the container, among the keeper's mounts.
+const STATE: &str = "/tmp/state";
+/// What the runtime calls the container: each keeper has only one.
+const GUEST: &str = "guest";
+
+/// Whether this host can run containers.
+#[must_use]
+pub fn is_possible() -> bool {
+    let spaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
+    let needed = [RUNTIME, disk::MAKER, disk::LOOPS, fuse::DEVICE];
+    let has = |path: &&str| std::path::Path::new(path).exists();
+    // Without a cgroup, nobody finds a container's processes after the agent's restart.
+    let has_cgroups = || Cgroups::detect("").is_ok_and(|cgroups| cgroups.gauges("").is_some());
+    needed.iter().chain(&spaces).all(has) && has_cgroups()
+}
+
+#[derive(Debug)]
+pub struct Containers {
+    pub host: Arc<Host>,
+}
+
+#[tonic::async_trait]
+impl Runtime for Containers {
+    fn limits(&self, spec: &GuestSpec) -> Limits {
+        Limits {
+            memory_bytes: (spec.memory_mib + OVERHEAD_MIB) << 20,
+            vcpus: spec.vcpus,
+            tasks: TASKS,
+        }
+    }
+
+    async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
+        let (path, mib) = (self.disk_path(record), record.spec.disk_mib);
+        let blanks = self.host.config.instances_dir.with_file_name("blank-disks");
+        blocking("create disk", move || disk::ensure(&path, mib, &blanks)).await
+    }
+
+    /// The veth pair itself is created with each run.
+    async fn create_port(&self, spec: &GuestSpec) -> Result<(), DriverError> {
+        // First: without a port, only this list keeps the network from being removed as unused.
+        self.host.guests.insert(spec);
+        if !self.host.networks.is_here(&spec.port) {
+            self.host.networks.ensure_home(&spec.port).await?;
+        }
+        Ok(())
+    }
+
+    async fn grow_stopped_disk(&self, record: &Record) -> Result<(), DriverError> {
+        let (path, mib) = (self.disk_path(record), record.spec.disk_mib);
+        blocking("grow disk", move || grow::resting(&path, mib)).await
+    }
+
+    async fn grow_running_disk(
+        &self,
+        record: &Record,
+        live: &Live,
+        disk_mib: u64,
+    ) -> Result<(), DriverError> {
+        let path = self.disk_path(record);
+        let mounted = freeze::disk_of(&live.run, &self.host.boot_id).map_err(fault("grow disk"))?;
+        blocking("grow disk", move || {
+            grow::running(&path, &mounted, disk_mib)
+        })
+        .await
+    }
+
+    async fn start(
+        &self,
+        record: &Record,
+        context: Context,
+        lock: Lock,
+    ) -> Result<Live, DriverError> {
+        let (launch, unconnected) = start::assemble(&self.host, record).await?;
+        let spawning = Spawned::start(
+            launch,
+            fork_server::start,
+            &context,
+            &self.host.boot_id,
+            lock,
+        );
+        let connecting = unconnected.connect(&self.host, &record.spec);
+        match tokio::join!(spawning, connecting) {
+            (spawned, Ok(())) => Ok(spawned?.watch(context)),
+            // A shim without a port exits by itself, and this error is the cause.
+            (_, Err(error)) => Err(error),
+        }
+    }
+
+    async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError> {
+        // The cgroup holds the container's processes too.
+        if !is_outermost(process.run.pid) {
+            return Ok(None);
+        }
+        // An earlier agent may have died during a disk copy, together with its thaw process.
+        if let Err(error) = freeze::thaw_left(&process.run, &self.host.boot_id) {
+            tracing::error!(instance = %context.instance, %error, "cannot thaw the container's disk");
+        }
+        let connection = reconnect(&context).await;
+        Ok(Some(process.adopt(context, connection)))
+    }
+
+    async fn exec(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        command: &ExecCommand,
+    ) -> Result<Running, Failed> {
+        exec::run(&self.host, record, live, command).await
+    }
+
+    async fn copy_files(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        files: &CopyFiles,
+    ) -> Result<Running, Failed> {
+        files::copy(&self.host, record, live, files)
+    }
+
+    async fn copy_disk(
+        &self,
+        record: &Record,
+        locked: Locked,
+        relock: Relock<'_>,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError> {
+        drop(locked);
+        self.archive(record, relock, space).await
+    }
+}
+
+impl Containers {
+    fn disk_path(&self, record: &Record) -> std::path::PathBuf {
+        let directory = self.host.directory(record.spec.instance);
+        directory.container_disk(record.spec.epoch)
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    step: &'static str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, DriverError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| DriverError::host(step, error))?
+        .map_err(fault(step))
+}

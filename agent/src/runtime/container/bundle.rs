@@ -1,0 +1,257 @@
+//! What the runtime is told: the whole confinement of a container, as data.
+//!
+//! Root in a container is a user without rights on the host, and cannot become more:
+//! no new privileges, few capabilities over its own namespaces, no way to make new
+//! ones, no device but the usual ones. Memory, processors and processes are limited
+//! by the cgroup that the keeper was born in.
+
+use std::{fs, io};
+
+use nube_types::net::RESOLVER;
+use serde_json::{Value, json};
+
+use super::application::Program;
+use super::namespaces::UIDS;
+use super::root::{ROOT, TOP, VIEW};
+use super::{Order, seccomp, view};
+
+/// What a system needs to have users and services of its own. Without `CAP_NET_ADMIN`
+/// and `CAP_SYS_ADMIN`: most holes of kernels are behind them. `CAP_SYS_BOOT` ends
+/// the container alone.
+const CAPABILITIES: [&str; 14] = [
+    "CAP_AUDIT_WRITE",
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_NET_RAW",
+    "CAP_SETFCAP",
+    "CAP_SETGID",
+    "CAP_SETPCAP",
+    "CAP_SETUID",
+    "CAP_SYS_BOOT",
+    "CAP_SYS_CHROOT",
+];
+
+/// What tells of the host, or reaches it.
+const MASKED: [&str; 14] = [
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/proc/timer_list",
+    "/proc/timer_stats",
+    "/sys/devices/virtual/dmi",
+    "/sys/devices/virtual/powercap",
+    "/sys/firmware",
+    "/sys/kernel",
+];
+const READ_ONLY: [&str; 5] = [
+    "/proc/bus",
+    "/proc/fs",
+    "/proc/irq",
+    "/proc/sys",
+    "/proc/sysrq-trigger",
+];
+
+/// Files that the keeper writes below [`TOP`], and where the container finds them.
+pub const FILES: [(&str, &str); 5] = [
+    ("seed", "/run/nube/seed"),
+    // The host's would be the same after each start, and in all of its containers.
+    ("boot-id", "/proc/sys/kernel/random/boot_id"),
+    ("hostname", "/etc/hostname"),
+    ("hosts", "/etc/hosts"),
+    ("resolv.conf", "/etc/resolv.conf"),
+];
+
+/// The text of one of [`FILES`].
+pub fn text(order: &Order, name: &str) -> io::Result<String> {
+    let hostname = &order.hostname;
+    Ok(match (name, &order.domain) {
+        // Each read gives a new one.
+        ("boot-id", _) => fs::read_to_string("/proc/sys/kernel/random/uuid")?,
+        ("hostname", _) => format!("{hostname}\n"),
+        ("hosts", _) => format!("127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {hostname}\n"),
+        (_, Some(domain)) => format!("search {domain}\nnameserver {RESOLVER}\n"),
+        (_, None) => String::new(),
+    })
+}
+
+/// What the container's first process is.
+#[derive(Debug, Clone, Copy)]
+pub enum First<'a> {
+    /// What an application's image says.
+    Program(&'a Program),
+    /// The init of a system.
+    Init,
+    /// The same; this one wants more to be mounted.
+    Systemd,
+}
+
+/// `config.json` of the runtime's bundle.
+pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
+    let mut config = system(order);
+    match first {
+        First::Program(program) => {
+            program.describe(&mut config["process"])?;
+            // As under Docker, `/run` is the image's: databases expect their directory in it.
+            if let Some(mounts) = config["mounts"].as_array_mut() {
+                mounts.retain(|mount| !mount["destination"].as_str().is_some_and(is_below_run));
+            }
+        }
+        First::Init => {}
+        First::Systemd => {
+            let mounts = config["mounts"].as_array_mut();
+            mounts.into_iter().for_each(|all| all.extend(for_systemd()));
+        }
+    }
+    Ok(config)
+}
+
+fn is_below_run(path: &str) -> bool {
+    std::path::Path::new(path).starts_with("/run")
+}
+
+/// What systemd would mount itself, and does not begin without.
+fn for_systemd() -> [Value; 2] {
+    [
+        mount(
+            "/run/lock",
+            "tmpfs",
+            "nosuid,noexec,nodev,mode=1777,size=5m",
+        ),
+        // The container's cgroup namespace shows it its own part alone: `subtree`.
+        mount("/sys/fs/cgroup", "cgroup2", "nosuid,noexec,nodev"),
+    ]
+}
+
+fn system(order: &Order) -> Value {
+    let space = |kind: &str| json!({ "type": kind });
+    let joined = |kind: &str, number: i32| json!({ "type": kind, "path": format!("/proc/self/fd/{number}") });
+    let map = json!([{ "containerID": 0, "hostID": order.first_uid, "size": UIDS }]);
+    json!({
+        "ociVersion": "1.0.0",
+        "hostname": order.hostname,
+        "root": { "path": ROOT },
+        "mounts": mounts(),
+        "process": {
+            "terminal": true,
+            "user": { "uid": 0, "gid": 0 },
+            "args": ["/sbin/init"],
+            "cwd": "/",
+            "env": [
+                "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+                "TERM=linux",
+                "container=nube",
+                format!("container_uuid={}", order.machine_uuid),
+            ],
+            "capabilities": {
+                "bounding": CAPABILITIES,
+                "effective": CAPABILITIES,
+                "permitted": CAPABILITIES,
+            },
+            "noNewPrivileges": true,
+        },
+        "linux": {
+            "namespaces": [
+                space("pid"), space("ipc"), space("uts"), space("mount"), space("cgroup"),
+                joined("user", order.files.user), joined("network", order.files.network),
+            ],
+            "uidMappings": map,
+            "gidMappings": map,
+            "seccomp": seccomp::filter(),
+            "maskedPaths": MASKED,
+            "readonlyPaths": READ_ONLY,
+        },
+    })
+}
+
+fn mount(to: &str, kind: &str, options: &str) -> Value {
+    let options: Vec<&str> = options.split(',').collect();
+    json!({ "destination": to, "type": kind, "source": kind, "options": options })
+}
+
+fn mounts() -> Vec<Value> {
+    let mut mounts = vec![
+        mount("/proc", "proc", "nosuid,noexec,nodev"),
+        mount("/dev", "tmpfs", "nosuid,noexec,mode=755,size=64k"),
+        mount(
+            "/dev/pts",
+            "devpts",
+            "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5",
+        ),
+        mount("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
+        mount("/dev/mqueue", "mqueue", "nosuid,noexec,nodev"),
+        mount("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+        mount("/run", "tmpfs", "nosuid,nodev,mode=755"),
+    ];
+    let bind = |from: &str, name: &str, to: &str, access: &str| {
+        json!({
+            "destination": to, "type": "bind", "source": format!("{from}/{name}"),
+            "options": ["bind", access, "nosuid", "noexec", "nodev"],
+        })
+    };
+    mounts.extend(FILES.map(|(name, to)| bind(TOP, name, to, "rw")));
+    mounts.extend(view::FILES.map(|(name, to)| bind(VIEW, name, to, "ro")));
+    mounts
+}
+
+#[cfg(test)]
+mod test {
+    use super::super::Descriptors;
+    use super::*;
+    use crate::host::cgroup::Cgroups;
+
+    #[test]
+    fn a_container_s_confinement_is_whole() {
+        let order = Order {
+            files: Descriptors {
+                base: 10,
+                disk: 11,
+                user: 12,
+                network: 13,
+                is_connected: 17,
+                control: 14,
+                serial: 15,
+                serial_log: 16,
+            },
+            first_uid: 300_000_000,
+            hostname: "web".to_owned(),
+            machine_uuid: "00000000-0000-8000-8000-000000000001".to_owned(),
+            domain: Some("default.internal".to_owned()),
+            seed: Vec::new(),
+            share: view::Share {
+                vcpus: 1,
+                memory_mib: 128,
+            },
+            gauges: Cgroups::detect("test")
+                .expect("read")
+                .gauges("none")
+                .expect("this machine has cgroups"),
+            cgroup: None,
+        };
+        let config = config(&order, First::Systemd).expect("a system");
+        assert_eq!(config["process"]["noNewPrivileges"], true);
+        assert_eq!(config["linux"]["uidMappings"][0]["hostID"], 300_000_000);
+        let kinds: Vec<&str> = config["linux"]["namespaces"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .filter_map(|space| space["type"].as_str())
+            .collect();
+        for kind in ["pid", "ipc", "uts", "mount", "cgroup", "user", "network"] {
+            assert!(kinds.contains(&kind), "{kind} is the host's");
+        }
+        let text = text(&order, "resolv.conf").expect("a text");
+        assert_eq!(
+            text,
+            "search default.internal\nnameserver 169.254.169.253\n"
+        );
+    }
+}

@@ -1,0 +1,296 @@
+//! A container's terminal and its two sockets, served by one thread that waits for
+//! all of them at once.
+//!
+//! What is printed goes to the log first and then to whoever is connected; a reader
+//! who is too slow holds up the container's printing, as a serial line does. With
+//! nobody there the log takes what it has room for.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+
+use super::Descriptors;
+use super::control::{self, LINE_BYTES_MAX, Order};
+use super::view::View;
+
+const CHUNK_BYTES: usize = 4096;
+
+/// A socket with one client at a time, as QEMU's are.
+struct Endpoint {
+    listener: UnixListener,
+    client: Option<UnixStream>,
+}
+
+impl Endpoint {
+    /// # Safety
+    /// The number must be that of an open socket that nothing else owns.
+    unsafe fn of(number: RawFd) -> io::Result<Self> {
+        // SAFETY: as the caller promises.
+        let listener = unsafe { UnixListener::from_raw_fd(number) };
+        listener.set_nonblocking(true)?;
+        let client = None;
+        Ok(Self { listener, client })
+    }
+
+    /// What there is to wait for.
+    fn file(&self) -> BorrowedFd<'_> {
+        match &self.client {
+            Some(client) => client.as_fd(),
+            None => self.listener.as_fd(),
+        }
+    }
+
+    /// Takes the next client, or reads from the one that is there.
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let Some(client) = &mut self.client else {
+            if let Ok((client, _)) = self.listener.accept()
+                && client.set_nonblocking(true).is_ok()
+            {
+                self.client = Some(client);
+            }
+            return 0;
+        };
+        match client.read(buffer) {
+            Ok(count @ 1..) => count,
+            Err(error) if is_later(&error) => 0,
+            Ok(_) | Err(_) => {
+                self.client = None;
+                0
+            }
+        }
+    }
+
+    /// Writes what fits; how much. Without a client everything is gone at once.
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        let Some(client) = &mut self.client else {
+            return bytes.len();
+        };
+        match client.write(bytes) {
+            Ok(count) => count,
+            Err(error) if is_later(&error) => 0,
+            Err(_) => {
+                self.client = None;
+                bytes.len()
+            }
+        }
+    }
+}
+
+fn is_later(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}
+
+/// The container's terminal, seen from outside.
+struct Terminal {
+    outside: File,
+    /// Held so that the terminal does not end when nobody inside has it open.
+    _inside: OwnedFd,
+}
+
+/// Why the waiting ended.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The watched process has ended.
+    Ended,
+    /// The agent asks for something.
+    Asked(Order),
+}
+
+/// Everything that is waited for.
+pub struct Console {
+    control: Endpoint,
+    asked: Vec<u8>,
+    serial: Endpoint,
+    log: File,
+    terminal: Option<Terminal>,
+    /// Printed and not yet taken by the client.
+    printed: Vec<u8>,
+    /// Typed and not yet taken by the container.
+    typed: Vec<u8>,
+}
+
+impl Console {
+    /// # Safety
+    /// The three descriptors must be open and owned by nothing else.
+    pub unsafe fn of(files: &Descriptors) -> io::Result<Self> {
+        // SAFETY: as the caller promises.
+        let (control, serial, log) = unsafe {
+            let log = File::from_raw_fd(files.serial_log);
+            (
+                Endpoint::of(files.control)?,
+                Endpoint::of(files.serial)?,
+                log,
+            )
+        };
+        Ok(Self {
+            control,
+            asked: Vec::new(),
+            serial,
+            log,
+            terminal: None,
+            printed: Vec::new(),
+            typed: Vec::new(),
+        })
+    }
+
+    /// A container begins, with this terminal.
+    pub fn attach(&mut self, outside: OwnedFd) -> io::Result<()> {
+        let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
+        // SAFETY: takes flags and gives a descriptor, or fails.
+        let inside = unsafe {
+            match libc::ioctl(outside.as_raw_fd(), libc::TIOCGPTPEER, flags) {
+                -1 => return Err(io::Error::last_os_error()),
+                number => OwnedFd::from_raw_fd(number),
+            }
+        };
+        rustix::fs::fcntl_setfl(&outside, rustix::fs::OFlags::NONBLOCK)?;
+        self.terminal = Some(Terminal {
+            outside: outside.into(),
+            _inside: inside,
+        });
+        Ok(())
+    }
+
+    /// Says something to the agent, if one is there.
+    pub fn tell(&mut self, text: &str) {
+        self.control.write(text.as_bytes());
+    }
+
+    /// Serves everybody, also those who read the container's files about itself, until
+    /// something has to be done.
+    pub fn wait(&mut self, process: &OwnedFd, view: &mut View) -> io::Result<Event> {
+        loop {
+            if let Some(order) = self.next_order() {
+                return Ok(Event::Asked(order));
+            }
+            let ready = self.ready(process, view)?;
+            if ready.process {
+                // Its last words go into the log, whoever else waits for them.
+                self.printed.clear();
+                while self.print() > 0 {
+                    self.printed.clear();
+                }
+                return Ok(Event::Ended);
+            }
+            if ready.view {
+                view.answer()?;
+            }
+            if ready.terminal {
+                self.print();
+                self.type_in();
+            }
+            if ready.serial {
+                self.flush();
+                self.listen();
+            }
+            if ready.control {
+                self.hear();
+            }
+        }
+    }
+
+    fn ready(&self, process: &OwnedFd, view: &View) -> io::Result<Ready> {
+        let when = |wanted, flag| if wanted { flag } else { PollFlags::empty() };
+        let space = when(!self.printed.is_empty(), PollFlags::OUT);
+        let output = when(self.printed.is_empty(), PollFlags::IN);
+        let input = when(!self.typed.is_empty(), PollFlags::OUT);
+        let mut files = vec![
+            PollFd::new(process, PollFlags::IN),
+            PollFd::from_borrowed_fd(self.control.file(), PollFlags::IN),
+            PollFd::from_borrowed_fd(self.serial.file(), PollFlags::IN | space),
+            PollFd::new(view, PollFlags::IN),
+        ];
+        if let Some(terminal) = &self.terminal {
+            files.push(PollFd::new(&terminal.outside, output | input));
+        }
+        loop {
+            match poll(&mut files, None) {
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+                Ok(_) => break,
+            }
+        }
+        let is = |at: usize| files.get(at).is_some_and(|file| !file.revents().is_empty());
+        Ok(Ready {
+            process: is(0),
+            control: is(1),
+            serial: is(2),
+            view: is(3),
+            terminal: is(4),
+        })
+    }
+
+    /// From the container to the log and the client; how much.
+    fn print(&mut self) -> usize {
+        let Some(terminal) = &mut self.terminal else {
+            return 0;
+        };
+        if !self.printed.is_empty() {
+            return 0;
+        }
+        let mut chunk = [0; CHUNK_BYTES];
+        let count = terminal.outside.read(&mut chunk).unwrap_or(0);
+        // A full log drops the newest, and its reader says so.
+        let _ = self.log.write(&chunk[..count]);
+        let taken = self.serial.write(&chunk[..count]);
+        self.printed.extend_from_slice(&chunk[taken..count]);
+        count
+    }
+
+    fn flush(&mut self) {
+        let taken = self.serial.write(&self.printed);
+        self.printed.drain(..taken);
+    }
+
+    fn listen(&mut self) {
+        let mut chunk = [0; CHUNK_BYTES];
+        let count = self.serial.read(&mut chunk);
+        self.typed.extend_from_slice(&chunk[..count]);
+        // As on any terminal, who types ahead of a program that does not read loses it.
+        self.typed.truncate(CHUNK_BYTES);
+        self.type_in();
+    }
+
+    fn type_in(&mut self) {
+        if let Some(terminal) = &mut self.terminal
+            && !self.typed.is_empty()
+        {
+            let taken = terminal.outside.write(&self.typed).unwrap_or(0);
+            self.typed.drain(..taken);
+        }
+    }
+
+    fn hear(&mut self) {
+        let mut chunk = [0; CHUNK_BYTES];
+        let count = self.control.read(&mut chunk);
+        self.asked.extend_from_slice(&chunk[..count]);
+        if self.control.client.is_none() || self.asked.len() > LINE_BYTES_MAX {
+            self.asked.clear();
+        }
+    }
+
+    /// Answers questions up to the next that asks for something.
+    fn next_order(&mut self) -> Option<Order> {
+        while let Some(end) = self.asked.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = self.asked.drain(..=end).collect();
+            let (answer, order) = control::answer(&line);
+            self.control.write(answer.as_bytes());
+            if order.is_some() {
+                return order;
+            }
+        }
+        None
+    }
+}
+
+struct Ready {
+    process: bool,
+    control: bool,
+    serial: bool,
+    view: bool,
+    terminal: bool,
+}

@@ -1,0 +1,218 @@
+//! Runs a command in a container: starts the helper process (`exec_helper`) with the
+//! container's namespaces, and waits until the command has started.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::net::{UnixListener, UnixStream as Line};
+use std::time::Duration;
+
+use nube_proto::v1::ExecCommand;
+use rustix::fs::{Gid, OFlags, Uid, fchown, fcntl_setfl};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::exec_helper::{Order, SUBCOMMAND};
+use super::namespaces;
+use crate::error::{DriverError, fault};
+use crate::host::process::{self, Run};
+use crate::runtime::container;
+use crate::runtime::exec::{Failed, Running};
+use crate::sandbox::inherited::{Inherited, in_memory};
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::Live;
+use crate::sandbox::{Host, stderr};
+
+/// The runtime needs a few hundredths of a second; a busy host, seconds.
+const BEGIN: Duration = Duration::from_secs(15);
+const STEP: &str = "run command";
+
+/// What a command needs of the container's keeper.
+struct Shim {
+    mounts: File,
+    processes: File,
+    clocks: File,
+    config: Vec<u8>,
+}
+
+impl Shim {
+    fn open(run: &Run, boot_id: &str) -> io::Result<Self> {
+        let path = |name: &str| format!("/proc/{}/{name}", run.pid);
+        let shim = Self {
+            mounts: File::open(path("ns/mnt"))?,
+            processes: File::open(path("ns/pid_for_children"))?,
+            clocks: File::open(path("ns/time_for_children"))?,
+            config: std::fs::read(path("root") + container::CONFIG)?,
+        };
+        // Looked at after all was opened: so nothing of it is another process's.
+        match process::is_alive(run, boot_id) {
+            true => Ok(shim),
+            false => Err(io::Error::from(io::ErrorKind::NotFound)),
+        }
+    }
+}
+
+/// An attendant that was started, and our ends of what it has.
+struct Helper {
+    child: Child,
+    line: UnixStream,
+    input: pipe::Sender,
+    output: pipe::Receiver,
+    errors: pipe::Receiver,
+    /// Where the runtime hands over the command's terminal.
+    terminal: Option<UnixListener>,
+}
+
+pub async fn run(
+    host: &Host,
+    record: &Record,
+    live: Option<Live>,
+    asked: &ExecCommand,
+) -> Result<Running, Failed> {
+    let shim = live.and_then(|live| Shim::open(&live.run, &host.boot_id).ok());
+    let shim = shim.ok_or_else(|| DriverError::host(STEP, "the container does not run"))?;
+    let process = container::command::describe(&shim.config, asked).map_err(fault(STEP))?;
+    let attended = spawn_helper(host, record, shim, &process);
+    attended.map_err(fault(STEP))?.begun().await
+}
+
+fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io::Result<Helper> {
+    let (line, far) = Line::pair()?;
+    line.set_nonblocking(true)?;
+    let terminal = match process["terminal"] == true {
+        true => Some(unbound_socket()?),
+        false => None,
+    };
+    let mut inherited = Inherited::default();
+    let procs_files = host.cgroups.open_procs(&record.spec.instance.hex())?;
+    let order = Order {
+        line: inherited.add(far),
+        mounts: inherited.add(shim.mounts),
+        processes: inherited.add(shim.processes),
+        clocks: inherited.add(shim.clocks),
+        cgroups: procs_files
+            .into_iter()
+            .map(|procs| inherited.add(procs))
+            .collect(),
+        process: inherited.add(in_memory(process.to_string().as_bytes())?),
+        terminal: match &terminal {
+            Some(socket) => Some(inherited.add(socket.try_clone()?)),
+            None => None,
+        },
+    };
+    let order = inherited.add(in_memory(&serde_json::to_vec(&order)?)?);
+    let (input, stdin) = pipe::pipe()?;
+    let (stdout, output) = pipe::pipe()?;
+    let (stderr, errors) = pipe::pipe()?;
+    let first_uid = namespaces::first_uid(record.uid);
+    let theirs = |file: io::Result<OwnedFd>| give(file?, first_uid, &process["user"]);
+    let numbers: Vec<RawFd> = inherited.0.iter().map(AsRawFd::as_raw_fd).collect();
+    let mut helper = Command::new("/proc/self/exe");
+    helper
+        .args([SUBCOMMAND, &order.to_string()])
+        .env_clear()
+        .current_dir("/")
+        .stdin(theirs(stdin.into_blocking_fd())?)
+        .stdout(theirs(stdout.into_blocking_fd())?)
+        .stderr(theirs(stderr.into_blocking_fd())?);
+    // SAFETY: makes only system calls, on numbers that were collected before the fork.
+    unsafe { helper.pre_exec(move || keep_open(&numbers)) };
+    Ok(Helper {
+        child: helper.spawn()?,
+        line: UnixStream::from_std(line)?,
+        input,
+        output,
+        errors,
+        terminal: terminal.map(UnixListener::from),
+    })
+}
+
+impl Helper {
+    /// Waits for the attendant's word. Without it nothing of the command is left.
+    async fn begun(self) -> Result<Running, Failed> {
+        let (mut child, mut line, errors) = (self.child, self.line, self.errors);
+        // Waited for by a task of its own: it is collected also when nobody asks any more.
+        let ended = tokio::spawn(async move { child.wait().await });
+        let word = timeout(BEGIN, line.read_u8()).await;
+        if !matches!(word, Ok(Ok(_))) {
+            drop(line);
+            return Err(Failed::saying(words(errors).await));
+        }
+        let (terminal, input, output) = match self.terminal {
+            Some(socket) => open_terminal(&socket).map_err(fault(STEP))?,
+            None => (None, self.input, self.output),
+        };
+        Ok(Running {
+            input,
+            output,
+            errors,
+            terminal,
+            ended: Box::pin(async move {
+                let _ends_the_command = line;
+                let status = ended.await.ok().and_then(Result::ok);
+                let code = status.and_then(|status| status.code());
+                let code = code.and_then(|code| u8::try_from(code).ok());
+                Ok(code.unwrap_or(u8::MAX))
+            }),
+        })
+    }
+}
+
+/// The runtime will give it an address that it alone can see.
+fn unbound_socket() -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    Ok(socket)
+}
+
+/// The terminal that the runtime has sent by now, and both of its directions.
+fn open_terminal(
+    socket: &UnixListener,
+) -> io::Result<(Option<OwnedFd>, pipe::Sender, pipe::Receiver)> {
+    let (runtime, _) = socket.accept()?;
+    let terminal = container::receive(&runtime)?;
+    fcntl_setfl(&terminal, OFlags::RDWR | OFlags::NONBLOCK)?;
+    let keys = pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    let screen = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    Ok((Some(terminal), keys, screen))
+}
+
+/// Makes a pipe the property of a user of the container, who may then open it by the name
+/// `/dev/stdout`.
+fn give(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
+    let id = |name: &str| {
+        let id = user[name].as_u64().and_then(|id| u32::try_from(id).ok());
+        first_uid + id.filter(|id| *id < namespaces::UIDS).unwrap_or_default()
+    };
+    let (uid, gid) = (Uid::from_raw(id("uid")), Gid::from_raw(id("gid")));
+    fchown(&file, Some(uid), Some(gid))?;
+    Ok(file)
+}
+
+/// In the child: what it is given keeps its numbers.
+pub(super) fn keep_open(numbers: &[RawFd]) -> io::Result<()> {
+    for number in numbers {
+        // SAFETY: the files are open in the parent until after the fork.
+        let file = unsafe { BorrowedFd::borrow_raw(*number) };
+        fcntl_setfd(file, FdFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// Why a runtime that has ended has started nothing.
+async fn words(errors: pipe::Receiver) -> String {
+    let said = match errors.into_nonblocking_fd() {
+        Ok(errors) => stderr::last(errors).await,
+        Err(error) => error.to_string(),
+    };
+    match said.is_empty() {
+        true => "the container takes no command now; try again".to_owned(),
+        false => said,
+    }
+}

@@ -1,0 +1,127 @@
+//! Holds a container's file system still while its disk is copied.
+//!
+//! The kernel writes back what is in memory, and then lets everybody wait who wants to
+//! write; who reads, computes or talks goes on. The copy needs no repair, which one of a
+//! disk that is written to would.
+//!
+//! Whatever happens, the file system thaws: an attendant does it when the agent dies or
+//! takes too long, the agent when it is done or its attendant has died, and the next agent
+//! if both were killed.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitCode, Stdio};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::root::DISK;
+use crate::host::process;
+use crate::host::process::Run;
+
+/// The hidden subcommand of the attendant. It waits for the end of its standard input, and
+/// thaws the file system that its standard output is a directory of.
+pub const SUBCOMMAND: &str = "thaw";
+/// For how long a container may be unable to write. Programs and their clients give up
+/// after that; a shorter time refuses copies of large disks.
+const FROZEN_S_MAX: i64 = 60;
+
+const FREEZE: libc::Ioctl = 0xc004_5877;
+const THAW: libc::Ioctl = 0xc004_5878;
+
+/// A file system that nobody can write to.
+pub struct Frozen {
+    disk: File,
+    helper: Child,
+}
+
+impl Frozen {
+    /// Freezes the file system of this directory. Blocks until it is written back.
+    pub fn freeze(disk: File) -> io::Result<Self> {
+        // Most of it while others still write: then they wait for less.
+        rustix::fs::syncfs(&disk)?;
+        let helper = Command::new("/proc/self/exe")
+            .arg(SUBCOMMAND)
+            .env_clear()
+            .current_dir("/")
+            .stdin(Stdio::piped())
+            .stdout(disk.try_clone()?)
+            // What a terminal sends to the agent would end it as well.
+            .process_group(0)
+            .spawn()?;
+        // Whatever fails from here on thaws.
+        let frozen = Self { disk, helper };
+        order(&frozen.disk, FREEZE)?;
+        nube_failpoint::reach("disk-frozen");
+        Ok(frozen)
+    }
+
+    /// Lets writers go on. An error says that they did so before: then what was copied is
+    /// of no single moment.
+    pub fn thaw(self) -> io::Result<()> {
+        order(&self.disk, THAW).map_err(|error| {
+            if error.raw_os_error() != Some(libc::EINVAL) {
+                return error;
+            }
+            let text = "its disk is too large to be copied while it runs: stop it first";
+            io::Error::other(text)
+        })
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        if let Err(error) = ensure_thawed(&self.disk) {
+            tracing::error!(%error, "cannot thaw a container's disk");
+        }
+        drop(self.helper.stdin.take());
+        let _ = self.helper.wait();
+    }
+}
+
+/// The directory where a keeper has mounted the disk of its container.
+pub fn disk_of(shim: &Run, boot_id: &str) -> io::Result<File> {
+    let disk = File::open(format!("/proc/{}/root{DISK}", shim.pid))?;
+    // Looked at after it was opened: so it is not another process's.
+    match process::is_alive(shim, boot_id) {
+        true => Ok(disk),
+        false => Err(io::Error::from(io::ErrorKind::NotFound)),
+    }
+}
+
+/// Thaws what an earlier agent may have left frozen.
+pub fn thaw_left(shim: &Run, boot_id: &str) -> io::Result<()> {
+    match disk_of(shim, boot_id) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        disk => ensure_thawed(&disk?),
+    }
+}
+
+fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
+    match order(disk, THAW) {
+        // It is not frozen.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
+        thawed => thawed,
+    }
+}
+
+/// Runs the hidden subcommand: thaws when the agent has died, is done, or takes too long.
+#[must_use]
+pub fn run() -> ExitCode {
+    let (line, disk) = (io::stdin(), io::stdout());
+    let time = Timespec {
+        tv_sec: FROZEN_S_MAX,
+        tv_nsec: 0,
+    };
+    let _ = poll(&mut [PollFd::new(&line, PollFlags::IN)], Some(&time));
+    ensure_thawed(&disk).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn order(disk: &impl AsFd, what: libc::Ioctl) -> io::Result<()> {
+    // SAFETY: both take no argument that is looked at.
+    match unsafe { libc::ioctl(disk.as_fd().as_raw_fd(), what, 0) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,144 @@
+//! A container's disk becomes larger: at once while it runs, else before it starts.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use super::disk;
+
+/// Checks a file system that is about to be enlarged.
+const CHECKER: &str = "/sbin/e2fsck";
+/// Enlarges one that is not mounted.
+const RESIZER: &str = "/sbin/resize2fs";
+/// A last group of blocks that is too small for its own tables is left out.
+const LEFT_OUT_BYTES: u64 = 4 << 20;
+
+const LOOP_SET_CAPACITY: libc::Ioctl = 0x4c07;
+const EXT4_RESIZE: libc::Ioctl = 0x4008_6610;
+
+/// Enlarges the disk while its file system is mounted at this directory. The kernel wants
+/// `CAP_SYS_RESOURCE` for it; without that the next start does it.
+pub fn running(path: &Path, mounted: &File, mib: u64) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    lengthen(&file, mib)?;
+    let attached = disk::attached(file.as_fd())?;
+    let attached = attached.ok_or_else(|| io::Error::other("the disk is not mounted"))?;
+    // SAFETY: takes no argument that is looked at.
+    check(unsafe { libc::ioctl(attached.device.as_raw_fd(), LOOP_SET_CAPACITY, 0) })?;
+    let block_bytes = rustix::fs::fstatfs(mounted)?.f_bsize.cast_unsigned();
+    let blocks = (mib << 20) / block_bytes;
+    // SAFETY: reads one number, which outlives the call.
+    check(unsafe { libc::ioctl(mounted.as_raw_fd(), EXT4_RESIZE, &raw const blocks) })
+}
+
+/// Enlarges the disk of a container that does not run, unless it is large enough.
+pub fn resting(path: &Path, mib: u64) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    if file_system_bytes(&file)? + LEFT_OUT_BYTES >= mib << 20 {
+        return Ok(());
+    }
+    disk::wait_until_free(&file)?;
+    lengthen(&file, mib)?;
+    // The second one wants the first; its code 1 says that it has repaired something.
+    let checked = tool(CHECKER, &["-f", "-p"], &file)?;
+    if !matches!(checked.status.code(), Some(0 | 1)) {
+        return Err(complaint(CHECKER, &checked));
+    }
+    let resized = tool(RESIZER, &[], &file)?;
+    match resized.status.success() {
+        true => file.sync_all(),
+        false => Err(complaint(RESIZER, &resized)),
+    }
+}
+
+fn check(code: libc::c_int) -> io::Result<()> {
+    match code {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
+}
+
+fn lengthen(file: &File, mib: u64) -> io::Result<()> {
+    match file.metadata()?.len() < mib << 20 {
+        true => file.set_len(mib << 20),
+        false => Ok(()),
+    }
+}
+
+fn tool(program: &str, options: &[&str], file: &File) -> io::Result<Output> {
+    let mut command = Command::new(program);
+    command.args(options).arg("/proc/self/fd/0");
+    command.env_clear().stdin(file.try_clone()?).output()
+}
+
+fn complaint(program: &str, output: &Output) -> io::Error {
+    let said = [&output.stderr[..], &output.stdout].concat();
+    let said = String::from_utf8_lossy(&said);
+    io::Error::other(format!("{program}: {}", said.trim()))
+}
+
+/// What the file system says of its own size.
+fn file_system_bytes(file: &File) -> io::Result<u64> {
+    let mut block = [0; 1024];
+    file.read_exact_at(&mut block, 1024)?;
+    let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| block[at + i]));
+    // Only file systems with wide numbers use the upper half of the count.
+    let is_wide = word(0x60) & 0x80 != 0;
+    let upper = if is_wide { word(0x150) } else { 0 };
+    let blocks = u64::from(upper) << 32 | u64::from(word(4));
+    Ok(blocks << (10 + word(24).min(6)))
+}
+
+#[cfg(test)]
+mod test {
+    use rustix::mount::{MountFlags, mount};
+    use rustix::thread::{CapabilitySet, UnshareFlags};
+
+    use super::*;
+
+    #[test]
+    fn a_disk_grows_before_a_start_and_keeps_what_it_holds() {
+        let directory = tempfile::tempdir().expect("directory");
+        let path = directory.path().join("disk");
+        disk::ensure(&path, 1024, &directory.path().join("blanks")).expect("made");
+        let bytes = || file_system_bytes(&File::open(&path).expect("there")).expect("read");
+        assert_eq!(bytes(), 1 << 30);
+        for (asked, has) in [(3 * 1024, 3 << 30), (2 * 1024, 3 << 30), (3073, 3 << 30)] {
+            resting(&path, asked).expect("grown");
+            assert_eq!(bytes(), has, "{asked} MiB");
+        }
+    }
+
+    /// Mounts and enlarges it in a mount namespace that ends with this thread.
+    #[test]
+    #[ignore = "needs CAP_SYS_RESOURCE"]
+    fn a_disk_grows_while_it_is_mounted() {
+        let rights = rustix::thread::capabilities(None)
+            .expect("rights")
+            .effective;
+        let needed = CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_RESOURCE;
+        assert!(rights.contains(needed), "needs root with CAP_SYS_RESOURCE");
+        let directory = tempfile::tempdir().expect("directory");
+        let path = directory.path().join("disk");
+        disk::ensure(&path, 1024, &directory.path().join("blanks")).expect("made");
+        let grow = || -> io::Result<u64> {
+            // SAFETY: this thread alone has the new namespace, and ends soon.
+            unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
+            crate::runtime::container::root::keep_mounts_here()?;
+            let file = File::options().read(true).write(true).open(&path)?;
+            let (device, from) = disk::attach(file.as_fd(), false)?;
+            mount(&from, "/mnt", "ext4", MountFlags::empty(), None)?;
+            drop(device);
+            let mounted = File::open("/mnt")?;
+            running(&path, &mounted, 3 * 1024)?;
+            let size = rustix::fs::fstatvfs(&mounted)?;
+            Ok(size.f_blocks * size.f_frsize)
+        };
+        let seen = std::thread::scope(|scope| scope.spawn(grow).join().expect("no panic"));
+        let seen = seen.expect("grown");
+        assert!(seen > 2900 << 20, "{seen} bytes");
+    }
+}

@@ -1,0 +1,157 @@
+//! Which system calls a container may make: those that Podman and Docker allow by default
+//! (`syscalls.txt`), without those that let people out before and that no service needs.
+//!
+//! What is not listed does not exist: programs that know newer calls than the list fall back
+//! to older ones.
+
+use serde_json::{Value, json};
+
+const USUAL: &str = include_str!("syscalls.txt");
+
+/// Not for containers, whatever others allow: mounts, namespaces, programs and modules for
+/// the kernel, other processes' memory, keys of the kernel, clocks, and ways around checks
+/// of others. Said to be forbidden and not missing, because programs ask for these and tell
+/// the difference.
+const REFUSED: &[&str] = &[
+    "mount",
+    "umount2",
+    "pivot_root",
+    "mount_setattr",
+    "move_mount",
+    "open_tree",
+    "fsopen",
+    "fspick",
+    "fsconfig",
+    "fsmount",
+    "unshare",
+    "setns",
+    "bpf",
+    "perf_event_open",
+    "userfaultfd",
+    "io_uring_setup",
+    "io_uring_enter",
+    "io_uring_register",
+    "init_module",
+    "finit_module",
+    "delete_module",
+    "kexec_load",
+    "kexec_file_load",
+    "ptrace",
+    "process_vm_readv",
+    "process_vm_writev",
+    "process_madvise",
+    "pidfd_getfd",
+    "kcmp",
+    "add_key",
+    "keyctl",
+    "request_key",
+    "open_by_handle_at",
+    "fanotify_init",
+    "lookup_dcookie",
+    "quotactl",
+    "quotactl_fd",
+    "sethostname",
+    "setdomainname",
+    "swapon",
+    "swapoff",
+    "acct",
+    "syslog",
+    "iopl",
+    "ioperm",
+    "modify_ldt",
+    "settimeofday",
+    "clock_settime",
+    "clock_adjtime",
+    "adjtimex",
+    "move_pages",
+    "migrate_pages",
+    "mbind",
+    "set_mempolicy",
+    "vhangup",
+];
+
+/// Not for containers either, but systemd complains of each service it starts if this is
+/// forbidden, and does without if there is no such call.
+const MISSING: &str = "name_to_handle_at";
+
+/// Flags of `clone` that make namespaces: mount, cgroup, uts, ipc, user, pid, net.
+const NEW_NAMESPACES: u32 = 0x7e02_0000;
+/// Families of sockets that services use. The others reach past the container's network,
+/// or lead to parts of the kernel that few people look at.
+const FAMILIES: [i32; 5] = [
+    libc::AF_UNIX,
+    libc::AF_INET,
+    libc::AF_INET6,
+    libc::AF_NETLINK,
+    libc::AF_PACKET,
+];
+/// What a process may say of itself: Linux, with or without 32-bit fields of `uname`, and
+/// the question what it is now.
+const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
+
+/// `linux.seccomp` of the runtime's bundle.
+#[must_use]
+pub fn filter() -> Value {
+    let allow = |names: &[&str]| json!({ "names": names, "action": "SCMP_ACT_ALLOW" });
+    let when = |name: &str, argument: Value| {
+        let mut rule = allow(&[name]);
+        rule["args"] = json!([argument]);
+        rule
+    };
+    // The kernel looks at the lower half of these arguments alone.
+    let masked = |mask: u32, value: i32| json!({ "index": 0, "value": mask, "valueTwo": value, "op": "SCMP_CMP_MASKED_EQ" });
+    let mut rules = vec![
+        allow(&allowed()),
+        json!({ "names": REFUSED, "action": "SCMP_ACT_ERRNO", "errnoRet": libc::EPERM }),
+        when("clone", masked(NEW_NAMESPACES, 0)),
+    ];
+    rules.extend(FAMILIES.map(|family| when("socket", masked(u32::MAX, family))));
+    rules.extend(PERSONALITIES.map(|persona| {
+        let same = json!({ "index": 0, "value": persona, "op": "SCMP_CMP_EQ" });
+        when("personality", same)
+    }));
+    json!({
+        "defaultAction": "SCMP_ACT_ERRNO",
+        "defaultErrnoRet": libc::ENOSYS,
+        // Calls of other architectures have other numbers: they end the caller.
+        "architectures": ["SCMP_ARCH_X86_64"],
+        "syscalls": rules,
+    })
+}
+
+/// Whatever their arguments. `clone` has a rule of its own, and the flags of `clone3` are in
+/// memory, where no filter sees them: callers go on with `clone`.
+fn allowed() -> Vec<&'static str> {
+    let lines = USUAL.lines().filter(|line| !line.starts_with('#'));
+    let names = lines.flat_map(str::split_whitespace);
+    names
+        .filter(|name| !REFUSED.contains(name) && !name.starts_with("clone") && *name != MISSING)
+        .collect()
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn nothing_is_allowed_that_is_refused_or_checked_by_its_arguments() {
+        let allowed = allowed();
+        for name in [
+            "read",
+            "execve",
+            "chroot",
+            "reboot",
+            "landlock_create_ruleset",
+        ] {
+            assert!(allowed.contains(&name), "{name}");
+        }
+        let checked = ["clone", "clone3", "socket", "personality", MISSING];
+        for name in REFUSED.iter().chain(&checked) {
+            assert!(!allowed.contains(name), "{name}");
+        }
+        assert!(allowed.is_sorted_by(|a, b| a < b), "each once, in order");
+        let filter = filter();
+        assert_eq!(filter["defaultAction"], "SCMP_ACT_ERRNO");
+        assert_eq!(filter["syscalls"][0]["names"], json!(allowed));
+    }
+}

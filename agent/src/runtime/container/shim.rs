@@ -1,0 +1,446 @@
+//! One container's life: root, runtime, terminal; again when it restarts itself;
+//! and the word to the agent when it ends.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::{OpenOptionsExt, chown};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::Mode;
+use rustix::mount::MountFlags;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, pidfd_open, waitpid,
+};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use rustix::time::{
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
+    timerfd_create, timerfd_settime,
+};
+
+use super::application::{Program, Restart};
+use super::bundle::First;
+use super::console::{Console, Event};
+use super::first::{self, BY_SIGNAL};
+use super::subtree::Subtree;
+use super::view::View;
+use super::{CONFIG, Order, RUNTIME, STATE, bundle, control, root};
+use crate::host::process;
+
+/// The runtime needs a tenth of a second; a busy host, seconds.
+const BEGIN: Duration = Duration::from_secs(15);
+/// Between two beginnings of an application that ends at once; it doubles up to the
+/// longest one.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Whom the kernel ends first when memory is used up: the largest process, after it has
+/// added this many thousandths of the container's memory to the size of each. All processes
+/// end with the keeper and with the runtime, so those two come last.
+const SPARED: &str = "-999";
+const USUAL: &str = "0";
+/// More than a keeper has, for hosts where the agent may not spare anybody.
+const FIRST_TO_END: &str = "200";
+
+/// Keeps a container until it ends. What went wrong is said on standard error, where
+/// the agent reads it.
+#[must_use]
+pub fn run(order: RawFd) -> ExitCode {
+    match keep(order) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn keep(order: RawFd) -> io::Result<()> {
+    // SAFETY: the agent gave this number for the order, and it is used nowhere else.
+    let mut file = unsafe { File::from_raw_fd(order) };
+    let mut text = Vec::new();
+    file.read_to_end(&mut text)?;
+    drop(file);
+    let order: Order = serde_json::from_slice(&text)?;
+    settle(&order)?;
+    // SAFETY: the agent gave these numbers, and they stay open as long as this process
+    // lives.
+    let file = |number: RawFd| unsafe { BorrowedFd::borrow_raw(number) };
+    // Before the host's mounts of cgroups are hidden from the runtime.
+    let cgroup = order.cgroup.as_ref().map(File::open).transpose()?;
+    root::build(&root::Layers {
+        base: file(order.files.base),
+        disk: file(order.files.disk),
+        user: file(order.files.user),
+        first_uid: order.first_uid,
+        cgroup: order.cgroup.as_deref(),
+        is_limited: true,
+    })?;
+    protect_runtime()?;
+    root::set_machine_id(&order.machine_uuid)?;
+    // SAFETY: given for this alone, as above.
+    let mut console = unsafe { Console::of(&order.files) }?;
+    let user_data = order.seed.iter().find(|(name, _)| name == "user-data");
+    let user_data = user_data.map_or(&[][..], |(_, bytes)| bytes);
+    let program = Program::of_image(user_data)?;
+    let mut view = View::mount(
+        root::VIEW,
+        order.first_uid,
+        order.share,
+        order.gauges.clone(),
+    )?;
+    await_network(&order)?;
+    let mut pause = PAUSE_MIN;
+    loop {
+        let first = match &program {
+            Some(program) => First::Program(program),
+            None if root::has_systemd() => First::Systemd,
+            None => First::Init,
+        };
+        write_bundle(&order, first)?;
+        let subtree = match first {
+            First::Systemd => Some(Subtree::create(cgroup.as_ref(), order.first_uid)?),
+            _ => None,
+        };
+        view.begin()?;
+        let mut container =
+            Container::begin(&mut console, &mut view, program.clone(), subtree.as_ref())?;
+        let begun = Instant::now();
+        let mut end = container.serve(&mut console, &mut view)?;
+        if container.begins_again(&end) {
+            console.tell(&control::restarted());
+            // Who runs for a while has earned a quick start.
+            let earned = begun.elapsed() > PAUSE_MAX;
+            pause = if earned { PAUSE_MIN } else { pause * 2 }.min(PAUSE_MAX);
+            end = rest(&mut console, &mut view, pause)?;
+        }
+        match end {
+            End::Restarted => console.tell(&control::restarted()),
+            End::SwitchedOff => {
+                root::release()?;
+                console.tell(&control::switched_off());
+                return Ok(());
+            }
+            End::Cut => return root::release(),
+            End::Failed(reason) => {
+                root::release()?;
+                return Err(io::Error::other(reason));
+            }
+        }
+    }
+}
+
+/// Shows the runtime's program read-only, so that no container can overwrite it through
+/// `/proc/self/exe`. Otherwise the runtime makes such a mount itself and starts a second time.
+fn protect_runtime() -> io::Result<()> {
+    rustix::mount::mount_bind(RUNTIME, RUNTIME)?;
+    let flags = MountFlags::BIND | MountFlags::RDONLY;
+    Ok(rustix::mount::mount_remount(RUNTIME, flags, c"")?)
+}
+
+/// The agent makes the port while this process mounts. One that failed or died says nothing.
+fn await_network(order: &Order) -> io::Result<()> {
+    // SAFETY: the agent gave this number for this alone.
+    let mut is_connected = unsafe { File::from_raw_fd(order.files.is_connected) };
+    match is_connected.read(&mut [0])? {
+        0 => Err(io::Error::other("the container got no network")),
+        _ => Ok(()),
+    }
+}
+
+/// Waits before an application begins again, unless it is to end meanwhile.
+fn rest(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<End> {
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+    let it_value = Timespec::try_from(pause).map_err(io::Error::other)?;
+    let once = Itimerspec {
+        it_interval: Timespec::default(),
+        it_value,
+    };
+    timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
+    Ok(match console.wait(&timer, view)? {
+        Event::Ended => End::Restarted,
+        Event::Asked(control::Order::PowerButton) => End::SwitchedOff,
+        Event::Asked(control::Order::Quit) => End::Cut,
+    })
+}
+
+/// Its name, its mounts, and who else may see its files: nobody.
+fn settle(order: &Order) -> io::Result<()> {
+    // Users of the container read files that are made here; an agent that is a service
+    // has a stricter mask.
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    let files = &order.files;
+    let own = [
+        files.base,
+        files.disk,
+        files.control,
+        files.serial,
+        files.serial_log,
+    ];
+    for number in own {
+        // SAFETY: the agent opened these numbers for this process.
+        let file = unsafe { BorrowedFd::borrow_raw(number) };
+        rustix::io::fcntl_setfd(file, rustix::io::FdFlags::CLOEXEC)?;
+    }
+    // SAFETY: a plain system call on a constant.
+    unsafe { libc::prctl(libc::PR_SET_NAME, c"nube-container".as_ptr()) };
+    spare(getpid())?;
+    // SAFETY: this process has one thread.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
+    Ok(())
+}
+
+/// What the runtime and the container read, anew for each beginning.
+fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
+    let (top, owner) = (root::TOP, Some(order.first_uid));
+    let seed = format!("{top}/seed");
+    match fs::remove_dir_all(&seed) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    fs::create_dir(&seed)?;
+    chown(&seed, owner, owner)?;
+    let write = |path: String, mode: u32, bytes: &[u8]| {
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(mode);
+        io::Write::write_all(&mut options.open(&path)?, bytes)?;
+        chown(path, owner, owner)
+    };
+    for (name, bytes) in &order.seed {
+        write(format!("{seed}/{name}"), 0o600, bytes)?;
+    }
+    for (name, _) in bundle::FILES.iter().filter(|(name, _)| *name != "seed") {
+        let text = bundle::text(order, name)?;
+        write(format!("{top}/{name}"), 0o644, text.as_bytes())?;
+    }
+    let config = serde_json::to_vec(&bundle::config(order, first)?)?;
+    fs::write(CONFIG, config)
+}
+
+enum End {
+    SwitchedOff,
+    Restarted,
+    Cut,
+    Failed(String),
+}
+
+struct Container {
+    /// The one that ends as the container does (`first`), and all others with it.
+    first: Pid,
+    process: OwnedFd,
+    program: Option<Program>,
+    /// Somebody pressed the power button.
+    is_asked: bool,
+}
+
+impl Container {
+    /// Starts the runtime and waits for the container's terminal.
+    fn begin(
+        console: &mut Console,
+        view: &mut View,
+        program: Option<Program>,
+        subtree: Option<&Subtree>,
+    ) -> io::Result<Self> {
+        let socket = format!("{}/console", root::TOP);
+        let _ = fs::remove_file(&socket);
+        let listener = UnixListener::bind(&socket)?;
+        // Children go into a new pid namespace; from the one before, ended by now,
+        // there is no way on.
+        let own = File::open("/proc/self/ns/pid")?;
+        move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::ProcessID))?;
+        // SAFETY: this process has one thread.
+        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWPID | UnshareFlags::NEWTIME) }?;
+        set_clocks()?;
+        // What the runtime knew of the container's run before.
+        match fs::remove_dir_all(STATE) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let first = first::start(&socket, subtree.map(Subtree::procs))?;
+        let process = pidfd_open(first, PidfdFlags::empty())?;
+        let Some(terminal) = terminal_of(&listener, &process, view)? else {
+            kill_process(first, Signal::KILL)?;
+            waitpid(Some(first), WaitOptions::empty())?;
+            // The runtime has said why.
+            return Err(io::Error::other("the container did not begin"));
+        };
+        // The container's processes come from one that was there before.
+        spare(first)?;
+        // The container's own process waits for the runtime's next word.
+        subtree.map_or(Ok(()), |subtree| subtree.leave(first))?;
+        console.attach(terminal)?;
+        Ok(Self {
+            first,
+            process,
+            program,
+            is_asked: false,
+        })
+    }
+
+    /// Whether it is an application whose owner wants it again after this end.
+    fn begins_again(&self, end: &End) -> bool {
+        let restart = self
+            .program
+            .as_ref()
+            .map(|program| program.settings.restart);
+        match (restart.unwrap_or_default(), end) {
+            _ if self.is_asked => false,
+            (Restart::No, _) | (_, End::Cut | End::Restarted) => false,
+            (Restart::OnFailure, end) => matches!(end, End::Failed(_)),
+            (Restart::Always, _) => true,
+        }
+    }
+
+    fn serve(&mut self, console: &mut Console, view: &mut View) -> io::Result<End> {
+        let mut is_cut = false;
+        loop {
+            match console.wait(&self.process, view)? {
+                Event::Asked(control::Order::PowerButton) => {
+                    self.is_asked = true;
+                    self.press_power_button();
+                }
+                Event::Asked(control::Order::Quit) => {
+                    is_cut = true;
+                    kill_process(self.first, Signal::KILL)?;
+                }
+                Event::Ended => break,
+            }
+        }
+        let status = waitpid(Some(self.first), WaitOptions::empty())?;
+        let status = status.map(|(_, status)| status);
+        let is_system = self.program.is_none();
+        Ok(match status.and_then(WaitStatus::exit_status) {
+            _ if is_cut => End::Cut,
+            Some(0) => End::SwitchedOff,
+            // How the kernel tells a pid namespace of `poweroff` and `reboot`. To
+            // applications these are numbers like others.
+            Some(code) if is_system && code == BY_SIGNAL + libc::SIGINT => End::SwitchedOff,
+            Some(code) if is_system && code == BY_SIGNAL + libc::SIGHUP => End::Restarted,
+            Some(code) => End::Failed(format!("the container ended with exit code {code}")),
+            None => {
+                let signal = status.and_then(WaitStatus::terminating_signal);
+                let signal = signal.unwrap_or_default();
+                End::Failed(format!("the container was ended by signal {signal}"))
+            }
+        })
+    }
+
+    /// Each init has a signal of its own for it.
+    fn press_power_button(&self) {
+        let init = root::init_program().unwrap_or_default();
+        let signal = match (&self.program, init.rsplit('/').next()) {
+            (Some(program), _) => program.stop_signal(),
+            (None, Some(root::SYSTEMD)) => libc::SIGRTMIN() + 4,
+            (None, Some("busybox")) => libc::SIGUSR2,
+            (None, _) => libc::SIGTERM,
+        };
+        let parent = self.first.as_raw_nonzero().get().cast_unsigned();
+        let init = process::child_of(parent, process::is_first);
+        if let Some(pid) = init.and_then(|pid| libc::pid_t::try_from(pid).ok()) {
+            // SAFETY: a plain system call. The pid cannot be another's: its parent has not
+            // collected it, or this would not have been asked.
+            unsafe { libc::kill(pid, signal) };
+        }
+    }
+}
+
+/// The clocks of the next children begin now: so the container knows how long it is up, and
+/// when each of its processes began.
+fn set_clocks() -> io::Result<()> {
+    let since = |name, clock| format!("{name} -{} 0\n", clock_gettime(clock).tv_sec);
+    let monotonic = since("monotonic", ClockId::Monotonic);
+    let offsets = monotonic + &since("boottime", ClockId::Boottime);
+    fs::write("/proc/self/timens_offsets", offsets)
+}
+
+/// The terminal that the runtime has made; `None` if it ended or took too long. It connects
+/// long before it sends the terminal, and in between it looks at the files that it mounts.
+fn terminal_of(
+    listener: &UnixListener,
+    runtime: &OwnedFd,
+    view: &mut View,
+) -> io::Result<Option<OwnedFd>> {
+    let deadline = Instant::now() + BEGIN;
+    if !comes(listener.as_fd(), runtime, view, deadline)? {
+        return Ok(None);
+    }
+    let (stream, _) = listener.accept()?;
+    if !comes(stream.as_fd(), runtime, view, deadline)? {
+        return Ok(None);
+    }
+    receive(&stream).map(Some)
+}
+
+/// Waits until something can be read, and answers meanwhile for the container's files about
+/// itself: whoever reads them would wait for this process, and this process for him.
+fn comes(
+    file: BorrowedFd<'_>,
+    runtime: &OwnedFd,
+    view: &mut View,
+    deadline: Instant,
+) -> io::Result<bool> {
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let left = Timespec::try_from(left).map_err(io::Error::other)?;
+        let mut files = [
+            PollFd::new(&file, PollFlags::IN),
+            PollFd::new(runtime, PollFlags::IN),
+            PollFd::new(view, PollFlags::IN),
+        ];
+        let count = poll(&mut files, Some(&left))?;
+        let [is_there, has_ended, _] = files.map(|file| !file.revents().is_empty());
+        if is_there || has_ended || count == 0 {
+            return Ok(is_there);
+        }
+        view.answer()?;
+    }
+}
+
+/// Sees to it that others are ended before this process.
+fn spare(pid: Pid) -> io::Result<()> {
+    let path = format!("/proc/{pid}/oom_score_adj");
+    match fs::write(&path, SPARED) {
+        // Without CAP_SYS_RESOURCE the others get a higher score instead.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => fs::write(&path, USUAL),
+        written => written,
+    }
+}
+
+/// In a process that was just forked: it and its children are ended before the keeper.
+pub(super) fn spare_nobody() -> io::Result<()> {
+    let path = "/proc/self/oom_score_adj";
+    // Who may spare itself may also say how far its children can.
+    let number = match fs::write(path, SPARED) {
+        Ok(()) => USUAL,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => FIRST_TO_END,
+        Err(error) => return Err(error),
+    };
+    fs::write(path, number)
+}
+
+/// In a process that was just forked: `/proc` is that of its own pid namespace.
+pub(super) fn see_own_processes() -> io::Result<()> {
+    // SAFETY: the process was just forked and has one thread.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    Ok(rustix::mount::mount(
+        c"proc", c"/proc", c"proc", flags, None,
+    )?)
+}
+
+/// The terminal that the runtime sends.
+pub fn receive(stream: &UnixStream) -> io::Result<OwnedFd> {
+    let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut name = [0; 64];
+    let parts = &mut [io::IoSliceMut::new(&mut name)];
+    rustix::net::recvmsg(stream, parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let received = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut files) => files.next(),
+        _ => None,
+    });
+    received.ok_or_else(|| io::Error::other("the runtime gave no terminal"))
+}

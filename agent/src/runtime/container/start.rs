@@ -1,0 +1,115 @@
+//! Opens everything that a container shim inherits, and connects the container's network.
+
+use std::fs::File;
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+
+use super::namespaces::{self, Spaces};
+use super::view::Share;
+use super::{Descriptors, Order, base, blocking};
+use crate::error::{DriverError, fault};
+use crate::guest::{GuestSpec, domain_of, seed};
+use crate::host::cgroup::Gauges;
+use crate::sandbox::console::buffer::Buffer;
+use crate::sandbox::inherited::{Inherited, in_memory};
+use crate::sandbox::jail::View;
+use crate::sandbox::record::Record;
+use crate::sandbox::spawn::Launch;
+use crate::sandbox::{Host, socket};
+
+/// A container whose shim waits for its port. The shim exits if this is dropped.
+pub struct Unconnected {
+    /// Its network namespace.
+    inside: OwnedFd,
+    tell: PipeWriter,
+}
+
+impl Unconnected {
+    /// Creates the port, which lasts for one run, and lets the container start.
+    pub async fn connect(mut self, host: &Host, spec: &GuestSpec) -> Result<(), DriverError> {
+        host.networks
+            .plug(spec.instance, &spec.port, self.inside)
+            .await?;
+        // A shim that has exited reports the reason itself.
+        let _ = self.tell.write_all(&[1]);
+        Ok(())
+    }
+}
+
+pub async fn assemble(
+    host: &Host,
+    record: &Record,
+) -> Result<((Launch, Buffer), Unconnected), DriverError> {
+    let spec = &record.spec;
+    let directory = host.directory(spec.instance);
+    let base = base::ensure(record.disk.clone()).await;
+    let base = base.and_then(File::open).map_err(fault("unpack image"))?;
+    let disk = File::options()
+        .read(true)
+        .write(true)
+        .open(directory.container_disk(spec.epoch))
+        .map_err(fault("open disk"))?;
+    let first_uid = namespaces::first_uid(record.uid);
+    let spaces = blocking("create namespaces", move || Spaces::create(first_uid)).await?;
+    let inside = spaces.network.try_clone().map_err(fault("make port"))?;
+    let (is_connected, tell) = io::pipe().map_err(fault("make port"))?;
+    let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
+    let listen = |name| socket::listen(directory.path(), name);
+    let mut inherited = Inherited::default();
+    let files = Descriptors {
+        base: inherited.add(base),
+        disk: inherited.add(disk),
+        user: inherited.add(spaces.user),
+        network: inherited.add(spaces.network),
+        is_connected: inherited.add(is_connected),
+        control: inherited.add(listen(socket::QMP).map_err(fault("listen for the keeper"))?),
+        serial: inherited.add(listen(socket::SERIAL).map_err(fault("listen for the keeper"))?),
+        serial_log: inherited.add(serial_log),
+    };
+    let gauges = host.cgroups.gauges(&spec.instance.hex());
+    let gauges = gauges.ok_or_else(|| DriverError::host("find cgroup", "there is none"))?;
+    let order = Order {
+        cgroup: host.cgroups.version_2(&spec.instance.hex()),
+        ..order(spec, files, first_uid, gauges)
+    };
+    let order = serde_json::to_vec(&order);
+    let order = order.map_err(|error| DriverError::host("describe container", error))?;
+    let order = in_memory(&order).map_err(fault("describe container"))?;
+    // The last one is how the keeper finds the others.
+    inherited.add(order);
+    let launch = Launch {
+        program: PathBuf::new(),
+        arguments: Vec::new(),
+        inherited: inherited.0,
+        cgroups: host
+            .cgroups
+            .open_procs(&spec.instance.hex())
+            .map_err(fault("open cgroup"))?,
+        // It mounts. What it starts is nobody on this host.
+        uid: 0,
+        group: None,
+        view: View::Host,
+        fencer: host.config.fencer(spec)?,
+    };
+    Ok(((launch, buffer), Unconnected { inside, tell }))
+}
+
+fn order(spec: &GuestSpec, files: Descriptors, first_uid: u32, gauges: Gauges) -> Order {
+    let seed = seed::files(spec).into_iter();
+    let network = &spec.port.network_name;
+    Order {
+        files,
+        first_uid,
+        hostname: spec.hostname.clone(),
+        machine_uuid: nube_proto::machine::uuid(&spec.instance.to_string(), spec.metadata_only),
+        domain: (!network.is_empty()).then(|| domain_of(network)),
+        seed: seed.map(|(name, bytes)| (name.to_owned(), bytes)).collect(),
+        share: Share {
+            vcpus: spec.vcpus,
+            memory_mib: spec.memory_mib,
+        },
+        gauges,
+        cgroup: None,
+    }
+}

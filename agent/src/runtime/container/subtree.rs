@@ -1,0 +1,130 @@
+//! The cgroups that a container divides among its services. systemd needs them to know
+//! which process belongs to which service, and does not begin without.
+//!
+//! ```text
+//!  nube/NODE/INSTANCE    limits of the container; its keeper, the runtime, commands of `exec`
+//!    └─ guest            the container's own: all that it sees
+//!         ├─ init.scope
+//!         └─ system.slice …
+//! ```
+//! They are of version 2 on every host, and no controller is passed on to them. So the
+//! container's limits are out of its reach, and what its units say of limits has no effect.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::chown;
+
+use rustix::process::Pid;
+
+const NAME: &str = "guest";
+/// Several times as many as a system with a hundred services has. Each takes some memory of
+/// the kernel.
+const CGROUPS_MAX: &str = "1024";
+const DEPTH_MAX: &str = "16";
+/// What its owner writes to, as the kernel's documentation says of delegation.
+const OWN_FILES: [&str; 3] = ["cgroup.procs", "cgroup.subtree_control", "cgroup.threads"];
+
+/// The doors of both cgroups.
+pub struct Subtree {
+    inside: File,
+    outside: File,
+}
+
+impl Subtree {
+    /// Gives the container a cgroup below its keeper's. That of an earlier start is as good.
+    pub fn create(shim: Option<&File>, owner: u32) -> io::Result<Self> {
+        let shim = shim.ok_or_else(|| {
+            let text = "the image starts with systemd, which needs cgroups of version 2; mount \
+                        them on the host: mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified";
+            io::Error::other(text)
+        })?;
+        let above = format!("/proc/self/fd/{}", shim.as_raw_fd());
+        fs::write(format!("{above}/cgroup.max.descendants"), CGROUPS_MAX)?;
+        fs::write(format!("{above}/cgroup.max.depth"), DEPTH_MAX)?;
+        let own = format!("{above}/{NAME}");
+        match fs::create_dir(&own) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+        chown(&own, Some(owner), Some(owner))?;
+        for file in OWN_FILES {
+            chown(format!("{own}/{file}"), Some(owner), Some(owner))?;
+        }
+        let open = |path: &str| {
+            File::options()
+                .write(true)
+                .open(format!("{path}/cgroup.procs"))
+        };
+        Ok(Self {
+            inside: open(&own)?,
+            outside: open(&above)?,
+        })
+    }
+
+    /// For [`Subtree::join`].
+    pub fn procs(&self) -> RawFd {
+        self.inside.as_raw_fd()
+    }
+
+    /// Takes the calling process into the container's cgroup, and with it all that it starts.
+    pub fn join(procs: RawFd) -> io::Result<()> {
+        // SAFETY: reads a constant.
+        match unsafe { libc::write(procs, c"0".as_ptr().cast(), 1) } {
+            1 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
+    /// Takes the runtime out again: the container would see a process there that it cannot
+    /// name.
+    pub fn leave(&self, runtime: Pid) -> io::Result<()> {
+        let pid = runtime.as_raw_nonzero().to_string();
+        rustix::io::write(&self.outside, pid.as_bytes()).map(drop)?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use std::os::unix::fs::MetadataExt;
+    use std::os::unix::process::CommandExt;
+    use std::process::Command;
+
+    use super::*;
+    use crate::host::cgroup::{Cgroups, Limits};
+
+    #[tokio::test]
+    async fn who_joins_is_the_container_s_and_found_by_the_host() {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
+        let node = format!("subtree{:08x}", std::process::id());
+        let cgroups = Cgroups::detect(node).expect("detected");
+        let limits = Limits {
+            memory_bytes: 64 << 20,
+            vcpus: 1,
+            tasks: 20,
+        };
+        cgroups.ensure("aa", &limits).expect("made");
+        let shim = cgroups.version_2("aa").expect("this machine has version 2");
+        let own = shim.join(NAME);
+        let shim = File::open(shim).expect("opened");
+        Subtree::create(Some(&shim), 300_000_000).expect("made");
+        let subtree = Subtree::create(Some(&shim), 300_000_000).expect("for a second start");
+        assert_eq!(fs::metadata(&own).expect("there").uid(), 300_000_000);
+
+        let procs = subtree.procs();
+        let mut command = Command::new("sleep");
+        // SAFETY: makes one system call.
+        unsafe { command.arg("60").pre_exec(move || Subtree::join(procs)) };
+        let mut process = command.spawn().expect("started");
+        let inside = || fs::read_to_string(own.join("cgroup.procs")).expect("read");
+        assert_eq!(inside().trim(), process.id().to_string());
+        assert_eq!(cgroups.processes("aa").expect("read"), [process.id()]);
+        subtree.leave(Pid::from_child(&process)).expect("moved");
+        assert_eq!(inside(), "");
+        process.kill().and_then(|()| process.wait()).expect("ended");
+        cgroups.remove("aa").await.expect("removed");
+        cgroups.remove_node().expect("removed");
+        assert!(Subtree::create(None, 300_000_000).is_err());
+    }
+}

@@ -1,0 +1,214 @@
+//! The runtime for VMs: one QEMU process per instance.
+
+pub(crate) mod boot_snapshot;
+mod clock;
+mod command_line;
+mod copy;
+mod descriptors;
+#[doc(hidden)]
+pub mod fuzzing;
+mod grow;
+#[doc(hidden)]
+pub mod guest_agent;
+pub(crate) mod overlay;
+mod start;
+mod uefi;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use nube_proto::v1::{CopyFiles, ExecCommand};
+use nube_types::InstanceId;
+use tokio_util::sync::CancellationToken;
+
+use self::boot_snapshot::{BootSnapshots, SnapshotBuilder};
+pub use self::command_line::MACHINE_TYPE;
+use self::guest_agent::GuestAgent;
+pub use self::start::check_isolation;
+use super::exec::{Failed, Running};
+use super::{Allocate, DiskCopy, Locked, Relock, Runtime};
+use crate::error::{DriverError, fault};
+use crate::guest::{GuestSpec, ImageFiles};
+use crate::host::accelerator::Accelerator;
+use crate::host::cgroup::Limits;
+use crate::host::lock;
+use crate::sandbox::Host;
+use crate::sandbox::process::{Lock, Process, reconnect};
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::{Context, Live};
+
+/// QEMU's own memory: code, device state, thread stacks, and the page cache that is charged to
+/// it. Too little kills guests under load.
+const OVERHEAD_MIB: u64 = 256;
+/// Threads besides the vCPUs: the main loop and at most 64 disk workers.
+const TASKS: u32 = 96;
+/// A guest agent starts some seconds after the guest's SSH server.
+const GUEST_AGENT_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct Qemu {
+    host: Arc<Host>,
+    pub(crate) snapshots: Arc<BootSnapshots>,
+    builder: SnapshotBuilder,
+    /// One connection per run, owned by that run's clock task.
+    guest_agents: Mutex<HashMap<InstanceId, Weak<GuestAgent>>>,
+}
+
+impl Qemu {
+    /// `stop` cancels the building of boot snapshots.
+    #[must_use]
+    pub fn new(host: Arc<Host>, stop: CancellationToken) -> Self {
+        let directory = host.config.instances_dir.with_file_name("moments");
+        Self {
+            snapshots: Arc::new(BootSnapshots::open(directory)),
+            builder: SnapshotBuilder::new(host.config.clone(), host.cgroups.clone(), stop),
+            guest_agents: Mutex::default(),
+            host,
+        }
+    }
+
+    fn attach_guest_agent(&self, instance: InstanceId, live: &Live) -> Arc<GuestAgent> {
+        let directory = self.host.directory(instance);
+        let agent = Arc::new(GuestAgent::of(directory.path().to_owned()));
+        let mut agents = lock(&self.guest_agents);
+        agents.retain(|_, agent| agent.strong_count() > 0);
+        agents.insert(instance, Arc::downgrade(&agent));
+        let resumed = Arc::clone(&live.resumed);
+        live.spawn(clock::keep(live.channel(), Arc::clone(&agent), resumed));
+        agent
+    }
+
+    /// Waits for a guest that is still booting.
+    async fn guest_agent(
+        &self,
+        instance: InstanceId,
+        live: Option<&Live>,
+        wait: Duration,
+    ) -> Result<Arc<GuestAgent>, guest_agent::Error> {
+        let live = live.ok_or(guest_agent::Error::Absent)?;
+        guest_agent::is_there(&*live.control().await?, wait).await?;
+        let agent = lock(&self.guest_agents)
+            .get(&instance)
+            .and_then(Weak::upgrade);
+        agent.ok_or(guest_agent::Error::Absent)
+    }
+}
+
+#[tonic::async_trait]
+impl Runtime for Qemu {
+    fn limits(&self, spec: &GuestSpec) -> Limits {
+        let translation_mib = match self.host.config.accelerator() {
+            Accelerator::Kvm => 0,
+            Accelerator::Tcg => command_line::translation_mib(spec.memory_mib),
+        };
+        let memory_mib = spec.memory_mib + spec.memory_mib / 8 + translation_mib + OVERHEAD_MIB;
+        Limits {
+            memory_bytes: memory_mib << 20,
+            vcpus: spec.vcpus,
+            tasks: TASKS + spec.vcpus,
+        }
+    }
+
+    async fn await_turn(&self, spec: &GuestSpec, files: &ImageFiles) {
+        self.await_snapshot(spec, files).await;
+    }
+
+    async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
+        let spec = &record.spec;
+        let path = self.host.directory(spec.instance).overlay(spec.epoch);
+        overlay::ensure(&path, spec.disk_mib, &record.disk, spec.image.disk_format)
+            .map_err(|error| DriverError::host("create disk", error))
+    }
+
+    async fn create_port(&self, spec: &GuestSpec) -> Result<(), DriverError> {
+        let port = (spec.instance, spec.port.clone());
+        self.host.networks.ensure(&[port]).await?;
+        self.host.guests.insert(spec);
+        Ok(())
+    }
+
+    async fn grow_stopped_disk(&self, record: &Record) -> Result<(), DriverError> {
+        grow::stopped(&self.host, record).await
+    }
+
+    async fn grow_running_disk(
+        &self,
+        _record: &Record,
+        live: &Live,
+        disk_mib: u64,
+    ) -> Result<(), DriverError> {
+        grow::running(live, disk_mib).await
+    }
+
+    async fn start(
+        &self,
+        record: &Record,
+        context: Context,
+        lock: Lock,
+    ) -> Result<Live, DriverError> {
+        let live = self.resume_or_boot(record, context, lock).await?;
+        self.attach_guest_agent(record.spec.instance, &live);
+        if live.run.resumed && self.host.config.accelerator() == Accelerator::Kvm {
+            live.resumed.notify_one();
+        }
+        Ok(live)
+    }
+
+    async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError> {
+        let connection = reconnect(&context).await;
+        if let Some((control, _)) = &connection {
+            // Nobody waits for a disk copy that an earlier agent started.
+            copy::clear(control).await;
+            if boot_snapshot::is_unfinished(control).await {
+                process.kill().await?;
+                return Ok(None);
+            }
+        }
+        let (instance, mark) = (
+            context.instance,
+            guest_agent::freeze::mark_of(&context.directory),
+        );
+        let live = process.adopt(context, connection);
+        // The earlier agent may have died while the guest's file systems were frozen.
+        let agent = self.attach_guest_agent(instance, &live);
+        tokio::spawn(guest_agent::freeze::let_write(agent, mark));
+        Ok(Some(live))
+    }
+
+    async fn exec(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        command: &ExecCommand,
+    ) -> Result<Running, Failed> {
+        let agent = self
+            .guest_agent(record.spec.instance, live.as_ref(), GUEST_AGENT_WAIT)
+            .await;
+        let agent = agent.map_err(|error| DriverError::host("run command", error))?;
+        guest_agent::command::run(agent, command)
+    }
+
+    async fn copy_files(
+        &self,
+        record: &Record,
+        live: Option<Live>,
+        files: &CopyFiles,
+    ) -> Result<Running, Failed> {
+        let agent = self
+            .guest_agent(record.spec.instance, live.as_ref(), GUEST_AGENT_WAIT)
+            .await;
+        let agent = agent.map_err(|error| DriverError::host("copy files", error))?;
+        Ok(guest_agent::files::copy(agent, files).map_err(fault("copy files"))?)
+    }
+
+    async fn copy_disk(
+        &self,
+        record: &Record,
+        locked: Locked,
+        _relock: Relock<'_>,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError> {
+        self.back_up(record, locked, space).await
+    }
+}

@@ -1,0 +1,304 @@
+//! Makes a moment: boots the image in a machine that is nobody's, until it waits for
+//! its identity. That machine is a child of the agent and ends with it; it has no
+//! network, and gets what processors the guests leave.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use nube_types::InstanceId;
+use serde_json::json;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::{
+    BootSnapshot, BootSnapshots, Key, StartMode, anonymous, file, ids, key, memory_file, seal,
+};
+use crate::error::DriverError;
+use crate::guest::ImageFiles;
+use crate::host::cgroup::{Cgroups, Limits};
+use crate::host::{tap, uid};
+use crate::runtime::qemu::{overlay, start};
+use crate::sandbox::child::Child;
+use crate::sandbox::console::buffer::Buffer;
+use crate::sandbox::qmp::Qmp;
+use crate::sandbox::record::{Directory, Record};
+use crate::sandbox::{Settings, qmp, watch};
+
+/// Of the machine under way; there is one at a time.
+pub const CGROUP: &str = "moment";
+/// The last word of a guest before it waits.
+const WAITS: &str = "nube: waits for its identity";
+/// What it says instead when something that its owner has installed would run before. The
+/// reason is in the guest's own log when it boots.
+const REFUSES: &str = "nube: cannot wait for its identity";
+/// An emulated system on a busy host, at the lowest priority.
+const BOOT_DEADLINE: Duration = Duration::from_secs(900);
+const POLL: Duration = Duration::from_millis(50);
+/// The lowest priority: it gets the processors that guests leave.
+const NICE: i32 = 19;
+/// The machine hands over half a megabyte.
+const DEVICES_DEADLINE: Duration = Duration::from_secs(60);
+const DEVICES_BYTES_MAX: u64 = 64 << 20;
+pub(super) const DEVICE_URI: &str = "fd:devices";
+const END_DEADLINE: Duration = Duration::from_secs(20);
+
+/// Where moments are made. One at a time per host.
+#[derive(Debug, Clone)]
+pub struct SnapshotBuilder {
+    config: Settings,
+    cgroups: Cgroups,
+    turn: Arc<tokio::sync::Mutex<()>>,
+    stop: CancellationToken,
+}
+
+fn fault(error: impl std::fmt::Display) -> DriverError {
+    DriverError::host("keep a moment", error)
+}
+
+impl SnapshotBuilder {
+    /// Of the host whose guests these parts serve.
+    pub fn new(config: Settings, cgroups: Cgroups, stop: CancellationToken) -> Self {
+        Self {
+            config,
+            cgroups,
+            turn: Arc::default(),
+            stop,
+        }
+    }
+
+    /// Makes the moment that this guest would have continued from, unless it is under
+    /// way or cannot be made. Returns at once.
+    pub fn order(&self, snapshots: &Arc<BootSnapshots>, record: &Record, limits: Limits) {
+        let Some(key) = key(&self.config, &record.spec) else {
+            return;
+        };
+        if !snapshots.has_space_for(&record.spec) || !snapshots.begin(&key) {
+            return;
+        }
+        let (builder, snapshots, record) = (self.clone(), Arc::clone(snapshots), record.clone());
+        tokio::spawn(async move {
+            let _turn = builder.turn.lock().await;
+            tokio::select! {
+                () = builder.stop.cancelled() => {}
+                () = builder.work(&snapshots, &key, &record, limits) => {}
+            }
+            if let Err(error) = builder.cgroups.remove(CGROUP).await {
+                tracing::warn!(%error, "cannot remove the cgroup of a kept moment");
+            }
+            snapshots.end(&key);
+        });
+    }
+
+    async fn work(
+        &self,
+        snapshots: &Arc<BootSnapshots>,
+        key: &Key,
+        record: &Record,
+        limits: Limits,
+    ) {
+        // An earlier agent may have made it.
+        let (of, there) = (key.clone(), Arc::clone(snapshots));
+        let found = tokio::task::spawn_blocking(move || there.find(&of)).await;
+        if matches!(found, Ok(Some(_))) {
+            return;
+        }
+        let (begun, image) = (Instant::now(), &record.spec.image.disk_sha256);
+        match self.make(snapshots, key, record, limits).await {
+            Ok(()) => {
+                let seconds = begun.elapsed().as_secs_f32();
+                tracing::info!(%image, seconds, "later guests continue from a kept moment");
+            }
+            Err(error) => {
+                tracing::warn!(%image, %error, "guests go on booting");
+                snapshots.give_up(key);
+            }
+        }
+    }
+
+    async fn make(
+        &self,
+        snapshots: &BootSnapshots,
+        key: &Key,
+        record: &Record,
+        limits: Limits,
+    ) -> Result<(), DriverError> {
+        let spec = anonymous(&record.spec, InstanceId(rand::random()));
+        let uuid = Uuid::parse_str(&nube_proto::machine::uuid(
+            &spec.instance.to_string(),
+            spec.metadata_only,
+        ));
+        let uuid = uuid.map_err(fault)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&snapshots.directory)
+            .map_err(fault)?;
+        let directory = Scratch(Directory::of(&snapshots.directory, spec.instance));
+        let files = ImageFiles {
+            disk: record.disk.clone(),
+            boot: record.boot.clone(),
+        };
+        let record = Record::new(
+            uid::of_snapshot_builder(self.config.uid_base),
+            &spec,
+            &files,
+        );
+        directory.0.write(&record).map_err(fault)?;
+        let (disk_mib, format) = (record.spec.disk_mib, record.spec.image.disk_format);
+        let disk = directory.0.overlay(spec.epoch);
+        overlay::ensure(&disk, disk_mib, &record.disk, format).map_err(fault)?;
+        let memory_mib = record.spec.memory_mib;
+        let memory = memory_file(super::MEMORY_NAME, memory_mib << 20).map_err(fault)?;
+        self.cgroups.ensure(CGROUP, &limits).map_err(fault)?;
+
+        let devices = self.boot(&record, &directory.0, &memory).await?;
+        nube_failpoint::reach("moment-made");
+
+        let disk = match super::is_disk_untouched(&record, &disk) {
+            true => None,
+            false => {
+                let buffer = file::keep_disk(&snapshots.directory, key, &disk);
+                Some(buffer.map_err(fault)?)
+            }
+        };
+        let snapshots_directory = snapshots.directory.clone();
+        let key_of_file = key.clone();
+        let snapshot = tokio::task::spawn_blocking(move || {
+            let marks = ids::find(&File::from(memory.try_clone()?), uuid)?;
+            let snapshot = BootSnapshot {
+                memory,
+                memory_mib,
+                devices,
+                marks,
+                disk,
+                has_served: AtomicBool::new(false),
+            };
+            if let Err(error) = file::write(&snapshots_directory, &key_of_file, &snapshot) {
+                // It serves this agent; the next one makes it anew.
+                tracing::warn!(%error, "a moment is kept in memory alone");
+                file::remove(&snapshots_directory, &key_of_file);
+            }
+            Ok::<_, io::Error>(snapshot)
+        });
+        let snapshot = snapshot.await.map_err(fault)?.map_err(fault)?;
+        snapshots.add(key, snapshot);
+        Ok(())
+    }
+
+    /// Boots the machine, and returns its devices as they were when it waited. When this
+    /// returns, nobody writes to the memory any more.
+    async fn boot(
+        &self,
+        record: &Record,
+        directory: &Directory,
+        memory: &OwnedFd,
+    ) -> Result<OwnedFd, DriverError> {
+        let tap = tap::without_network().await.map_err(fault)?;
+        let mode = StartMode::Capture(memory);
+        let (launch, buffer) = start::machine(
+            &self.config,
+            &self.cgroups,
+            record,
+            (directory, CGROUP.to_owned()),
+            tap,
+            mode,
+        )?;
+        let child = Child::start(launch, NICE, "moment").map_err(fault)?;
+        let (control, mut events) = watch::handshake(directory.path()).await.map_err(fault)?;
+        tokio::spawn(async move { while events.recv().await.is_some() {} });
+        buffer.seal().map_err(fault)?;
+        wait_until_it_waits(&buffer, &control).await?;
+        let devices = save_devices(&control).await?;
+        drop((control, child));
+        let deadline = Instant::now() + END_DEADLINE;
+        while let Err(error) = seal(memory) {
+            if Instant::now() > deadline {
+                return Err(fault(error));
+            }
+            sleep(POLL).await;
+        }
+        seal(&devices).map_err(fault)?;
+        Ok(devices)
+    }
+}
+
+/// A machine that has ended says nothing more.
+async fn wait_until_it_waits(buffer: &Buffer, control: &Qmp) -> Result<(), DriverError> {
+    let deadline = Instant::now() + BOOT_DEADLINE;
+    while !buffer.holds(WAITS).map_err(fault)? {
+        if buffer.holds(REFUSES).map_err(fault)? {
+            return Err(fault("its owner has installed what begins too early"));
+        }
+        if Instant::now() > deadline {
+            return Err(fault("the guest did not come to wait for its identity"));
+        }
+        control.ask("query-status").await.map_err(fault)?;
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// The machine ends its run here: QEMU writes all but the memory, which stays where it is.
+async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
+    leave_memory(control).await.map_err(fault)?;
+    let mut channel = device_channel(control).await.map_err(fault)?;
+    let target = json!({ "uri": DEVICE_URI });
+    control.tell("migrate", target, None).await.map_err(fault)?;
+    let mut state = Vec::new();
+    let mut bounded = (&mut channel).take(DEVICES_BYTES_MAX);
+    let read = tokio::time::timeout(DEVICES_DEADLINE, bounded.read_to_end(&mut state)).await;
+    read.map_err(fault)?.map_err(fault)?;
+    drop(channel);
+    let file = memory_file("nube-devices", 0).map_err(fault)?;
+    File::from(file.try_clone().map_err(fault)?)
+        .write_all(&state)
+        .map_err(fault)?;
+    let deadline = Instant::now() + DEVICES_DEADLINE;
+    loop {
+        let state = control.ask("query-migrate").await.map_err(fault)?;
+        match state["status"].as_str() {
+            Some("completed") => break,
+            Some("failed" | "cancelled") => return Err(fault("the machine could not be kept")),
+            _ if Instant::now() > deadline => return Err(fault("the machine takes too long")),
+            _ => sleep(Duration::from_millis(2)).await,
+        }
+    }
+    Ok(file)
+}
+
+/// Gives QEMU a socket for the device state, which [`DEVICE_URI`] names. QEMU 11 refuses a
+/// regular file there.
+pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Error> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    let name = json!({ "fdname": "devices" });
+    control.tell("getfd", name, Some(theirs.as_fd())).await?;
+    ours.set_nonblocking(true)?;
+    Ok(UnixStream::from_std(ours)?)
+}
+
+/// Memory in a file is not part of what QEMU writes or reads.
+pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
+    let capability = json!({ "capability": "x-ignore-shared", "state": true });
+    let set = json!({ "capabilities": [capability] });
+    let told = control.tell("migrate-set-capabilities", set, None).await;
+    told.map(|_| ())
+}
+
+/// The machine's directory, gone with this value.
+struct Scratch(Directory);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.remove() {
+            tracing::warn!(%error, "cannot remove a directory of a kept moment");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Many launches of an image that has no moment here yet: a few guests boot, and the others
+//! wait until they can continue. Twenty guests that boot at once take as long as twenty boots,
+//! and every one of them is late; with a moment after the first boot, they take as long as two.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_types::InstanceId;
+use tokio::time::timeout;
+
+use super::{BootSnapshots, Key, is_disk_untouched, key};
+use crate::guest::{GuestSpec, ImageFiles};
+use crate::runtime::Runtime;
+use crate::runtime::qemu::Qemu;
+use crate::sandbox::record::Record;
+
+/// An emulated system boots in a minute or two. Who has waited this long boots as well.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+impl Qemu {
+    /// Returns when this guest can continue from a moment, or has to boot. Changes nothing of the
+    /// guest, so that it may be deleted meanwhile.
+    pub(in crate::runtime::qemu) async fn await_snapshot(
+        &self,
+        spec: &GuestSpec,
+        files: &ImageFiles,
+    ) {
+        let Some(key) = key(&self.host.config, spec) else {
+            return;
+        };
+        // Only what this reads matters for a moment, and the guest may have no uid yet.
+        let record = Record::new(self.host.config.uid_base, spec, files);
+        let disk = self.host.directory(spec.instance).overlay(spec.epoch);
+        let has_booted = disk.exists() && !is_disk_untouched(&record, &disk);
+        if has_booted || !self.snapshots.has_space_for(spec) {
+            return;
+        }
+        let (snapshots, of) = (Arc::clone(&self.snapshots), key.clone());
+        let found = tokio::task::spawn_blocking(move || snapshots.find(&of)).await;
+        if matches!(found, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance) {
+            return;
+        }
+        self.builder
+            .order(&self.snapshots, &record, self.limits(spec));
+        // Late or not, it goes on.
+        let _ = timeout(WAIT_MAX, self.snapshots.done(&key)).await;
+    }
+}
+
+impl BootSnapshots {
+    /// Takes one of the places for guests that boot, while there is one. One processor is left to
+    /// the machine that the moment is made in.
+    pub(super) fn may_boot(&self, key: &Key, instance: InstanceId) -> bool {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let places = processors.saturating_sub(1).max(1);
+        let mut shared = super::lock(&self.shared);
+        if shared.given_up.contains(key) {
+            return true;
+        }
+        let booting = shared.booting.entry(key.clone()).or_default();
+        booting.contains(&instance) || booting.len() < places && booting.insert(instance)
+    }
+
+    /// Returns when nobody makes the moment any more.
+    pub(super) async fn done(&self, key: &Key) {
+        let mut ends = self.ends.subscribe();
+        while super::lock(&self.shared).under_way.contains(key) && ends.changed().await.is_ok() {}
+    }
+}

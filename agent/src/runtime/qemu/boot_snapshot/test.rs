@@ -1,0 +1,165 @@
+//! Moments without machines: what is written and read, kept and forgotten.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::AtomicBool;
+
+use super::*;
+
+fn snapshot(memory_mib: u64) -> BootSnapshot {
+    let memory = File::from(memory_file(MEMORY_NAME, memory_mib << 20).expect("memory"));
+    memory.write_all_at(b"first", 0).expect("written");
+    let last = (memory_mib << 20) - 4;
+    memory.write_all_at(b"last", last).expect("written");
+    let memory = memory.into();
+    seal(&memory).expect("sealed");
+    BootSnapshot {
+        memory,
+        memory_mib,
+        devices: file::devices_file(b"devices").expect("devices"),
+        marks: Vec::new(),
+        disk: None,
+        has_served: AtomicBool::new(false),
+    }
+}
+
+/// From now on guests find a moment whose devices no machine takes.
+pub fn spoil(snapshots: &BootSnapshots) {
+    let keys: Vec<_> = lock(&snapshots.shared).ready.keys().cloned().collect();
+    for key in keys {
+        let good = snapshots.find(&key).expect("ready");
+        let bad = BootSnapshot {
+            memory: good.memory.try_clone().expect("clone"),
+            devices: file::devices_file(b"no devices").expect("devices"),
+            marks: good.marks.clone(),
+            disk: None,
+            ..snapshot(good.memory_mib)
+        };
+        snapshots.add(&key, bad);
+    }
+}
+
+pub fn are_ready(snapshots: &BootSnapshots) -> bool {
+    !lock(&snapshots.shared).ready.is_empty()
+}
+
+#[test]
+fn a_snapshot_is_read_as_it_was_written_or_not_at_all() {
+    let directory = tempfile::tempdir().expect("directory");
+    let path = directory.path();
+    assert!(file::read(path, "aa").expect("absent is fine").is_none());
+    file::write(path, "aa", &snapshot(8)).expect("written");
+    let read = file::read(path, "aa").expect("read").expect("there");
+    let memory = File::from(reopen(&read.memory).expect("memory"));
+    let mut bytes = vec![1; 8 << 20];
+    memory.read_exact_at(&mut bytes, 0).expect("all of it");
+    assert!(bytes.starts_with(b"first\0") && bytes.ends_with(b"\0last"));
+    assert_eq!(bytes.iter().filter(|byte| **byte != 0).count(), 9);
+
+    let path = path.join("aa.moment");
+    let whole = std::fs::read(&path).expect("file");
+    let refused = |bytes: &[u8]| {
+        std::fs::write(&path, bytes).expect("written");
+        file::read(directory.path(), "aa").expect_err("not whole");
+    };
+    refused(&whole[..whole.len() - 1]);
+    let mut other = whole.clone();
+    other[whole.len() / 2] ^= 1;
+    refused(&other);
+}
+
+#[test]
+fn a_guest_that_continues_is_told_how_long_its_files_are() {
+    let files = || vec![("a", vec![7; 5]), (ENTROPY, vec![1; 64]), ("b", Vec::new())];
+    assert_eq!(StartMode::Boot.seed(files()), files());
+
+    let lengths = |files: &SeedFiles| files.iter().map(|(_, b)| b.len()).collect::<Vec<_>>();
+    let memory = memory_file("test", 1).expect("memory");
+    let waits = StartMode::Capture(&memory).seed(files());
+    assert_eq!(
+        lengths(&waits),
+        [WAITING_BYTES, 64, WAITING_BYTES, SEED_BYTES]
+    );
+
+    let snapshot = snapshot(1);
+    let mut continues = StartMode::Resume(&snapshot).seed(files());
+    let (name, text) = continues.pop().expect("the last one");
+    assert_eq!((name, text.len(), continues), (SEED, SEED_BYTES, files()));
+    let text = String::from_utf8(text).expect("a text");
+    assert!(text.trim_end_matches('\0').ends_with(" 5 0"), "{text}");
+}
+
+#[test]
+fn nobody_can_write_to_a_kept_memory() {
+    let snapshot = snapshot(1);
+    let path = format!("/proc/self/fd/{}", snapshot.memory.as_raw_fd());
+    let file = File::options().read(true).write(true).open(path);
+    let file = file.expect("machines open it for writing");
+    assert!(file.write_at(b"x", 0).is_err() && file.set_len(0).is_err());
+}
+
+#[test]
+fn what_was_not_used_for_longest_leaves_the_memory() {
+    let directory = tempfile::tempdir().expect("directory");
+    let mut snapshots = BootSnapshots::open(directory.path().join("moments"));
+    snapshots.resident_bytes_max = 2 << 20;
+    let keys = ["a", "b", "c"].map(str::to_owned);
+    snapshots.add(&keys[0], snapshot(1));
+    snapshots.add(&keys[1], snapshot(1));
+    assert!(snapshots.find(&keys[0]).is_some());
+    snapshots.add(&keys[2], snapshot(1));
+    let left: Vec<_> = lock(&snapshots.shared).ready.keys().cloned().collect();
+    assert_eq!(left, ["a", "c"]);
+
+    snapshots.give_up(&keys[0]);
+    assert!(snapshots.find(&keys[0]).is_none() && !snapshots.begin(&keys[0]));
+    assert!(snapshots.begin(&keys[1]) && !snapshots.begin(&keys[1]));
+}
+
+#[test]
+fn a_snapshot_that_fails_is_made_once_more() {
+    let directory = tempfile::tempdir().expect("directory");
+    let snapshots = BootSnapshots::open(directory.path().join("moments"));
+    let key = "image".to_owned();
+    let first = snapshots.add(&key, snapshot(1));
+    snapshots.discard(&key, &first);
+    snapshots.discard(&key, &first);
+    assert!(snapshots.find(&key).is_none() && snapshots.begin(&key));
+
+    let second = snapshots.add(&key, snapshot(1));
+    snapshots.end(&key);
+    snapshots.discard(&key, &first);
+    assert!(snapshots.find(&key).is_some(), "a late guest of the first");
+    snapshots.discard(&key, &second);
+    assert!(snapshots.find(&key).is_none() && !snapshots.begin(&key));
+}
+
+#[test]
+fn only_what_a_guest_on_kvm_sees_counts_of_the_processor() {
+    let cpuinfo = "processor\t: 0\nmodel\t\t: 85\ncpu MHz\t\t: 2100.1\nflags\t\t: fpu sse\n\n\
+                   processor\t: 1\nmodel\t\t: 86\n";
+    assert_eq!(processor(cpuinfo), "model\t\t: 85;flags\t\t: fpu sse");
+}
+
+#[tokio::test]
+async fn of_many_first_guests_few_boot_and_the_others_wait() {
+    let directory = tempfile::tempdir().expect("directory");
+    let snapshots = BootSnapshots::open(directory.path().join("moments"));
+    let key = "image".to_owned();
+    let booting = (1..=1000).filter(|id| snapshots.may_boot(&key, InstanceId(*id)));
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    assert_eq!(booting.count(), processors.saturating_sub(1).clamp(1, 1000));
+    let again = snapshots.may_boot(&key, InstanceId(1));
+    assert!(again, "who has a place keeps it");
+
+    assert!(snapshots.begin(&key), "the first who asks makes the moment");
+    let mut waiting = std::pin::pin!(snapshots.done(&key));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    snapshots.end(&key);
+    waiting.await;
+    snapshots.give_up(&key);
+    assert!(
+        snapshots.may_boot(&key, InstanceId(1001)),
+        "there will be none"
+    );
+}

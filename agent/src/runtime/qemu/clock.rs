@@ -1,0 +1,43 @@
+//! Sets a VM's clock after its processors stood still: when it resumes from a boot
+//! snapshot or from a pause. In between, kvmclock keeps the time.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use serde_json::json;
+use tokio::sync::Notify;
+
+use super::guest_agent::{self, GuestAgent};
+use crate::sandbox::watch::Channel;
+
+/// A guest starts its agent late in its boot, which takes minutes on an overloaded host.
+const GUEST_AGENT_WAIT: Duration = Duration::from_secs(600);
+/// The clock may be behind by the time that its setting took. A slower one is repeated.
+const ERROR_MAX: Duration = Duration::from_secs(1);
+const ATTEMPTS: usize = 10;
+
+/// Best effort: an image need not have a guest agent.
+pub async fn keep(channel: Arc<Channel>, agent: Arc<GuestAgent>, resumed: Arc<Notify>) {
+    loop {
+        resumed.notified().await;
+        if let Err(error) = try_set(&channel, &agent).await {
+            tracing::info!(%error, "the guest agent did not set the guest's clock");
+        }
+    }
+}
+
+async fn try_set(channel: &Channel, agent: &GuestAgent) -> anyhow::Result<()> {
+    guest_agent::is_there(&*channel.open().await?, GUEST_AGENT_WAIT).await?;
+    for _ in 0..ATTEMPTS {
+        let (begun, now) = (
+            Instant::now(),
+            SystemTime::now().duration_since(UNIX_EPOCH)?,
+        );
+        let time = json!({ "time": u64::try_from(now.as_nanos())? });
+        agent.ask("guest-set-time", time).await?;
+        if begun.elapsed() < ERROR_MAX {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("it answers too slowly to set the clock within {ERROR_MAX:?}")
+}

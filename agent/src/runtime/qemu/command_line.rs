@@ -1,0 +1,354 @@
+//! Makes QEMU's arguments for a guest. It does no I/O, and golden files show every
+//! change of the result.
+//!
+//! QEMU opens nothing by its path. The agent opens every disk, socket, tap and seed
+//! file, and the arguments refer to them by number, so QEMU needs no rights on any
+//! directory. No text from a user gets into the arguments, only numbers and ids. The
+//! one exception is the kernel command line, which the publisher of the image sets and
+//! which is a single argument.
+
+use std::ffi::OsString;
+use std::os::fd::RawFd;
+
+use nube_proto::machine;
+use nube_types::limits::CMDLINE_BYTES_MAX;
+use nube_types::net::METADATA;
+use serde_json::{Value, json};
+
+use crate::guest::{DiskFormat, GuestSpec};
+use crate::host::accelerator::Accelerator;
+
+/// The machine type is fixed, so that a guest sees the same hardware after an upgrade
+/// of QEMU, and can move between hosts with different versions.
+pub const MACHINE_TYPE: &str = "pc-q35-7.2";
+const MACHINE_OPTIONS: &str = "usb=off,vmport=off,dump-guest-core=off";
+/// x86-64-v2, which RHEL 9 and its relatives need. AVX would make emulation slower.
+const EMULATED_CPU: &str = "qemu64,+cx16,+lahf-lm,+popcnt,+ssse3,+sse4.1,+sse4.2";
+/// Free PCI slots for disks and ports that are added while the guest runs.
+const SPARE_ROOT_PORTS: u32 = 4;
+/// QEMU's seccomp filter. It forbids system calls that a guest's machine never needs.
+const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
+/// Smallest buffer for translated code of an emulated guest. QEMU's own default of up
+/// to 1 GiB costs more memory than a small guest has. With less than this, QEMU
+/// translates the same kernel code over and over.
+const TRANSLATION_MIB_MIN: u64 = 32;
+/// A larger buffer does not make a guest faster.
+const TRANSLATION_MIB_MAX: u64 = 256;
+
+/// What QEMU calls the connection to the guest agent.
+pub const GUEST_AGENT: &str = "guest-agent";
+
+/// Numbers of the file descriptors that QEMU inherits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Descriptors {
+    /// The tap device of the guest's network port.
+    pub tap: RawFd,
+    /// `/dev/vhost-net`, for KVM guests on hosts that have it.
+    pub vhost: Option<RawFd>,
+    /// The disk of the image, open for reading only.
+    pub base: RawFd,
+    /// The guest's own disk, which contains the differences to the image.
+    pub overlay: RawFd,
+    /// Kernel and initial RAM disk.
+    pub boot: Option<(RawFd, RawFd)>,
+    /// The NoCloud volume with the guest's name, keys and user-data.
+    pub cidata: Option<RawFd>,
+    /// The UEFI firmware, open for reading only, and the guest's UEFI variables.
+    pub uefi: Option<(RawFd, RawFd)>,
+    /// Listening socket of the serial port.
+    pub serial: RawFd,
+    /// The memory file that QEMU logs the guest's output to, open for writing only.
+    pub serial_log: RawFd,
+    /// Listening socket for QEMU's control protocol (QMP).
+    pub qmp: RawFd,
+    /// Listening socket of the guest agent's port.
+    pub guest_agent: RawFd,
+    /// Firmware files for the guest, with their names below `opt/nube/`.
+    pub seed: Vec<(&'static str, RawFd)>,
+}
+
+/// Why no arguments could be made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The kernel would cut a longer command line, and other characters could hide
+    /// things in a list of processes.
+    #[error(
+        "the image's kernel command line is not printable ASCII of at most {CMDLINE_BYTES_MAX} bytes"
+    )]
+    CmdlineNotPrintable,
+}
+
+/// Size of the buffer for translated code of an emulated guest: a quarter of its
+/// memory, within limits.
+#[must_use]
+pub fn translation_mib(memory_mib: u64) -> u64 {
+    (memory_mib / 4).clamp(TRANSLATION_MIB_MIN, TRANSLATION_MIB_MAX)
+}
+
+pub fn arguments(
+    spec: &GuestSpec,
+    accelerator: Accelerator,
+    descriptors: &Descriptors,
+) -> Result<Vec<OsString>, Error> {
+    let mut line = Line::default();
+    machine(&mut line, spec, accelerator);
+    firmware(&mut line, descriptors.uefi);
+    disks(&mut line, spec, descriptors);
+    network(&mut line, spec, descriptors);
+    for number in 0..SPARE_ROOT_PORTS {
+        let chassis = number + 1;
+        line.pair(
+            "-device",
+            format!("pcie-root-port,id=spare{number},bus=pcie.0,chassis={chassis}"),
+        );
+    }
+    line.pair("-object", "rng-builtin,id=rng");
+    line.pair("-device", "virtio-rng-pci,rng=rng,disable-legacy=on");
+    control(&mut line, descriptors);
+    guest_agent(&mut line, descriptors.guest_agent);
+    for (name, number) in &descriptors.seed {
+        line.pair(
+            "-fw_cfg",
+            format!("name=opt/nube/{name},file={}", inherited(*number)),
+        );
+    }
+    boot(&mut line, spec, descriptors)?;
+    Ok(line.0)
+}
+
+fn uuid_of(spec: &GuestSpec) -> String {
+    machine::uuid(&spec.instance.to_string(), spec.metadata_only)
+}
+
+fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator) {
+    let uuid = uuid_of(spec);
+    line.pair("-name", format!("guest={},debug-threads=on", spec.instance));
+    line.pair("-uuid", uuid.as_str());
+    line.pair("-machine", format!("{MACHINE_TYPE},{MACHINE_OPTIONS}"));
+    match accelerator {
+        Accelerator::Kvm => {
+            line.pair("-accel", "kvm");
+            line.pair("-cpu", "host");
+            // Missed timer ticks are dropped, not replayed: guests keep time by kvmclock.
+            line.pair("-global", "kvm-pit.lost_tick_policy=discard");
+        }
+        Accelerator::Tcg => {
+            let mib = translation_mib(spec.memory_mib);
+            line.pair("-accel", format!("tcg,thread=multi,tb-size={mib}"));
+            line.pair("-cpu", EMULATED_CPU);
+        }
+    }
+    let cores = spec.vcpus;
+    line.pair(
+        "-smp",
+        format!("cpus={cores},sockets=1,cores={cores},threads=1"),
+    );
+    line.pair("-m", format!("size={}M", spec.memory_mib));
+    line.one("-no-user-config");
+    line.one("-nodefaults");
+    line.pair("-display", "none");
+    // Guests that count RTC ticks get the missed ones back.
+    line.pair("-rtc", "base=utc,driftfix=slew");
+    line.pair("-sandbox", SANDBOX);
+    // By this serial number cloud-init decides where to look: for its seed volume or,
+    // if the number equals the UUID, for EC2's metadata service.
+    let serial = match (spec.metadata_only, spec.without_token) {
+        (true, _) => uuid.clone(),
+        // Before 23.3, cloud-init derives the mode from the name instead of the URL.
+        (_, true) => format!("ds=nocloud;s=http://{METADATA}/nocloud/;dsmode=net"),
+        _ => "ds=nocloud".to_owned(),
+    };
+    line.pair(
+        "-smbios",
+        format!("type=1,manufacturer=Nube,product=Instance,uuid={uuid},serial={serial}"),
+    );
+}
+
+/// Adds two flash chips with the UEFI firmware and its variables. Without them the
+/// machine has a BIOS.
+fn firmware(line: &mut Line, uefi: Option<(RawFd, RawFd)>) {
+    let Some((program, variables)) = uefi else {
+        return;
+    };
+    line.fdset(5, program);
+    line.fdset(6, variables);
+    for (set, name, read_only) in [(5, "uefi-program", true), (6, "uefi-variables", false)] {
+        let file = format!("{name}-file");
+        line.blockdev(&json!({
+            "driver": "file", "node-name": file, "filename": format!("/dev/fdset/{set}"),
+            "read-only": read_only,
+        }));
+        line.blockdev(&json!({
+            "driver": "raw", "node-name": name, "file": file, "read-only": read_only,
+        }));
+    }
+    line.pair("-machine", "pflash0=uefi-program,pflash1=uefi-variables");
+}
+
+/// Arguments for a QEMU without a processor. It opens the disk of a stopped guest, so
+/// that the disk can be copied. `qmp` is a connected socket.
+pub fn copier(spec: &GuestSpec, base: RawFd, overlay: RawFd, qmp: RawFd) -> Vec<OsString> {
+    let mut line = Line::default();
+    line.pair("-machine", "none");
+    line.one("-no-user-config");
+    line.one("-nodefaults");
+    line.pair("-display", "none");
+    line.pair("-sandbox", SANDBOX);
+    root_disk(&mut line, spec, base, overlay);
+    line.pair("-chardev", format!("socket,id=qmp,fd={qmp}"));
+    line.pair("-mon", "chardev=qmp,mode=control");
+    line.0
+}
+
+/// The node `root`: the guest's own disk on top of the image's, or beside a disc.
+fn root_disk(line: &mut Line, spec: &GuestSpec, base: RawFd, overlay: RawFd) {
+    let base_format = match spec.image.disk_format {
+        // An archive never comes here; as plain bytes it would boot nothing.
+        DiskFormat::Raw | DiskFormat::Rootfs | DiskFormat::Cd => "raw",
+        DiskFormat::Qcow2 => "qcow2",
+    };
+    // QEMU finds a set member by access mode: the base is only ever readable.
+    line.fdset(1, base);
+    line.fdset(2, overlay);
+    line.blockdev(&json!({
+        "driver": "file", "node-name": "base-file", "filename": "/dev/fdset/1", "read-only": true,
+    }));
+    // `backing: null`: whatever the image's header claims, nothing else opens.
+    let mut node = json!({
+        "driver": base_format, "node-name": "base", "file": "base-file", "read-only": true,
+    });
+    if spec.image.disk_format == DiskFormat::Qcow2 {
+        node["backing"] = Value::Null;
+    }
+    line.blockdev(&node);
+    line.blockdev(&json!({
+        "driver": "file", "node-name": "root-file", "filename": "/dev/fdset/2", "discard": "unmap",
+    }));
+    let below = match spec.image.disk_format {
+        DiskFormat::Cd => Value::Null,
+        _ => json!("base"),
+    };
+    line.blockdev(&json!({
+        "driver": "qcow2", "node-name": "root", "file": "root-file", "backing": below,
+        "discard": "unmap",
+    }));
+}
+
+fn disks(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
+    root_disk(line, spec, descriptors.base, descriptors.overlay);
+    line.pair(
+        "-device",
+        "virtio-blk-pci,drive=root,id=disk0,serial=root,disable-legacy=on,bootindex=1",
+    );
+    if spec.image.disk_format == DiskFormat::Cd {
+        // The disk is tried first: what was installed on it starts, and before that the disc.
+        line.pair("-device", "ide-cd,drive=base,id=cd0,bus=ide.0,bootindex=2");
+    }
+    if let Some(number) = descriptors.cidata {
+        line.fdset(3, number);
+        line.blockdev(&json!({
+            "driver": "file", "node-name": "seed-file", "filename": "/dev/fdset/3",
+            "read-only": true,
+        }));
+        line.blockdev(&json!({
+            "driver": "raw", "node-name": "seed", "file": "seed-file", "read-only": true,
+        }));
+        line.pair(
+            "-device",
+            "virtio-blk-pci,drive=seed,id=disk1,serial=seed,disable-legacy=on",
+        );
+    }
+}
+
+fn network(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
+    let [a, b, c, d, e, f] = spec.port.mac;
+    let mtu = spec.port.mtu;
+    let vhost = descriptors
+        .vhost
+        .map(|fd| format!(",vhost=on,vhostfd={fd}"));
+    let (tap, vhost) = (descriptors.tap, vhost.unwrap_or_default());
+    line.pair("-netdev", format!("tap,id=port0,fd={tap}{vhost}"));
+    line.pair(
+        "-device",
+        format!(
+            "virtio-net-pci,netdev=port0,id=net0,\
+             mac={a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x},\
+             host_mtu={mtu},romfile=,disable-legacy=on"
+        ),
+    );
+}
+
+/// Adds the serial port and the control channel. QEMU keeps listening on both sockets
+/// when a connection ends, so the next agent can connect again.
+fn control(line: &mut Line, descriptors: &Descriptors) {
+    let socket = |id, number| format!("socket,id={id},fd={number},server=on,wait=off");
+    line.fdset(4, descriptors.serial_log);
+    let serial = socket("serial", descriptors.serial);
+    let log = "logfile=/dev/fdset/4,logappend=off";
+    line.pair("-chardev", format!("{serial},{log}"));
+    line.pair("-chardev", socket("qmp", descriptors.qmp));
+    line.pair("-serial", "chardev:serial");
+    line.pair("-mon", "chardev=qmp,mode=control");
+}
+
+/// Adds the port at which the guest agent listens, by the name that its packages look for.
+/// Every port costs the guest memory, so there is no more than this one.
+fn guest_agent(line: &mut Line, number: RawFd) {
+    let socket = format!("socket,id={GUEST_AGENT},fd={number},server=on,wait=off");
+    line.pair("-chardev", socket);
+    let ports = "virtio-serial-pci,id=ports,max_ports=2,disable-legacy=on";
+    line.pair("-device", ports);
+    let port = "bus=ports.0,nr=1,name=org.qemu.guest_agent.0";
+    line.pair(
+        "-device",
+        format!("virtserialport,chardev={GUEST_AGENT},{port}"),
+    );
+}
+
+fn boot(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) -> Result<(), Error> {
+    line.pair("-boot", "strict=on");
+    let (Some(boot), Some((kernel, initrd))) = (&spec.image.boot, descriptors.boot) else {
+        return Ok(());
+    };
+    let printable = |byte: u8| (0x20..0x7f).contains(&byte);
+    if boot.cmdline.len() > CMDLINE_BYTES_MAX || !boot.cmdline.bytes().all(printable) {
+        return Err(Error::CmdlineNotPrintable);
+    }
+    line.pair("-kernel", inherited(kernel));
+    line.pair("-initrd", inherited(initrd));
+    // systemd uses this id instead of the one on the disk, which may be a copy of
+    // another guest's disk.
+    let machine_id = uuid_of(spec).replace('-', "");
+    let cmdline = format!("{} systemd.machine_id={machine_id}", boot.cmdline);
+    line.pair("-append", cmdline);
+    Ok(())
+}
+
+/// The path of an inherited file, for options that accept only a path.
+fn inherited(number: RawFd) -> String {
+    format!("/proc/self/fd/{number}")
+}
+
+#[derive(Default)]
+struct Line(Vec<OsString>);
+
+impl Line {
+    fn one(&mut self, option: &str) {
+        self.0.push(option.into());
+    }
+
+    fn pair(&mut self, option: &str, value: impl Into<OsString>) {
+        self.0.extend([option.into(), value.into()]);
+    }
+
+    fn fdset(&mut self, set: u32, number: RawFd) {
+        self.pair("-add-fd", format!("set={set},fd={number}"));
+    }
+
+    fn blockdev(&mut self, node: &Value) {
+        self.pair("-blockdev", node.to_string());
+    }
+}
+
+#[cfg(test)]
+mod test;

@@ -1,0 +1,83 @@
+//! Opens the files that a QEMU process inherits: disks, kernel, firmware and seed.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::RawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use super::boot_snapshot::StartMode;
+use super::{overlay, uefi};
+use crate::error::{DriverError, fault};
+use crate::guest::{GuestSpec, seed};
+use crate::sandbox::inherited::{self, Inherited};
+use crate::sandbox::record::Record;
+
+impl Inherited {
+    pub(super) fn disks(
+        &mut self,
+        record: &Record,
+        overlay: &Path,
+    ) -> Result<(RawFd, RawFd), DriverError> {
+        let mut base = File::open(&record.disk).map_err(fault("open image"))?;
+        // Once more than at `prepare`: the cached file may have been replaced.
+        overlay::base_bytes(&mut base, record.spec.image.disk_format)
+            .map_err(|error| DriverError::host("open image", error))?;
+        let overlay = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(overlay)
+            .map_err(fault("open disk"))?;
+        Ok((self.add(base), self.add(overlay)))
+    }
+
+    pub(super) fn boot(&mut self, record: &Record) -> Result<Option<(RawFd, RawFd)>, DriverError> {
+        let Some((kernel, initrd)) = &record.boot else {
+            return Ok(None);
+        };
+        if record.spec.image.boot.is_none() {
+            return Ok(None);
+        }
+        let kernel = open_readable_by_all(kernel).map_err(fault("open kernel"))?;
+        let initrd = open_readable_by_all(initrd).map_err(fault("open initrd"))?;
+        Ok(Some((self.add(kernel), self.add(initrd))))
+    }
+
+    pub(super) fn volume(&mut self, spec: &GuestSpec) -> io::Result<RawFd> {
+        let file = inherited::in_memory(&seed::cidata(spec)?)?;
+        Ok(self.add(file))
+    }
+
+    /// The program of the firmware, and the guest's own variables: among them what
+    /// to boot, which an installed system writes.
+    pub(super) fn uefi(&mut self, variables: &Path) -> Result<(RawFd, RawFd), DriverError> {
+        let program = File::open(uefi::PROGRAM).map_err(|_| uefi::absent())?;
+        let variables = uefi::variables(variables)?;
+        Ok((self.add(program), self.add(variables)))
+    }
+
+    pub(super) fn seed(
+        &mut self,
+        spec: &GuestSpec,
+        mode: StartMode<'_>,
+    ) -> io::Result<Vec<(&'static str, RawFd)>> {
+        let file = |(name, bytes): (&'static str, Vec<u8>)| {
+            Ok((name, self.add(inherited::in_memory(&bytes)?)))
+        };
+        let files = mode.seed(seed::files(spec)).into_iter();
+        files.map(file).collect()
+    }
+}
+
+/// QEMU opens these once more through its own descriptor, as another user: the
+/// file itself must allow it, its directories need not.
+fn open_readable_by_all(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if file.metadata()?.permissions().mode() & 0o004 == 0 {
+        return Err(io::Error::other(format!(
+            "{} must be readable by all (mode 0444)",
+            path.display()
+        )));
+    }
+    Ok(file)
+}

@@ -1,0 +1,274 @@
+//! Words with the inside of a machine, through QEMU's guest agent: a program that images
+//! for machines usually have (`qemu-guest-agent`).
+//!
+//! ```text
+//!  ask ─► one line of JSON ─► QEMU ─► port ─► guest agent ─► one line ─► answer
+//! ```
+//! It answers one question at a time. The connection is made when it is first needed and
+//! kept, and made anew when an answer did not come: then what is left of earlier answers
+//! is skipped up to a mark that only a new answer has.
+//!
+//! Whoever is root in the guest decides what it says, so lines are bounded, each question
+//! has a deadline, and no number in an answer decides how much memory is taken here.
+
+pub mod command;
+pub mod files;
+pub mod freeze;
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::command_line::GUEST_AGENT;
+use crate::sandbox::qmp::Qmp;
+use crate::sandbox::{qmp, socket};
+
+/// Longest answer: the output of a command, as text.
+const LINE_BYTES_MAX: usize = 4 << 20;
+/// Emulated guests on a busy host need seconds.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
+const POLL: Duration = Duration::from_millis(100);
+/// The byte that precedes the answer to a synchronisation, and nothing else in JSON.
+const MARK: u8 = 0xff;
+
+/// Why a question has no good answer.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No program in the guest has opened the port.
+    #[error(
+        "no guest agent answers in it: it still boots, or has none (install \
+         `qemu-guest-agent` in it; `cloudctl ssh` and `scp` work without)"
+    )]
+    Absent,
+    /// The machine was started before machines had that port.
+    #[error("it has no port for a guest agent yet: stop and start it once")]
+    NoPort,
+    /// The connection broke.
+    #[error("guest agent: {0}")]
+    Io(#[from] io::Error),
+    /// The machine itself does not answer.
+    #[error(transparent)]
+    LocalInstance(#[from] qmp::Error),
+    /// It is busy, or not what it should be.
+    #[error("the guest agent did not answer `{0}` in time")]
+    Deadline(&'static str),
+    /// Also what the guest's owner has forbidden.
+    #[error("the guest agent refused `{command}`: {cause}")]
+    Refused {
+        command: &'static str,
+        cause: String,
+    },
+    #[error("the answer to `{0}` is longer than {LINE_BYTES_MAX} bytes")]
+    TooLong(&'static str),
+}
+
+/// Returns when a program in the guest has opened the port, as the agent does when it
+/// starts.
+pub async fn is_there(control: &Qmp, within: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + within;
+    loop {
+        let ports = control.ask("query-chardev").await?;
+        let mut ports = ports.as_array().into_iter().flatten();
+        let port = ports.find(|port| port["label"] == GUEST_AGENT);
+        match port.ok_or(Error::NoPort)?["frontend-open"] == true {
+            true => return Ok(()),
+            false if Instant::now() >= deadline => return Err(Error::Absent),
+            false => sleep(POLL).await,
+        }
+    }
+}
+
+/// The way to the guest agent of one machine.
+#[derive(Debug)]
+pub struct GuestAgent {
+    directory: PathBuf,
+    line: Mutex<Option<Line>>,
+}
+
+impl GuestAgent {
+    /// Of the machine in this directory. Nothing is opened yet.
+    pub fn of(directory: PathBuf) -> Self {
+        let line = Mutex::default();
+        Self { directory, line }
+    }
+
+    /// The connection, for a process that is to go on with it if this one dies.
+    pub async fn share(&self) -> Result<OwnedFd, Error> {
+        let mut slot = self.line.lock().await;
+        let line = match slot.take() {
+            Some(line) => line,
+            None => timeout(ANSWER_DEADLINE, Line::open(&self.directory))
+                .await
+                .map_err(io::Error::from)??,
+        };
+        let shared = line.0.get_ref().as_fd().try_clone_to_owned()?;
+        *slot = Some(line);
+        Ok(shared)
+    }
+
+    /// Sends a question and waits for its answer.
+    pub async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, Error> {
+        let mut slot = self.line.lock().await;
+        let asking = async {
+            // Not there while it is in use: who stops waiting leaves an unread answer.
+            let mut line = match slot.take() {
+                Some(line) => line,
+                None => Line::open(&self.directory).await?,
+            };
+            let question = json!({ "execute": command, "arguments": arguments });
+            line.say(&question).await?;
+            let said = line.next().await?.ok_or(Error::TooLong(command))?;
+            *slot = Some(line);
+            answer(command, &said)
+        };
+        let answered = timeout(ANSWER_DEADLINE, asking).await;
+        answered.unwrap_or(Err(Error::Deadline(command)))
+    }
+}
+
+fn answer(command: &'static str, said: &[u8]) -> Result<Value, Error> {
+    let mut said: Value = serde_json::from_slice(said).map_err(io::Error::from)?;
+    if let Some(value) = said.get_mut("return") {
+        return Ok(value.take());
+    }
+    let cause = said["error"]["desc"].as_str().unwrap_or("without a reason");
+    let cause = cause.to_owned();
+    Err(Error::Refused { command, cause })
+}
+
+#[derive(Debug)]
+struct Line(BufReader<UnixStream>);
+
+impl Line {
+    async fn open(directory: &std::path::Path) -> io::Result<Self> {
+        let stream = socket::connect(directory, socket::GUEST_AGENT).await?;
+        Self::synchronise(stream).await
+    }
+
+    /// Skips what was said to others.
+    async fn synchronise(stream: UnixStream) -> io::Result<Self> {
+        let mut line = Self(BufReader::new(stream));
+        let number: u32 = rand::random();
+        // The mark also ends what an earlier connection may have left of a question.
+        line.0.write_all(&[MARK]).await?;
+        let arguments = json!({ "id": number });
+        let question = json!({ "execute": "guest-sync-delimited", "arguments": arguments });
+        line.say(&question).await?;
+        loop {
+            line.skip_mark().await?;
+            let said = line.next().await?.unwrap_or_default();
+            // Others may have left marks as well.
+            let said = said.rsplit(|byte| *byte == MARK).next().unwrap_or_default();
+            let said: Value = serde_json::from_slice(said).unwrap_or_default();
+            if said["return"] == number {
+                return Ok(line);
+            }
+        }
+    }
+
+    async fn say(&mut self, question: &Value) -> io::Result<()> {
+        self.0.write_all(format!("{question}\n").as_bytes()).await
+    }
+
+    async fn skip_mark(&mut self) -> io::Result<()> {
+        loop {
+            let bytes = self.0.fill_buf().await?;
+            let (found, length) = (bytes.iter().position(|byte| *byte == MARK), bytes.len());
+            self.0.consume(found.map_or(length, |at| at + 1));
+            match (found, length) {
+                (Some(_), _) => return Ok(()),
+                (None, 0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                (None, _) => {}
+            }
+        }
+    }
+
+    /// One line; `None` when it is too long.
+    async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let mut line = Vec::new();
+        loop {
+            let bytes = self.0.fill_buf().await?;
+            if bytes.is_empty() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let end = bytes.iter().position(|byte| *byte == b'\n');
+            let length = end.map_or(bytes.len(), |at| at + 1);
+            line.extend_from_slice(&bytes[..length]);
+            self.0.consume(length);
+            if line.len() > LINE_BYTES_MAX {
+                return Ok(None);
+            }
+            if end.is_some() {
+                return Ok(Some(line));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    /// What a guest sends back to a synchronisation, with its number in the place of `#`.
+    async fn synchronised(script: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let (ours, mut theirs) = UnixStream::pair().expect("pair");
+        let guest = async move {
+            let mut asked = vec![0; 4096];
+            let mut length = 0;
+            while !asked[..length].ends_with(b"\n") {
+                length += theirs.read(&mut asked[length..]).await.expect("asked");
+            }
+            assert_eq!(asked[0], MARK);
+            let asked: Value = serde_json::from_slice(&asked[1..length]).expect("JSON");
+            let number = asked["arguments"]["id"].to_string();
+            for byte in script {
+                match byte {
+                    b'#' => theirs.write_all(number.as_bytes()).await,
+                    byte => theirs.write_all(&[*byte]).await,
+                }
+                .expect("said");
+            }
+        };
+        let (line, ()) = tokio::join!(Line::synchronise(ours), guest);
+        line?.next().await
+    }
+
+    #[tokio::test]
+    async fn what_was_said_to_others_is_skipped() {
+        let script = b"{\"return\": 7}\nno JSON \xff\xff{\"return\": 1}\n\xff{\"return\": #}\n{}\n";
+        let next = synchronised(script).await.expect("a line");
+        assert_eq!(next.as_deref(), Some(&b"{}\n"[..]));
+        assert!(synchronised(b"{\"return\": #}\n").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_line_that_never_ends_is_given_up() {
+        let (ours, mut theirs) = UnixStream::pair().expect("pair");
+        let guest = tokio::spawn(async move {
+            let much = vec![b'x'; 1 << 20];
+            while theirs.write_all(&much).await.is_ok() {}
+        });
+        let mut line = Line(BufReader::new(ours));
+        assert!(line.next().await.expect("bytes").is_none());
+        drop(line);
+        guest.await.expect("it notices");
+    }
+
+    #[test]
+    fn a_refusal_has_the_guest_s_words() {
+        let said = b"{\"error\": {\"class\": \"x\", \"desc\": \"has been disabled\"}}\n";
+        let refused = answer("guest-exec", said).expect_err("refused");
+        assert!(refused.to_string().ends_with("has been disabled"));
+        assert!(answer("guest-exec", b"[]\n").is_err());
+        assert!(answer("guest-exec", b"{}").is_err());
+    }
+}

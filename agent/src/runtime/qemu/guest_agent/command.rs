@@ -1,0 +1,216 @@
+//! Commands that the guest agent runs. It takes all of their input first, and gives their
+//! output when they have ended: they are for short answers, not for keys and screens.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use nube_proto::v1::ExecCommand;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::time::sleep;
+
+use super::{Error, GuestAgent};
+use crate::error::{DriverError, fault};
+use crate::runtime::exec::{Failed, Running, merged};
+
+/// All of the input is one line for the guest agent.
+const INPUT_BYTES_MAX: usize = 1 << 20;
+/// Time between two questions whether a command has ended. It doubles up to the longest.
+const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// What shells say of a command that a signal has ended.
+const BY_SIGNAL: u64 = 128;
+const STEP: &str = "run command";
+/// What a login as root has, whatever the guest agent was started with.
+pub const ENVIRONMENT: [&str; 4] = [
+    "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "HOME=/root",
+    "USER=root",
+    "LANG=C.UTF-8",
+];
+/// A session of its own, so that all that a command has started can be ended with it. It
+/// says as shells do, with 126 or 127, that there is no such program.
+const SESSION: &str = "setsid";
+/// Enters the directory `$0`.
+const IN_DIRECTORY: &str = "cd -- \"$0\" && exec \"$@\"";
+/// Ends the session `$0` as the end of a login does.
+const END: &str = "kill -HUP \"-$0\"; sleep 1; kill -KILL \"-$0\"";
+
+/// How a command ended, and what it said.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Ended {
+    pub code: u8,
+    pub output: Vec<u8>,
+    pub errors: Vec<u8>,
+}
+
+/// Begins when all of the input has come. Refuses what needs more than a guest agent.
+pub fn run(agent: Arc<GuestAgent>, asked: &ExecCommand) -> Result<Running, Failed> {
+    let refuse = |cause: &str| Err(Failed::from(DriverError::host(STEP, cause)));
+    if asked.terminal_size.is_some() {
+        return refuse("a virtual machine has no terminal for it; `cloudctl ssh` has one");
+    }
+    if asked.user.is_some() {
+        return refuse("in a virtual machine it runs as root; `su` runs it as another user");
+    }
+    let env = ENVIRONMENT.into_iter();
+    let env = merged(env.chain(asked.env.iter().map(String::as_str)));
+    let mut words = asked.arguments.clone();
+    if !asked.working_dir.is_empty() {
+        let shell = ["sh", "-c", IN_DIRECTORY, &asked.working_dir].map(str::to_owned);
+        words.splice(0..0, shell);
+    }
+    let pipe = || pipe::pipe().map_err(fault(STEP));
+    let ((input, typed), (mut says, output), (mut complains, errors)) = (pipe()?, pipe()?, pipe()?);
+    let ended = async move {
+        let input = read_all(typed).await.map_err(fault(STEP))?;
+        let ended = agent.run(&words, &env, &input).await.map_err(explain)?;
+        // Nobody may read them any more: then nobody misses the rest.
+        let _ = says.write_all(&ended.output).await;
+        let _ = complains.write_all(&ended.errors).await;
+        Ok(ended.code)
+    };
+    Ok(Running {
+        input,
+        output,
+        errors,
+        terminal: None,
+        ended: Box::pin(ended),
+    })
+}
+
+fn explain(error: Error) -> Failed {
+    match error {
+        Error::TooLong(_) => Failed {
+            code: 1,
+            reason: "it ran, and said more than 3 MiB: have it write to a file, and fetch that"
+                .to_owned(),
+        },
+        error => DriverError::host(STEP, error).into(),
+    }
+}
+
+async fn read_all(from: pipe::Receiver) -> io::Result<Vec<u8>> {
+    let mut input = Vec::new();
+    let most = INPUT_BYTES_MAX as u64 + 1;
+    from.take(most).read_to_end(&mut input).await?;
+    match input.len() > INPUT_BYTES_MAX {
+        true => Err(io::Error::other(
+            "its input is longer than 1 MiB: copy a file into the machine, and read that",
+        )),
+        false => Ok(input),
+    }
+}
+
+impl GuestAgent {
+    /// Runs a program to its end. If the caller stops waiting, the program is ended.
+    pub async fn run(
+        self: &Arc<Self>,
+        words: &[String],
+        env: &[String],
+        input: &[u8],
+    ) -> Result<Ended, Error> {
+        let arguments = json!({
+            "path": SESSION, "arg": words, "env": env, "capture-output": true,
+            "input-data": BASE64.encode(input),
+        });
+        let begun = self.ask("guest-exec", arguments).await?;
+        let mut running = Session {
+            agent: Arc::clone(self),
+            pid: Some(begun["pid"].clone()),
+        };
+        let mut pause = POLL_MIN;
+        loop {
+            let pid = json!({ "pid": running.pid });
+            let status = self.ask("guest-exec-status", pid).await?;
+            if status["exited"] == true {
+                running.pid = None;
+                return Ok(ended(&status));
+            }
+            sleep(pause).await;
+            pause = POLL_MAX.min(pause * 2);
+        }
+    }
+}
+
+fn ended(status: &Value) -> Ended {
+    let signal = status["signal"].as_u64();
+    let code = status["exitcode"].as_u64();
+    let code = code.or(signal.map(|signal| signal.saturating_add(BY_SIGNAL)));
+    let said = |name: &str| {
+        let text = status[name].as_str().unwrap_or_default();
+        BASE64.decode(text).unwrap_or_default()
+    };
+    Ended {
+        code: code
+            .and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(u8::MAX),
+        output: said("out-data"),
+        errors: said("err-data"),
+    }
+}
+
+/// A command under way. Ends with this value.
+struct Session {
+    agent: Arc<GuestAgent>,
+    pid: Option<Value>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let Some(pid) = self.pid.take() else {
+            return;
+        };
+        let agent = Arc::clone(&self.agent);
+        tokio::spawn(async move {
+            let words = ["-c", END, &pid.to_string()];
+            let end = json!({ "path": "sh", "arg": words });
+            // A guest that does not answer is ended by others, and its commands with it.
+            let _ = agent.ask("guest-exec", end).await;
+        });
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_proto::v1::{ExecUser, TerminalSize};
+
+    use super::*;
+
+    #[test]
+    fn an_end_is_read_from_whatever_a_guest_says() {
+        let of = |status: Value| {
+            let Ended { code, output, .. } = ended(&status);
+            (code, output)
+        };
+        let said = json!({ "exited": true, "exitcode": 3, "out-data": "b3V0" });
+        assert_eq!(of(said), (3, b"out".to_vec()));
+        assert_eq!(of(json!({ "signal": 9 })), (137, vec![]));
+        assert_eq!(of(json!({ "signal": u64::MAX })), (255, vec![]));
+        assert_eq!(
+            of(json!({ "exitcode": -1, "out-data": "?" })),
+            (255, vec![])
+        );
+    }
+
+    #[tokio::test]
+    async fn what_only_a_login_can_is_refused() {
+        let agent = Arc::new(GuestAgent::of("/nowhere".into()));
+        let terminal = ExecCommand {
+            terminal_size: Some(TerminalSize::default()),
+            ..ExecCommand::default()
+        };
+        let user = ExecCommand {
+            user: Some(ExecUser::default()),
+            ..ExecCommand::default()
+        };
+        for (asked, said) in [(terminal, "cloudctl ssh"), (user, "`su`")] {
+            let refused = run(Arc::clone(&agent), &asked).err().expect("refused");
+            assert!(refused.reason.contains(said), "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Files on their way into a machine and out of it. They travel in an archive, which lies in
+//! the guest for the moment: `tar` makes it there or unpacks it, and the guest agent reads and
+//! writes it in pieces.
+
+use std::io;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use nube_proto::files::split;
+use nube_proto::v1::CopyFiles;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+
+use super::GuestAgent;
+use super::command::{ENVIRONMENT, Ended};
+use crate::runtime::exec::{Failed, Running};
+
+/// Each piece is a line for the guest agent.
+const PIECE_BYTES: u64 = 512 << 10;
+/// Says what is at the path `$0`, and makes room for an archive. Without a directory there,
+/// `$1` must be one.
+const POLL: &str = "if [ -d \"$0\" ]; then echo d; \
+    elif ! [ -d \"$1\" ]; then echo \"there is no directory $1\" >&2; exit 1; \
+    elif [ -e \"$0\" ]; then echo f; else echo -; fi; \
+    exec mktemp -d /var/tmp/nube-XXXXXXXX";
+/// Unpacks the archive of the directory `$0` into `$1`.
+const UNPACK: &str = "exec tar -xf \"$0/archive\" -C \"$1\"";
+/// Packs `$1`, which is in the directory `$0`, and says where. GNU's `tar` ends with 1 when a
+/// file has changed meanwhile, as a log does.
+const PACK: &str = "[ -e \"$0/$1\" ] || [ -L \"$0/$1\" ] || \
+    { echo \"$0/$1: No such file or directory\" >&2; exit 1; }; \
+    d=$(mktemp -d /var/tmp/nube-XXXXXXXX) && echo \"$d\" && \
+    { tar -cf \"$d/archive\" -C \"$0\" \"./$1\" || [ $? = 1 ]; }";
+
+type Result<T> = std::result::Result<T, io::Error>;
+
+/// Copies through the pipes of what this returns.
+pub fn copy(agent: Arc<GuestAgent>, asked: &CopyFiles) -> Result<Running> {
+    let (input, archive) = pipe::pipe()?;
+    let (mut says, output) = pipe::pipe()?;
+    let (_, errors) = pipe::pipe()?;
+    let (path, into) = (asked.path.clone(), asked.into);
+    let ended = async move {
+        let copied = match into {
+            true => take(agent, &path, archive, &mut says).await,
+            false => give(agent, &path, &mut says).await,
+        };
+        let reason = |error: io::Error| Failed {
+            code: 1,
+            reason: error.to_string(),
+        };
+        copied.map(|()| 0).map_err(reason)
+    };
+    Ok(Running {
+        input,
+        output,
+        errors,
+        terminal: None,
+        ended: Box::pin(ended),
+    })
+}
+
+async fn take(
+    agent: Arc<GuestAgent>,
+    path: &str,
+    archive: pipe::Receiver,
+    says: &mut pipe::Sender,
+) -> Result<()> {
+    let parent = split(path).0;
+    let said = script(&agent, POLL, [path, parent]).await?;
+    let (word, place) = said.split_once('\n').unwrap_or_default();
+    let mut scratch = Scratch::of(agent, place)?;
+    let to = if word == "d" { path } else { parent };
+    says.write_all(&word.as_bytes()[..1]).await?;
+    scratch.open("w").await?;
+    let mut archive = archive.take(PIECE_BYTES);
+    loop {
+        let mut piece = Vec::new();
+        archive.read_to_end(&mut piece).await?;
+        if piece.is_empty() {
+            break;
+        }
+        scratch.write(&piece).await?;
+        archive.set_limit(PIECE_BYTES);
+    }
+    scratch.close().await?;
+    script(&scratch.agent, UNPACK, [&scratch.path, to]).await?;
+    Ok(())
+}
+
+async fn give(agent: Arc<GuestAgent>, path: &str, says: &mut pipe::Sender) -> Result<()> {
+    let (directory, name) = split(path);
+    let place = script(&agent, PACK, [directory, name]).await?;
+    let mut scratch = Scratch::of(agent, &place)?;
+    scratch.open("r").await?;
+    loop {
+        let piece = scratch.read().await?;
+        if piece.is_empty() {
+            return Ok(());
+        }
+        says.write_all(&piece).await?;
+    }
+}
+
+/// What a shell in the guest says. An error has its complaint.
+async fn script(agent: &Arc<GuestAgent>, text: &str, arguments: [&str; 2]) -> Result<String> {
+    let [first, second] = arguments;
+    let words = ["sh", "-c", text, first, second].map(str::to_owned);
+    let env = ENVIRONMENT.map(str::to_owned);
+    let ended = agent.run(&words, &env, b"").await;
+    let Ended {
+        code,
+        output,
+        errors,
+    } = ended.map_err(io::Error::other)?;
+    if code == 0 {
+        return Ok(String::from_utf8_lossy(&output).into_owned());
+    }
+    let complaint = String::from_utf8_lossy(&errors);
+    let complaint = complaint.trim().lines().next_back().unwrap_or_default();
+    Err(io::Error::other(match complaint {
+        "" => format!("the guest's shell ended with {code}"),
+        complaint => complaint.to_owned(),
+    }))
+}
+
+/// A directory in the guest that holds an archive. It goes with this value.
+struct Scratch {
+    agent: Arc<GuestAgent>,
+    path: String,
+    /// Of the open archive, as the guest agent calls it.
+    handle: Option<Value>,
+}
+
+impl Scratch {
+    fn of(agent: Arc<GuestAgent>, said: &str) -> Result<Self> {
+        let path = said.trim().to_owned();
+        if !path.starts_with("/var/tmp/nube-") {
+            return Err(io::Error::other("the guest made no room for the files"));
+        }
+        let handle = None;
+        Ok(Self {
+            agent,
+            path,
+            handle,
+        })
+    }
+
+    async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value> {
+        let answer = self.agent.ask(command, arguments).await;
+        answer.map_err(io::Error::other)
+    }
+
+    async fn open(&mut self, mode: &str) -> Result<()> {
+        let file = json!({ "path": format!("{}/archive", self.path), "mode": mode });
+        self.handle = Some(self.ask("guest-file-open", file).await?);
+        Ok(())
+    }
+
+    async fn write(&self, piece: &[u8]) -> Result<()> {
+        let data = json!({ "handle": self.handle, "buf-b64": BASE64.encode(piece) });
+        let written = self.ask("guest-file-write", data).await?;
+        match written["count"] == piece.len() {
+            true => Ok(()),
+            false => Err(io::Error::other("the guest has no room for the files")),
+        }
+    }
+
+    async fn read(&self) -> Result<Vec<u8>> {
+        let data = json!({ "handle": self.handle, "count": PIECE_BYTES });
+        let read = self.ask("guest-file-read", data).await?;
+        let piece = read["buf-b64"].as_str().unwrap_or_default();
+        BASE64.decode(piece).map_err(io::Error::other)
+    }
+
+    /// Writes to the disk what the guest agent still has.
+    async fn close(&mut self) -> Result<()> {
+        let handle = json!({ "handle": self.handle.take() });
+        self.ask("guest-file-close", handle).await.map(|_| ())
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let (agent, handle) = (Arc::clone(&self.agent), self.handle.take());
+        let remove = json!({ "path": "rm", "arg": ["-rf", self.path] });
+        tokio::spawn(async move {
+            if let Some(handle) = handle {
+                let handle = json!({ "handle": handle });
+                let _ = agent.ask("guest-file-close", handle).await;
+            }
+            // A guest that does not answer keeps it until its owner looks there.
+            let _ = agent.ask("guest-exec", remove).await;
+        });
+    }
+}

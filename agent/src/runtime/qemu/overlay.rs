@@ -1,0 +1,286 @@
+//! The guest's own disk: a qcow2 file of our making on top of the image's disk.
+//!
+//! Starting `qemu-img` takes 19 ms, writing the same header 0.1 ms. The file
+//! is one cluster of header, one of refcount table, one of refcounts, and an
+//! empty table of contents; a test has `qemu-img check` agree.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::Path;
+
+use crate::guest::DiskFormat;
+use crate::host::durable;
+
+const MAGIC: [u8; 4] = *b"QFI\xfb";
+const CLUSTER_BITS: u32 = 16;
+const CLUSTER: u64 = 1 << CLUSTER_BITS;
+/// What one entry of the first-level table covers: a cluster of 8-byte entries.
+const COVERED_PER_ENTRY: u64 = CLUSTER * (CLUSTER / 8);
+const HEADER_BYTES: u32 = 104;
+const BACKING_FORMAT: u32 = 0xe279_2aca;
+/// Above this the refcounts of a fresh file do not fit one cluster.
+pub const DISK_MIB_MAX: u64 = 64 << 20;
+/// `incompatible` bit that a plain reader must know: compression type.
+const COMPRESSION_TYPE: u64 = 1 << 3;
+
+/// Why a disk cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The image's file says it is something else, or refers to other files.
+    #[error("the image's disk is no self-contained qcow2 file")]
+    BadBase,
+    /// The guest would see a cut file system.
+    #[error("a disk of {disk_mib} MiB is smaller than the image's {base_mib} MiB")]
+    SmallerThanBase {
+        /// What was asked for.
+        disk_mib: u64,
+        /// What the image needs.
+        base_mib: u64,
+    },
+    /// No host has such a disk.
+    #[error("a disk of {0} MiB is too large")]
+    TooLarge(u64),
+    /// Reading or writing failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+/// Size of an image's disk as a guest sees it. Refuses qcow2 files that name
+/// other files: they could show a guest the host's own.
+pub fn base_bytes(base: &mut File, format: DiskFormat) -> Result<u64, Error> {
+    if format != DiskFormat::Qcow2 {
+        return Ok(base.metadata()?.len());
+    }
+    let mut header = [0; 80];
+    base.seek(SeekFrom::Start(0))?;
+    base.read_exact(&mut header).map_err(|_| Error::BadBase)?;
+    let word = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| header[at + i]));
+    let long = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| header[at + i]));
+    let version = word(4);
+    let incompatible = if version == 3 { long(72) } else { 0 };
+    let self_contained = header[..4] == MAGIC
+        && matches!(version, 2 | 3)
+        && long(8) == 0
+        && word(32) == 0
+        && incompatible & !COMPRESSION_TYPE == 0;
+    if self_contained {
+        Ok(long(24))
+    } else {
+        Err(Error::BadBase)
+    }
+}
+
+/// Size of a guest's own disk as the guest sees it.
+pub fn size_bytes(overlay: &Path) -> io::Result<u64> {
+    let mut header = [0; 32];
+    File::open(overlay)?.read_exact(&mut header)?;
+    Ok(u64::from_be_bytes(std::array::from_fn(|i| header[24 + i])))
+}
+
+/// Makes the disk unless it is there: a crash leaves a whole one or none.
+pub fn ensure(overlay: &Path, disk_mib: u64, base: &Path, format: DiskFormat) -> Result<(), Error> {
+    if overlay.exists() {
+        return Ok(());
+    }
+    if disk_mib > DISK_MIB_MAX {
+        return Err(Error::TooLarge(disk_mib));
+    }
+    let base_bytes = base_bytes(&mut File::open(base)?, format)?;
+    if base_bytes > disk_mib << 20 {
+        return Err(Error::SmallerThanBase {
+            disk_mib,
+            base_mib: base_bytes.div_ceil(1 << 20),
+        });
+    }
+    // A disc lies beside the disk, not below it.
+    let below = (format != DiskFormat::Cd).then_some((base, format));
+    durable::write_with(overlay, 0o600, |file| write(file, disk_mib << 20, below))?;
+    Ok(())
+}
+
+/// Makes an empty file an empty disk that refers to no other file.
+pub fn write_empty(file: &mut File, disk_mib: u64) -> Result<(), Error> {
+    match disk_mib > DISK_MIB_MAX {
+        true => Err(Error::TooLarge(disk_mib)),
+        false => Ok(write(file, disk_mib << 20, None)?),
+    }
+}
+
+/// Whether a disk of this size is as [`ensure`] made it. What is written to it takes
+/// more of the file, and is never given back.
+pub fn is_untouched(overlay: &Path, disk_mib: u64) -> io::Result<bool> {
+    let (_, clusters) = clusters(disk_mib << 20);
+    Ok(std::fs::metadata(overlay)?.len() == clusters * CLUSTER)
+}
+
+/// Entries of the table of contents, and the clusters of an empty disk's file.
+fn clusters(bytes: u64) -> (u64, u64) {
+    let entries = bytes.div_ceil(COVERED_PER_ENTRY);
+    (entries, 3 + (entries * 8).div_ceil(CLUSTER).max(1))
+}
+
+/// The path of the base is for people with qemu-img; QEMU itself is always
+/// given the base as a descriptor.
+fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::Result<()> {
+    use std::os::unix::ffi::OsStrExt;
+    let (base, format): (&[u8], &[u8]) = match base {
+        None => (&[], &[]),
+        Some((base, DiskFormat::Qcow2)) => (base.as_os_str().as_bytes(), b"qcow2"),
+        Some((base, _)) => (base.as_os_str().as_bytes(), b"raw"),
+    };
+    let (entries, used_clusters) = clusters(bytes);
+    let extension_bytes = match base {
+        [] => 8,
+        _ => 8 + format.len().next_multiple_of(8) + 8,
+    };
+    let name_at = u64::from(HEADER_BYTES) + extension_bytes as u64;
+    let name_bytes = u32::try_from(base.len())
+        .ok()
+        .filter(|length| *length < 1024)
+        .ok_or_else(|| io::Error::other("the path of the image's disk is too long"))?;
+
+    let mut header = Vec::with_capacity(512);
+    header.extend(MAGIC);
+    header.extend(3_u32.to_be_bytes());
+    header.extend(if base.is_empty() { 0 } else { name_at }.to_be_bytes());
+    header.extend(name_bytes.to_be_bytes());
+    header.extend(CLUSTER_BITS.to_be_bytes());
+    header.extend(bytes.to_be_bytes());
+    header.extend(0_u32.to_be_bytes()); // not encrypted
+    header.extend((entries as u32).to_be_bytes());
+    header.extend((3 * CLUSTER).to_be_bytes()); // table of contents
+    header.extend(CLUSTER.to_be_bytes()); // refcount table
+    header.extend(1_u32.to_be_bytes()); // of one cluster
+    header.extend(0_u32.to_be_bytes()); // no snapshots
+    header.extend([0; 8]);
+    header.extend([0; 24]); // no features
+    header.extend(4_u32.to_be_bytes()); // refcounts of 16 bits
+    header.extend(HEADER_BYTES.to_be_bytes());
+    if !base.is_empty() {
+        header.extend(BACKING_FORMAT.to_be_bytes());
+        header.extend((format.len() as u32).to_be_bytes());
+        header.extend(format);
+    }
+    header.resize(name_at as usize, 0); // padding, and the end of extensions
+    header.extend(base);
+
+    file.write_all(&header)?;
+    file.seek(SeekFrom::Start(CLUSTER))?;
+    file.write_all(&(2 * CLUSTER).to_be_bytes())?;
+    file.seek(SeekFrom::Start(2 * CLUSTER))?;
+    for _ in 0..used_clusters {
+        file.write_all(&1_u16.to_be_bytes())?;
+    }
+    file.set_len(used_clusters * CLUSTER)
+}
+
+#[cfg(test)]
+mod test {
+    use std::process::Command;
+
+    use super::*;
+
+    fn raw_base(directory: &Path) -> std::path::PathBuf {
+        let base = directory.join("base.raw");
+        std::fs::write(&base, vec![7; 3 << 20]).expect("base");
+        base
+    }
+
+    #[test]
+    fn qemu_finds_nothing_wrong_with_our_files() {
+        let directory = tempfile::tempdir().expect("directory");
+        let base = raw_base(directory.path());
+        for disk_mib in [3, 64, 20 * 1024, 5 << 20] {
+            let overlay = directory.path().join(format!("{disk_mib}.qcow2"));
+            ensure(&overlay, disk_mib, &base, DiskFormat::Raw).expect("made");
+            let check = Command::new("qemu-img")
+                .args(["check", "-f", "qcow2"])
+                .arg(&overlay)
+                .output()
+                .expect("qemu-img runs");
+            let text = String::from_utf8_lossy(&check.stdout).into_owned();
+            assert!(check.status.success(), "{text}");
+            assert!(text.contains("No errors"), "{text}");
+            let info = Command::new("qemu-img")
+                .args(["info", "-f", "qcow2", "--output=json"])
+                .arg(&overlay)
+                .output()
+                .expect("qemu-img runs");
+            let info: serde_json::Value = serde_json::from_slice(&info.stdout).expect("json");
+            assert_eq!(info["virtual-size"], disk_mib << 20);
+            assert_eq!(info["backing-filename"], base.to_str().expect("utf-8"));
+            assert_eq!(info["backing-filename-format"], "raw");
+        }
+    }
+
+    #[test]
+    fn an_empty_disk_is_an_image_of_its_own() {
+        let directory = tempfile::tempdir().expect("directory");
+        let path = directory.path().join("empty.qcow2");
+        let mut file = File::create_new(&path).expect("file");
+        write_empty(&mut file, 20 * 1024).expect("made");
+        let check = Command::new("qemu-img")
+            .args(["check", "-f", "qcow2"])
+            .arg(&path)
+            .output()
+            .expect("qemu-img runs");
+        let text = String::from_utf8_lossy(&check.stdout).into_owned();
+        assert!(text.contains("No errors"), "{text}");
+        let head = std::fs::read(&path).expect("read");
+        assert_eq!(
+            crate::image::header::inspect(DiskFormat::Qcow2, &head),
+            Ok(())
+        );
+        let mut file = File::open(&path).expect("file");
+        let bytes = base_bytes(&mut file, DiskFormat::Qcow2).expect("a base");
+        assert_eq!(bytes, 20 << 30);
+    }
+
+    #[test]
+    fn a_guest_sees_the_base_and_then_zeros() {
+        let directory = tempfile::tempdir().expect("directory");
+        let base = raw_base(directory.path());
+        let overlay = directory.path().join("o.qcow2");
+        ensure(&overlay, 5, &base, DiskFormat::Raw).expect("made");
+        let flat = directory.path().join("flat.raw");
+        let convert = Command::new("qemu-img")
+            .args(["convert", "-f", "qcow2", "-O", "raw"])
+            .arg(&overlay)
+            .arg(&flat)
+            .status()
+            .expect("qemu-img runs");
+        assert!(convert.success());
+        let bytes = std::fs::read(&flat).expect("flat");
+        assert!(bytes[..3 << 20].iter().all(|byte| *byte == 7));
+        assert!(bytes[3 << 20..].iter().all(|byte| *byte == 0));
+        assert_eq!(bytes.len(), 5 << 20);
+    }
+
+    #[test]
+    fn an_existing_disk_is_kept() {
+        let directory = tempfile::tempdir().expect("directory");
+        let overlay = directory.path().join("o.qcow2");
+        std::fs::write(&overlay, b"a guest's data").expect("written");
+        let base = raw_base(directory.path());
+        ensure(&overlay, 5, &base, DiskFormat::Raw).expect("kept");
+        assert_eq!(std::fs::read(&overlay).expect("read"), b"a guest's data");
+    }
+
+    #[test]
+    fn disks_that_cannot_be_right_are_refused() {
+        let directory = tempfile::tempdir().expect("directory");
+        let base = raw_base(directory.path());
+        let overlay = directory.path().join("o.qcow2");
+        let made = |mib, base: &Path, format| ensure(&overlay, mib, base, format);
+        let small = made(2, &base, DiskFormat::Raw);
+        assert!(matches!(small, Err(Error::SmallerThanBase { .. })));
+        let not_qcow2 = made(8, &base, DiskFormat::Qcow2);
+        assert!(matches!(not_qcow2, Err(Error::BadBase)));
+        // A base that names another file is how a guest would read /etc/shadow.
+        let chained = directory.path().join("chained.qcow2");
+        ensure(&chained, 8, &base, DiskFormat::Raw).expect("made");
+        let refused = made(8, &chained, DiskFormat::Qcow2);
+        assert!(matches!(refused, Err(Error::BadBase)));
+        assert!(!overlay.exists());
+    }
+}

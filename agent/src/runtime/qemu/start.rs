@@ -1,0 +1,200 @@
+//! Starts a VM: from its image's boot snapshot if the host has one, or else with a full boot.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use super::Qemu;
+use super::boot_snapshot::{BootSnapshot, StartMode};
+use super::command_line::{self, Descriptors};
+use crate::error::{DriverError, fault};
+use crate::guest::GuestSpec;
+use crate::host::accelerator::Accelerator;
+use crate::host::cgroup::Cgroups;
+use crate::host::tap;
+use crate::runtime::Runtime;
+use crate::sandbox::console::buffer::Buffer;
+use crate::sandbox::inherited::Inherited;
+use crate::sandbox::jail::View;
+use crate::sandbox::process::{Lock, Spawned};
+use crate::sandbox::record::{Directory, Record};
+use crate::sandbox::spawn::{self, Launch};
+use crate::sandbox::watch::{Context, Live};
+use crate::sandbox::{Settings, socket};
+
+impl Qemu {
+    pub(super) async fn resume_or_boot(
+        &self,
+        record: &Record,
+        context: Context,
+        lock: Lock,
+    ) -> Result<Live, DriverError> {
+        let (host, instance) = (&self.host, record.spec.instance);
+        let directory = host.directory(instance);
+        if let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await {
+            // Taking its identity costs the guest a second of CPU time, which must not take a
+            // minute on a busy host. After a crash here, the next agent resets the weight.
+            let hurry = |is_urgent| host.cgroups.hurry(&instance.hex(), is_urgent);
+            hurry(true).map_err(fault("set CPU weight"))?;
+            let resumed = self
+                .resume(record, &snapshot, &context, Arc::clone(&lock))
+                .await;
+            hurry(false).map_err(fault("set CPU weight"))?;
+            match resumed {
+                Ok(spawned) => return Ok(spawned.watch(context)),
+                Err(error) => tracing::warn!(%instance, %error, "it boots instead"),
+            }
+            self.snapshots.refuse(&key, &snapshot, record, &directory)?;
+        }
+        let spawned = self.spawn(record, StartMode::Boot, &context, lock).await?;
+        self.builder
+            .order(&self.snapshots, record, self.limits(&record.spec));
+        Ok(spawned.watch(context))
+    }
+
+    async fn resume(
+        &self,
+        record: &Record,
+        snapshot: &BootSnapshot,
+        context: &Context,
+        lock: Lock,
+    ) -> Result<Spawned, DriverError> {
+        let spec = &record.spec;
+        snapshot
+            .lay_disk(&self.host.directory(spec.instance), spec.epoch)
+            .await?;
+        let mut spawned = self
+            .spawn(record, StartMode::Resume(snapshot), context, lock)
+            .await?;
+        // The kernel may not show its arguments yet, from which this is read otherwise.
+        spawned.process.run.resumed = true;
+        let (control, pid) = (&spawned.connection.0, spawned.process.run.pid);
+        if let Err(error) = snapshot.enter(control, &spawned.buffer, pid, spec).await {
+            spawned.process.kill().await?;
+            return Err(error);
+        }
+        Ok(spawned)
+    }
+
+    async fn spawn(
+        &self,
+        record: &Record,
+        mode: StartMode<'_>,
+        context: &Context,
+        lock: Lock,
+    ) -> Result<Spawned, DriverError> {
+        let (host, spec) = (&self.host, &record.spec);
+        let tap = host.networks.open_tap(spec.instance, &spec.port).await;
+        let tap = tap.map_err(fault("open tap"))?;
+        let directory = host.directory(spec.instance);
+        let place = (&directory, spec.instance.hex());
+        let launch = machine(&host.config, &host.cgroups, record, place, tap, mode)?;
+        Spawned::start(launch, spawn::exec, context, &host.boot_id, lock).await
+    }
+}
+
+/// Opens all that the machine process gets. `place` is its directory and its cgroup.
+pub(super) fn machine(
+    config: &Settings,
+    cgroups: &Cgroups,
+    record: &Record,
+    place: (&Directory, String),
+    tap: OwnedFd,
+    mode: StartMode<'_>,
+) -> Result<(Launch, Buffer), DriverError> {
+    let spec = &record.spec;
+    let (directory, cgroup) = place;
+    let accelerator = config.accelerator();
+    check_isolation(spec, accelerator)?;
+    let mut inherited = Inherited::default();
+    let tap = inherited.add(tap);
+    let vhost = vhost(accelerator).map(|device| inherited.add(device));
+    let (base, overlay) = inherited.disks(record, &directory.overlay(spec.epoch))?;
+    let boot = inherited.boot(record)?;
+    let cidata = match boot {
+        Some(_) if !spec.image.seed_volume => None,
+        _ if spec.metadata_only || spec.without_token => None,
+        _ => Some(inherited.volume(spec).map_err(fault("make seed volume"))?),
+    };
+    let uefi = match spec.image.uefi && boot.is_none() {
+        true => Some(inherited.uefi(&directory.uefi_variables())?),
+        false => None,
+    };
+    let seed = inherited.seed(spec, mode).map_err(fault("make seed"))?;
+    let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
+    let serial_log = inherited.add(serial_log);
+    let mut listen = |name| {
+        let socket = socket::listen(directory.path(), name);
+        let socket = socket.map_err(fault("listen for the machine"))?;
+        Ok::<_, DriverError>(inherited.add(socket))
+    };
+    let descriptors = Descriptors {
+        tap,
+        vhost,
+        base,
+        overlay,
+        boot,
+        cidata,
+        uefi,
+        serial: listen(socket::SERIAL)?,
+        serial_log,
+        qmp: listen(socket::QMP)?,
+        guest_agent: listen(socket::GUEST_AGENT)?,
+        seed,
+    };
+    let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
+        .map_err(|error| DriverError::host("make command line", error))?;
+    if let Some(memory) = mode.memory().map_err(fault("open memory"))? {
+        let memory = inherited.add(memory);
+        arguments.extend(mode.arguments(memory, spec.memory_mib));
+    }
+    let (group, view) = access(accelerator).map_err(fault("open /dev/kvm"))?;
+    let launch = Launch {
+        program: config.qemu.clone(),
+        arguments,
+        inherited: inherited.0,
+        cgroups: cgroups.open_procs(&cgroup).map_err(fault("open cgroup"))?,
+        uid: record.uid,
+        group,
+        view,
+        fencer: config.fencer(spec)?,
+    };
+    Ok((launch, buffer))
+}
+
+/// The extra group that QEMU needs, and what it may see of the host.
+fn access(accelerator: Accelerator) -> io::Result<(Option<u32>, View)> {
+    Ok(match accelerator {
+        Accelerator::Kvm => (kvm_group()?, View::ProgramAndKvm),
+        Accelerator::Tcg => (None, View::Program),
+    })
+}
+
+/// Placement has checked this too, but a host can come back from a reboot without KVM.
+pub fn check_isolation(spec: &GuestSpec, accelerator: Accelerator) -> Result<(), DriverError> {
+    if spec.requires_kvm && accelerator != Accelerator::Kvm {
+        let cause = "this VM requires hardware isolation, and KVM does not work on its host";
+        return Err(DriverError::host("start", cause));
+    }
+    Ok(())
+}
+
+/// The device with which the kernel moves a KVM guest's packets. Without it QEMU does that,
+/// more slowly, and the host's checks report why.
+pub(super) fn vhost(accelerator: Accelerator) -> Option<OwnedFd> {
+    (accelerator == Accelerator::Kvm).then(|| tap::open_vhost().ok())?
+}
+
+/// The one group that a guest on KVM must be in: this QEMU opens /dev/kvm by
+/// itself, as the guest's user. `None` when everybody may.
+fn kvm_group() -> io::Result<Option<u32>> {
+    use std::os::unix::fs::MetadataExt;
+    let device = std::fs::metadata("/dev/kvm")?;
+    match device.mode() {
+        mode if mode & 0o006 == 0o006 => Ok(None),
+        mode if mode & 0o060 == 0o060 => Ok(Some(device.gid())),
+        _ => Err(io::Error::other(
+            "its group may not use it: guests run as users of their own",
+        )),
+    }
+}

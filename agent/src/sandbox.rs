@@ -1,0 +1,103 @@
+//! The process that runs an instance, whichever runtime it belongs to: how it is spawned and
+//! confined, its control socket and console, and the fencer that enforces its lease.
+
+pub mod child;
+pub mod console;
+pub mod fencer;
+pub mod inherited;
+pub mod jail;
+pub mod pause;
+pub mod process;
+pub mod qmp;
+pub mod record;
+pub mod socket;
+pub mod spawn;
+pub mod stderr;
+pub mod watch;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nube_types::net::Ipv4Prefix;
+use nube_types::{InstanceId, NodeId};
+
+use self::fencer::Fencer;
+use self::record::Directory;
+use crate::error::{DriverError, fault};
+use crate::guest::GuestSpec;
+use crate::host::accelerator::Accelerator;
+use crate::host::cgroup::Cgroups;
+use crate::network::guests::Guests;
+use crate::network::port::Networks;
+
+/// The host's resources, shared by the driver and the runtimes.
+#[derive(Debug)]
+pub struct Host {
+    pub config: Settings,
+    pub boot_id: String,
+    pub cgroups: Cgroups,
+    pub networks: Arc<Networks>,
+    pub guests: Guests,
+}
+
+impl Host {
+    #[must_use]
+    pub fn directory(&self, instance: InstanceId) -> Directory {
+        Directory::of(&self.config.instances_dir, instance)
+    }
+}
+
+/// What the driver needs to know about its host.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The names of namespaces, packet rules and cgroups contain it.
+    pub node: NodeId,
+    /// The directory for the guests' files. It is created if necessary, for root only.
+    pub instances_dir: PathBuf,
+    /// Path of the program, for example `/usr/bin/qemu-system-x86_64`.
+    pub qemu: PathBuf,
+    /// Changes from emulation to KVM when a repeated probe succeeds.
+    pub accelerator: tokio::sync::watch::Receiver<Accelerator>,
+    /// First of `uid::UIDS_PER_HOST` uids that belong to this agent alone.
+    pub uid_base: u32,
+    /// The network namespace that stands for the host where several hosts are emulated
+    /// on one machine. `None` if the agent itself is in the right namespace.
+    pub host_namespace: Option<String>,
+    /// Networks that guests must not reach, such as those of controllers and hosts. The
+    /// networks that the host itself is in are always closed.
+    pub closed: Vec<Ipv4Prefix>,
+    /// How leased guests are ended in time. Without this, no leased guest can start.
+    pub fence: Option<Fence>,
+}
+
+impl Settings {
+    #[must_use]
+    pub fn accelerator(&self) -> Accelerator {
+        *self.accelerator.borrow()
+    }
+
+    /// The fencer for a leased instance; others need none.
+    pub fn fencer(&self, spec: &GuestSpec) -> Result<Option<Fencer>, DriverError> {
+        if !spec.leased {
+            return Ok(None);
+        }
+        let unable = || DriverError::host("start fencer", "this agent has no fencer configured");
+        let fence = self.fence.as_ref().ok_or_else(unable)?;
+        let deadline = File::open(&fence.deadline).map_err(fault("open deadline"))?;
+        Ok(Some(Fencer {
+            arguments: fence.arguments.clone(),
+            deadline: deadline.into(),
+        }))
+    }
+}
+
+/// How the fencer is started, which ends a leased guest when the lease has ended.
+#[derive(Debug, Clone)]
+pub struct Fence {
+    /// File with the end of the lease (see `fencer::Deadline`).
+    pub deadline: PathBuf,
+    /// Arguments that make this program a fencer. The pid of the guest follows them.
+    pub arguments: Vec<OsString>,
+}

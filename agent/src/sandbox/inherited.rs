@@ -1,0 +1,46 @@
+//! File descriptors that a child process inherits.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+
+use rustix::fs::MemfdFlags;
+
+/// The descriptors keep their numbers in the child; only the fork clears close-on-exec.
+#[derive(Default)]
+pub struct Inherited(pub Vec<OwnedFd>);
+
+impl Inherited {
+    pub fn add(&mut self, file: impl Into<OwnedFd>) -> RawFd {
+        let file = file.into();
+        let number = file.as_raw_fd();
+        self.0.push(file);
+        number
+    }
+}
+
+/// Bytes as a file without a name. It is opened a second time for reading
+/// only: QEMU picks descriptors by access mode, and cannot change this one.
+pub fn in_memory(bytes: &[u8]) -> io::Result<OwnedFd> {
+    let memory = rustix::fs::memfd_create("nube-seed", MemfdFlags::CLOEXEC)?;
+    let mut file = File::from(memory);
+    file.write_all(bytes)?;
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    OpenOptions::new().read(true).open(path).map(OwnedFd::from)
+}
+
+#[cfg(test)]
+mod test {
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn files_in_memory_can_only_be_read() {
+        let mut file = File::from(in_memory(b"seed").expect("memory"));
+        assert!(file.write_all(b"x").is_err());
+        let mut text = String::new();
+        file.read_to_string(&mut text).expect("read");
+        assert_eq!(text, "seed");
+    }
+}

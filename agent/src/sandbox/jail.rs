@@ -1,0 +1,248 @@
+//! What the QEMU process of a machine sees of its host: the files that QEMU itself is made of, and
+//! nothing else. Whoever breaks out of a guest and takes over its QEMU finds no process but
+//! that one, no network, and no file of the host or of other guests. Everything that QEMU
+//! works with are open files and sockets that it was given (`command_line`).
+//!
+//! ```text
+//!  /usr/bin/qemu-system-x86_64    the program
+//!  /lib64  /lib  /usr/lib         libraries and QEMU's modules: of `lib` only the part for
+//!                                 this architecture, where a host has one
+//!  /usr/share/qemu  …/seabios     firmware of the machines
+//!  /proc                          this one process
+//!  /dev/null  /dev/urandom        the first tells QEMU which file locks the kernel has
+//!  /dev/kvm                       only if the guest runs on KVM
+//! ```
+//!
+//! These files come from the distribution's packages, can only be read, and tell nobody
+//! more than which versions are installed. They stay after the start, because the C
+//! library loads some of its parts late, for example when a thread ends.
+
+use std::collections::BTreeSet;
+use std::ffi::{CStr, CString, c_ulong};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::ptr::null;
+
+use super::spawn::check;
+
+/// Subdirectory of `lib` with the libraries of this architecture, on Debian and its
+/// relatives. What is beside it belongs to other programs.
+const ARCHITECTURE: &str = "x86_64-linux-gnu";
+/// Firmware, relative to where QEMU is installed.
+const FIRMWARE: [&str; 2] = ["share/qemu", "share/seabios"];
+/// Devices that keep no data. Without the first one QEMU would lock disks in the old way, by
+/// process, and lose a lock as soon as it closes any descriptor of the same file.
+const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
+/// The new root is mounted over this directory, which every host has. It is covered for
+/// this process alone.
+const PLACE: &CStr = c"/sys";
+/// For file systems from which nothing is started.
+const INERT: c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+
+/// What a process may see of its host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum View {
+    /// Everything. Only for the keeper of a container, which makes namespaces of its own.
+    Host,
+    /// Its own program.
+    Program,
+    /// Its own program, and the device `/dev/kvm`.
+    ProgramAndKvm,
+}
+
+/// The namespaces and the root of one process, described before the process exists:
+/// between fork and exec nothing may be allocated.
+#[derive(Debug)]
+pub struct Jail {
+    /// The program's path without links, because QEMU looks for its firmware relative to
+    /// its own place.
+    pub program: PathBuf,
+    /// To be created in the new root, parents first. Relative paths.
+    directories: Vec<CString>,
+    /// To be created in the new root, so that files of the host can be mounted there.
+    files: Vec<CString>,
+    /// Paths on the host, and where they are mounted in the new root.
+    shown: Vec<(CString, CString)>,
+}
+
+impl Jail {
+    /// Finds the files that the program needs on this host.
+    pub fn of(program: &Path, view: View) -> io::Result<Self> {
+        let program = program.canonicalize()?;
+        let installed = program.parent().and_then(Path::parent);
+        let installed = installed.unwrap_or(Path::new("/usr"));
+        let mut shown = BTreeSet::from([program.clone()]);
+        for top in [Path::new("/"), Path::new("/usr"), installed] {
+            let all = top.join("lib");
+            let own = all.join(ARCHITECTURE);
+            shown.extend([top.join("lib64"), if own.exists() { own } else { all }]);
+        }
+        shown.extend(FIRMWARE.map(|part| installed.join(part)));
+        shown.extend(DEVICES.map(PathBuf::from));
+        if view == View::ProgramAndKvm {
+            shown.insert(PathBuf::from("/dev/kvm"));
+        }
+        shown.retain(|path| path.exists());
+
+        let mut directories = BTreeSet::from([PathBuf::from("/proc")]);
+        let mut files = Vec::new();
+        for path in &shown {
+            // The first one is the path itself, the last one the root.
+            directories.extend(path.ancestors().skip(1).map(Path::to_owned));
+            match path.is_dir() {
+                true => drop(directories.insert(path.clone())),
+                false => files.push(inside(path)?),
+            }
+        }
+        directories.remove(Path::new("/"));
+        let both = |path: &PathBuf| Ok((CString::new(path.as_os_str().as_bytes())?, inside(path)?));
+        Ok(Self {
+            program,
+            directories: directories
+                .iter()
+                .map(|path| inside(path))
+                .collect::<io::Result<_>>()?,
+            files,
+            shown: shown.iter().map(both).collect::<io::Result<_>>()?,
+        })
+    }
+
+    /// Moves this process into the jail. It must have come from [`fork`] or be the first
+    /// process of its pid namespace for another reason, and it must be root. Makes only
+    /// system calls.
+    pub fn enter(&self) -> io::Result<()> {
+        let spaces = libc::CLONE_NEWNS
+            | libc::CLONE_NEWNET
+            | libc::CLONE_NEWIPC
+            | libc::CLONE_NEWUTS
+            | libc::CLONE_NEWCGROUP;
+        // SAFETY: plain system calls on texts that end with a zero and outlive them.
+        unsafe {
+            check(libc::unshare(spaces))?;
+            check(libc::sethostname(c"machine".as_ptr(), 7))?;
+            // What is mounted from here on stays in here.
+            mount(None, c"/", None, libc::MS_REC | libc::MS_PRIVATE, None)?;
+            let size = c"size=64k,mode=0755";
+            mount(Some(c"none"), PLACE, Some(c"tmpfs"), INERT, Some(size))?;
+            check(libc::chdir(PLACE.as_ptr()))?;
+            self.furnish()?;
+            // The host's root is unmounted as a whole. Otherwise it would still be below
+            // this one, and what the host unmounts would not become free.
+            let here = c".".as_ptr();
+            check(narrow(libc::syscall(libc::SYS_pivot_root, here, here)))?;
+            check(libc::umount2(here, libc::MNT_DETACH))?;
+            check(libc::chdir(c"/".as_ptr()))
+        }
+    }
+
+    /// Fills the new root, which is the current directory.
+    fn furnish(&self) -> io::Result<()> {
+        // SAFETY: as above.
+        unsafe {
+            // QEMU runs as a user of its own, who passes through these directories.
+            let mask = libc::umask(0o022);
+            for path in &self.directories {
+                check(libc::mkdir(path.as_ptr(), 0o755))?;
+            }
+            for path in &self.files {
+                check(libc::mknod(path.as_ptr(), libc::S_IFREG | 0o600, 0))?;
+            }
+            libc::umask(mask);
+        }
+        for (from, at) in &self.shown {
+            mount(Some(from), at, None, libc::MS_BIND, None)?;
+            // No `NODEV`: two of the files are devices. The process has no right to make others.
+            make_read_only(at, libc::MS_NOSUID)?;
+        }
+        // QEMU opens some of its inherited files by their names in there. Without
+        // `subset=pid` it would also show settings and figures of the host.
+        let (flags, own) = (INERT | libc::MS_RDONLY, c"subset=pid");
+        mount(Some(c"proc"), c"proc", Some(c"proc"), flags, Some(own))?;
+        make_read_only(c".", INERT)
+    }
+}
+
+/// Forks like `fork`, but the child is the first process of a new pid namespace. The
+/// caller stays in its own, also with what it starts later. Returns the child's pid as the
+/// caller sees it.
+///
+/// # Safety
+/// As after `fork` in a process with threads, the child may make only system calls until it
+/// becomes another program.
+pub unsafe fn fork() -> libc::pid_t {
+    let flags = libc::CLONE_NEWPID | libc::SIGCHLD;
+    // SAFETY: without a stack of its own, the child continues on a copy of this one.
+    narrow(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
+}
+
+/// A path of the host, relative to the new root.
+fn inside(path: &Path) -> io::Result<CString> {
+    let path = path.strip_prefix("/").map_err(io::Error::other)?;
+    Ok(CString::new(path.as_os_str().as_bytes())?)
+}
+
+/// Pids and answers of system calls fit, and -1 stays -1.
+fn narrow(answer: libc::c_long) -> libc::c_int {
+    libc::c_int::try_from(answer).unwrap_or(-1)
+}
+
+fn make_read_only(at: &CStr, flags: c_ulong) -> io::Result<()> {
+    let change = libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY;
+    mount(None, at, None, change | flags, None)
+}
+
+fn mount(
+    source: Option<&CStr>,
+    target: &CStr,
+    kind: Option<&CStr>,
+    flags: c_ulong,
+    options: Option<&CStr>,
+) -> io::Result<()> {
+    let text = |text: Option<&CStr>| text.map_or(null(), CStr::as_ptr);
+    let (source, kind, options) = (text(source), text(kind), text(options));
+    // SAFETY: each text ends with a zero and outlives the call.
+    check(unsafe { libc::mount(source, target.as_ptr(), kind, flags, options.cast()) })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn texts(paths: &[CString]) -> Vec<&str> {
+        let texts = paths.iter().map(|path| path.to_str().expect("UTF-8"));
+        texts.collect()
+    }
+
+    #[test]
+    fn a_program_sees_its_libraries_and_nothing_of_the_host() {
+        // Through a link on most hosts: the jail has the real path.
+        let jail = Jail::of(Path::new("/bin/sleep"), View::Program).expect("it is there");
+        assert_eq!(
+            jail.program,
+            Path::new("/bin/sleep").canonicalize().expect("there")
+        );
+        let directories = texts(&jail.directories);
+        assert!(directories.contains(&"proc"), "{directories:?}");
+        let buffer = ["bin", "dev", "lib", "lib64", "proc", "usr"];
+        for path in directories.iter().chain(&texts(&jail.files)) {
+            let first = path.split('/').next().expect("a part");
+            assert!(buffer.contains(&first), "{path}");
+            assert_ne!(*path, "usr/local");
+        }
+        // Each parent comes before what is in it.
+        for (at, path) in directories.iter().enumerate() {
+            let parent = path.rsplit_once('/').map(|(parent, _)| parent);
+            assert!(
+                parent.is_none_or(|parent| directories[..at].contains(&parent)),
+                "{path}"
+            );
+        }
+    }
+
+    #[test]
+    fn without_the_program_there_is_no_jail() {
+        let error = Jail::of(Path::new("/nonexistent/qemu"), View::Program).expect_err("missing");
+        assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    }
+}

@@ -1,0 +1,225 @@
+//! A guest's directory on the host and the record in it.
+//!
+//! The record is written and synced before anything of the guest exists. All
+//! that a guest consists of has a name that follows from it (uid, cgroup, tap,
+//! namespace, files), so a crash at any later point leaves nothing that cannot
+//! be found. The directory and everything in it belong to root: the machine
+//! process gets open descriptors and no way to reach a file by name.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use nube_types::{InstanceId, PlacementEpoch};
+use serde::{Deserialize, Serialize};
+
+use crate::guest::{GuestSpec, ImageFiles};
+use crate::host::durable;
+
+/// 2: each placement has a disk of its own.
+const VERSION: u32 = 2;
+/// What the names of guests' disks begin with.
+const DISK: &str = "root-";
+/// The only disk of a version 1 record. It gets its current name as a hard link, and the
+/// record keeps version 1 while both name the same file, so the release that wrote it still
+/// starts the guest after a rollback.
+const DISK_1: &str = "root.qcow2";
+
+/// Files of one guest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Directory {
+    path: PathBuf,
+}
+
+/// What was promised to exist.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    version: u32,
+    /// Of the machine process.
+    pub uid: u32,
+    /// The guest. Holds secrets: the file is for root only.
+    pub spec: GuestSpec,
+    /// The image's disk.
+    pub disk: PathBuf,
+    /// Kernel and initial RAM disk.
+    pub boot: Option<(PathBuf, PathBuf)>,
+}
+
+impl Record {
+    /// A record of this guest.
+    #[must_use]
+    pub fn new(uid: u32, spec: &GuestSpec, files: &ImageFiles) -> Self {
+        Self {
+            version: VERSION,
+            uid,
+            spec: spec.clone(),
+            disk: files.disk.clone(),
+            boot: files.boot.clone(),
+        }
+    }
+}
+
+impl Directory {
+    /// Of an instance below `instances`.
+    #[must_use]
+    pub fn of(instances: &Path, instance: InstanceId) -> Self {
+        Self {
+            path: instances.join(instance.hex()),
+        }
+    }
+
+    /// The directory itself.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The guest's own disk. Each placement has one of its own, so that a record never
+    /// goes with the disk of another.
+    #[must_use]
+    pub fn overlay(&self, epoch: PlacementEpoch) -> PathBuf {
+        self.path.join(format!("{DISK}{}.qcow2", epoch.0))
+    }
+
+    /// Removes the disks of all placements but this one.
+    pub fn remove_disks_before(&self, epoch: PlacementEpoch) -> io::Result<()> {
+        let kept = format!("{DISK}{}.", epoch.0);
+        for entry in std::fs::read_dir(&self.path)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            let is_replaced = name == DISK_1 && !self.has_version_1_disk(epoch)?;
+            if is_replaced || name.starts_with(DISK) && !name.starts_with(&kept) {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_version_1_disk(&self, epoch: PlacementEpoch) -> io::Result<bool> {
+        let inode = |path| match std::fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(|file| Some(file.ino())),
+        };
+        let old = inode(self.path.join(DISK_1))?;
+        Ok(old.is_some() && old == inode(self.overlay(epoch))?)
+    }
+
+    fn link_version_1_disk(&self, epoch: PlacementEpoch) -> io::Result<()> {
+        use io::ErrorKind::{AlreadyExists, NotFound};
+        match std::fs::hard_link(self.path.join(DISK_1), self.overlay(epoch)) {
+            // Linked before, or the guest never had a disk.
+            Err(error) if matches!(error.kind(), AlreadyExists | NotFound) => Ok(()),
+            linked => linked.and_then(|()| durable::sync_directory(&self.path)),
+        }
+    }
+
+    /// The same of a container: a file system, not a disk.
+    #[must_use]
+    pub fn container_disk(&self, epoch: PlacementEpoch) -> PathBuf {
+        self.path.join(format!("{DISK}{}.ext4", epoch.0))
+    }
+
+    /// What UEFI remembers for this guest.
+    #[must_use]
+    pub fn uefi_variables(&self) -> PathBuf {
+        self.path.join("uefi-variables.fd")
+    }
+
+    fn record(&self) -> PathBuf {
+        self.path.join("record.json")
+    }
+
+    fn removing(&self) -> PathBuf {
+        self.path.join("removing")
+    }
+
+    /// Writes the record, making the directory if need be.
+    pub fn write(&self, record: &Record) -> io::Result<()> {
+        if !self.path.exists() {
+            DirBuilder::new().mode(0o700).create(&self.path)?;
+            self.path.parent().map_or(Ok(()), durable::sync_directory)?;
+        }
+        let mut record = record.clone();
+        if self.has_version_1_disk(record.spec.epoch)? {
+            record.version = 1;
+        }
+        durable::replace(&self.record(), &serde_json::to_vec(&record)?, 0o600)
+    }
+
+    /// The record; `None` when there is none: then nothing else was made.
+    pub fn read(&self) -> io::Result<Option<Record>> {
+        let bytes = match std::fs::read(self.record()) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let mut record: Record = serde_json::from_slice(&bytes)?;
+        if record.version == 1 {
+            self.link_version_1_disk(record.spec.epoch)?;
+            record.version = VERSION;
+        }
+        if record.version == VERSION {
+            return Ok(Some(record));
+        }
+        Err(io::Error::other(format!(
+            "record of version {}, written by a newer agent: run that one here",
+            record.version
+        )))
+    }
+
+    /// Notes that the guest is on its way out: from here there is only forward,
+    /// also after a crash.
+    pub fn mark_removing(&self) -> io::Result<()> {
+        durable::replace(&self.removing(), b"", 0o600)
+    }
+
+    /// Whether a removal has begun.
+    #[must_use]
+    pub fn is_removing(&self) -> bool {
+        self.removing().exists()
+    }
+
+    /// Removes all files, the record and the mark last. Absent is fine.
+    pub fn remove(&self) -> io::Result<()> {
+        let entries = match std::fs::read_dir(&self.path) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let last = [self.record(), self.removing()];
+        for entry in entries {
+            let path = entry?.path();
+            if !last.contains(&path) {
+                std::fs::remove_file(&path)?;
+            }
+        }
+        durable::sync_directory(&self.path)?;
+        for path in last {
+            match std::fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        std::fs::remove_dir(&self.path)?;
+        self.path.parent().map_or(Ok(()), durable::sync_directory)
+    }
+}
+
+/// Instances that have a directory, and names that are no instance's.
+pub fn list(instances: &Path) -> io::Result<(Vec<InstanceId>, Vec<String>)> {
+    let mut found = Vec::new();
+    let mut foreign = Vec::new();
+    for entry in std::fs::read_dir(instances)? {
+        let name = entry?.file_name();
+        let text = name.to_string_lossy();
+        match format!("{}{text}", InstanceId::PREFIX).parse() {
+            Ok(instance) => found.push(instance),
+            Err(_) => foreign.push(text.into_owned()),
+        }
+    }
+    found.sort();
+    foreign.sort();
+    Ok((found, foreign))
+}

@@ -1,0 +1,383 @@
+//! Starts a machine process that is nobody's child and owns nothing but the
+//! descriptors it was given.
+//!
+//! ```text
+//!  agent ─fork─► middle ─fork─► guest: own session ─► cgroup ─► limits ─► jail ─► uid ─► exec
+//!                  └ tells the pid and ends at once
+//!
+//!  a leased guest has a parent that lives:
+//!  agent ─fork─► middle ─fork─► fencer ─fork─► guest: as above ─► dies with it ─► exec
+//!                  └ ends at once  └ tells the pid ─► exec of this program
+//! ```
+//!
+//! For the keeper of a container all of this begins in another process than the agent, and
+//! ends without an exec: see `nursery`.
+//!
+//! The guest joins its cgroup before it becomes QEMU: an agent that dies at any
+//! moment finds it again. Between fork and exec only calls that are safe after
+//! a fork of a threaded process are made: no allocation, no locks.
+//!
+//! A guest in a jail is the first process of a pid namespace. All pids here are those that
+//! the host knows, because whoever forks into a namespace gets the number of its own.
+
+mod guard;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+
+use self::guard::{Guard, Lifeline};
+use super::jail::{self, Jail, View};
+use crate::sandbox::fencer;
+use crate::sandbox::fencer::Fencer;
+
+/// QEMU opens few files itself: event and timer descriptors per device.
+const OPEN_FILES_MAX: libc::rlim_t = 1024;
+/// Longer than anything that is said before the program begins.
+const WORDS_BYTES_MAX: usize = 512;
+
+/// What to start.
+#[derive(Debug)]
+pub struct Launch {
+    /// QEMU. A keeper is this program itself, and has no arguments.
+    pub program: PathBuf,
+    /// Its arguments, naming descriptors by number.
+    pub arguments: Vec<OsString>,
+    /// Stay open in the process under the numbers they have here.
+    pub inherited: Vec<OwnedFd>,
+    /// See `Cgroups::open_procs`.
+    pub cgroups: Vec<OwnedFd>,
+    /// User and group.
+    pub uid: u32,
+    /// The only further group, where one is needed.
+    pub group: Option<u32>,
+    /// What it sees of the host.
+    pub view: View,
+    /// Set for a leased guest: what ends it with the lease.
+    pub fencer: Option<Fencer>,
+}
+
+/// A process that runs.
+#[derive(Debug)]
+pub struct Launched {
+    /// Of the machine process.
+    pub pid: u32,
+    /// Its complaints. The writing end never blocks: when nobody reads any
+    /// more, they are dropped.
+    pub stderr: OwnedFd,
+}
+
+/// Forks the process, given its orders and its standard error: [`exec`] or a fork server.
+pub type Spawner = fn(&Launch, Orders, OwnedFd) -> io::Result<()>;
+
+/// Starts it. When this returns an error, no process is left. Blocks shortly.
+pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
+    let (mut pid_reader, pid_writer) = io::pipe()?;
+    let (stderr_reader, stderr_writer) = io::pipe()?;
+    let stderr_writer = OwnedFd::from(stderr_writer);
+    rustix::fs::fcntl_setfl(&stderr_writer, rustix::fs::OFlags::NONBLOCK)?;
+
+    let mut orders = Orders::of(&launch)?;
+    orders.pid_number = pid_writer.as_raw_fd();
+    orders.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
+    spawner(&launch, orders, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
+    // Our copies of the listening sockets must go: a client of a machine that
+    // died early is to see the end of the connection.
+    drop(pid_writer);
+    drop(launch.inherited);
+    let mut pid = [0; 4];
+    pid_reader.read_exact(&mut pid)?;
+    if let Some(fencer) = launch.fencer {
+        came_in_time(fencer, &stderr_reader)?;
+    }
+    Ok(Launched {
+        pid: u32::from_ne_bytes(pid),
+        stderr: OwnedFd::from(stderr_reader),
+    })
+}
+
+pub fn exec(launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> {
+    let mut command = Command::new(orders.program(launch));
+    command
+        .args(&launch.arguments)
+        .env_clear()
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::from(stderr));
+    // SAFETY: `become_guest` makes only system calls on values that were
+    // collected before the fork; it neither allocates nor takes locks.
+    unsafe { command.pre_exec(move || orders.become_guest()) };
+    // An error of the last exec comes back through here, also past two forks.
+    command.spawn()?.wait().map(drop)
+}
+
+/// The same process as a child that ends with the thread that starts it, for machines that no
+/// guest lives in; and the descriptors that must stay open until then. That thread must have
+/// a new pid namespace for its children.
+pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
+    let orders = Orders::of(&launch)?;
+    let mut command = Command::new(orders.program(&launch));
+    command
+        .args(&launch.arguments)
+        .env_clear()
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let settle_in = move || {
+        orders.settle_in()?;
+        // SAFETY: a system call with plain numbers. A change of users would take it back.
+        check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) })
+    };
+    // SAFETY: makes only system calls on values that were collected before the fork.
+    unsafe { command.pre_exec(settle_in) };
+    let mut open = launch.inherited;
+    open.extend(launch.cgroups);
+    Ok((command, open))
+}
+
+/// The fencer may have ended the guest before the guest could say that its lease was over.
+/// Both write to `stderr`, so its end is the end of both.
+fn came_in_time(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
+    let Err(over) = fencer::check(&File::from(fencer.deadline)) else {
+        return Ok(());
+    };
+    io::copy(&mut stderr, &mut io::sink())?;
+    Err(explain(over, stderr))
+}
+
+/// Puts into words what came back as a number. What the child said of it is in the pipe by now.
+fn explain(error: io::Error, mut stderr: &io::PipeReader) -> io::Error {
+    if error.raw_os_error() == Some(fencer::OVER) {
+        let reason = "the host's lease ended before the guest could begin; it begins once a \
+                      controller renews the lease, or on another host";
+        return io::Error::new(io::ErrorKind::TimedOut, reason);
+    }
+    let mut words = [0; WORDS_BYTES_MAX];
+    let read = rustix::fs::fcntl_setfl(stderr, rustix::fs::OFlags::NONBLOCK)
+        .map_err(io::Error::from)
+        .and_then(|()| stderr.read(&mut words));
+    match String::from_utf8_lossy(&words[..read.unwrap_or(0)]).trim() {
+        "" => error,
+        words => io::Error::new(error.kind(), format!("{words}: {error}")),
+    }
+}
+
+/// All that the child needs, collected before the fork.
+#[derive(Serialize, Deserialize)]
+pub struct Orders {
+    pid_number: RawFd,
+    cgroups: Vec<RawFd>,
+    inherited: Vec<RawFd>,
+    uid: u32,
+    group: Option<u32>,
+    #[serde(skip)]
+    jail: Option<Jail>,
+    fencer: Option<Guard>,
+}
+
+impl Orders {
+    /// For a process without a fencer, whose pid nobody waits for.
+    fn of(launch: &Launch) -> io::Result<Self> {
+        let jail = match launch.view {
+            View::Host => None,
+            view => Some(Jail::of(&launch.program, view)?),
+        };
+        Ok(Self {
+            pid_number: -1,
+            cgroups: launch.cgroups.iter().map(AsRawFd::as_raw_fd).collect(),
+            inherited: launch.inherited.iter().map(AsRawFd::as_raw_fd).collect(),
+            uid: launch.uid,
+            group: launch.group,
+            jail,
+            fencer: None,
+        })
+    }
+
+    /// The program's path where the process will be.
+    fn program<'a>(&'a self, launch: &'a Launch) -> &'a Path {
+        let jail = self.jail.as_ref();
+        jail.map_or(&launch.program, |jail| &jail.program)
+    }
+
+    /// Files that stay open in the process.
+    pub(crate) fn inherited(&self) -> &[RawFd] {
+        &self.inherited
+    }
+
+    /// All files that these orders name.
+    pub(crate) fn files(&self) -> Vec<RawFd> {
+        let mut files = [&self.cgroups[..], &self.inherited].concat();
+        files.push(self.pid_number);
+        files.extend(self.fencer.as_ref().map(|guard| guard.deadline));
+        files
+    }
+
+    /// In the child: forks again, twice for a leased guest, and prepares the
+    /// last one, which goes on to exec.
+    pub(crate) fn become_guest(&self) -> io::Result<()> {
+        // SAFETY: plain system calls; buffers are on this stack and outlive them.
+        unsafe {
+            let born = match self.fencer {
+                Some(_) => libc::fork(),
+                None => self.fork_guest(),
+            };
+            match born {
+                -1 => return Err(io::Error::last_os_error()),
+                0 => {}
+                // The fencer will tell the guest's pid: it is not born yet.
+                _ if self.fencer.is_some() => libc::_exit(0),
+                pid => libc::_exit(i32::from(!self.tell(pid))),
+            }
+            check(libc::setsid())?;
+            let Some(fencer) = &self.fencer else {
+                return self.settle_in();
+            };
+            let lifeline = Lifeline::new()?;
+            match self.fork_guest() {
+                -1 => return Err(io::Error::last_os_error()),
+                0 => {}
+                guest if self.tell(guest) => fencer.take_over(guest, &lifeline),
+                _ => libc::_exit(1),
+            }
+            check(libc::setsid())?;
+            self.settle_in()?;
+            // Only now: a change of users takes it back.
+            lifeline.bind()?;
+            fencer.check()
+        }
+    }
+
+    /// # Safety
+    /// As for `fork` in a process with threads: the child may make only system calls.
+    unsafe fn fork_guest(&self) -> libc::pid_t {
+        // SAFETY: promised by the caller.
+        unsafe {
+            match self.jail {
+                Some(_) => jail::fork(),
+                None => libc::fork(),
+            }
+        }
+    }
+
+    fn tell(&self, pid: libc::pid_t) -> bool {
+        let bytes = pid.to_ne_bytes();
+        // SAFETY: reads a buffer on this stack.
+        let told = unsafe { libc::write(self.pid_number, bytes.as_ptr().cast(), bytes.len()) };
+        told == bytes.len().cast_signed()
+    }
+
+    /// Cgroup, limits, descriptors, jail, user.
+    fn settle_in(&self) -> io::Result<()> {
+        let uid = self.uid;
+        // SAFETY: plain system calls; buffers are on this stack and outlive them.
+        unsafe {
+            for procs in &self.cgroups {
+                // `0` means: whoever writes this.
+                let told = libc::write(*procs, c"0".as_ptr().cast(), 1);
+                if told != 1 {
+                    return Err(io::Error::last_os_error());
+                }
+            }
+            limit(libc::RLIMIT_CORE, 0)?;
+            if uid != 0 {
+                // A container's keeper hands its own limit on to services of all kinds.
+                limit(libc::RLIMIT_NOFILE, OPEN_FILES_MAX)?;
+            }
+            for number in &self.inherited {
+                check(libc::fcntl(*number, libc::F_SETFD, 0))?;
+            }
+            if let Some(Err(error)) = self.jail.as_ref().map(Jail::enter) {
+                let words = c"cannot close the host to the machine, which takes Linux 5.8\n";
+                libc::write(2, words.as_ptr().cast(), words.count_bytes());
+                return Err(error);
+            }
+            let groups = [self.group.unwrap_or(uid)];
+            check(libc::setgroups(
+                usize::from(self.group.is_some()),
+                groups.as_ptr(),
+            ))?;
+            check(libc::setresgid(uid, uid, uid))?;
+            check(libc::setresuid(uid, uid, uid))?;
+            check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+        }
+    }
+}
+
+pub(crate) fn check(code: libc::c_int) -> io::Result<()> {
+    if code < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
+}
+
+fn limit(resource: libc::__rlimit_resource_t, value: libc::rlim_t) -> io::Result<()> {
+    let limit = libc::rlimit {
+        rlim_cur: value,
+        rlim_max: value,
+    };
+    // SAFETY: reads one structure on this stack.
+    check(unsafe { libc::setrlimit(resource, &raw const limit) })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::host::process;
+
+    fn start(program: &str, arguments: &[&str]) -> io::Result<Launched> {
+        launch(
+            Launch {
+                program: program.into(),
+                arguments: arguments.iter().map(OsString::from).collect(),
+                inherited: Vec::new(),
+                cgroups: Vec::new(),
+                uid: 199_999,
+                group: None,
+                view: View::Program,
+                fencer: None,
+            },
+            exec,
+        )
+    }
+
+    #[tokio::test]
+    async fn the_process_is_no_child_and_has_its_own_uid() {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
+        let launched = start("/bin/sleep", &["60"]).expect("launched");
+        let status = std::fs::read_to_string(format!("/proc/{}/status", launched.pid));
+        let status = status.expect("it lives");
+        assert!(status.contains("Uid:\t199999\t199999\t199999\t199999"));
+        assert!(status.contains("NoNewPrivs:\t1"));
+        assert!(!status.contains(&format!("PPid:\t{}\n", std::process::id())));
+        let boot_id = process::boot_id().expect("boot id");
+        process::kill_all(&[launched.pid], &boot_id)
+            .await
+            .expect("killed");
+        assert!(process::run_of(launched.pid, &boot_id).is_none());
+    }
+
+    #[test]
+    fn a_program_that_is_missing_is_an_error() {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
+        let error = start("/nonexistent/qemu", &[]).expect_err("missing");
+        assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn its_complaints_can_be_read() {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
+        let launched = start("/bin/ls", &["/nonexistent"]).expect("launched");
+        let mut text = String::new();
+        let mut stderr = std::fs::File::from(launched.stderr);
+        stderr.read_to_string(&mut text).expect("read");
+        assert!(text.contains("/nonexistent"), "{text}");
+    }
+}

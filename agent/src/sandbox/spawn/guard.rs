@@ -1,0 +1,127 @@
+//! A leased guest has a parent that lives: the process that becomes its fencer. Here is
+//! what both do until each of them has become another program.
+
+use std::ffi::{CString, OsString, c_char};
+use std::fs::File;
+use std::io;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::ffi::OsStringExt;
+
+use serde::{Deserialize, Serialize};
+
+use super::check;
+use crate::sandbox::fencer;
+use crate::sandbox::fencer::Fencer;
+
+/// Arguments of a fencer before the guest's pid; only tests use more than one.
+const FENCER_ARGUMENTS_MAX: usize = 4;
+
+/// A fencer that is ready to be started.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Guard {
+    arguments: Vec<CString>,
+    pub(super) deadline: RawFd,
+}
+
+impl Guard {
+    pub(super) fn new(fencer: &Fencer) -> io::Result<Self> {
+        if fencer.arguments.len() > FENCER_ARGUMENTS_MAX {
+            return Err(io::Error::from(io::ErrorKind::InvalidInput));
+        }
+        let text = |argument: &OsString| CString::new(argument.clone().into_vec());
+        let arguments = fencer.arguments.iter().map(text);
+        Ok(Self {
+            arguments: arguments.collect::<Result<_, _>>()?,
+            deadline: fencer.deadline.as_raw_fd(),
+        })
+    }
+
+    /// In the guest, just before it begins: the lease may have ended since the agent decided to
+    /// start it, because the host stood still or a disk hung. The fencer would end it, but a few
+    /// moments later, and another host may run the same instance by now (C1).
+    pub(super) fn check(&self) -> io::Result<()> {
+        // SAFETY: the descriptor is open until the exec, and is not closed here.
+        let file = ManuallyDrop::new(unsafe { File::from_raw_fd(self.deadline) });
+        fencer::check(&file)
+    }
+
+    /// In the guest's parent: becomes the fencer. When that fails, this end is
+    /// the guest's end.
+    pub(super) fn take_over(&self, guest: libc::pid_t, lifeline: &Lifeline) -> ! {
+        let mut digits = [0; 12];
+        let mut arguments = [std::ptr::null(); FENCER_ARGUMENTS_MAX + 3];
+        arguments[0] = c"cloud-agent".as_ptr();
+        for (place, argument) in arguments[1..].iter_mut().zip(&self.arguments) {
+            *place = argument.as_ptr();
+        }
+        arguments[1 + self.arguments.len()] = decimal(guest, &mut digits);
+        let environment: [*const c_char; 1] = [std::ptr::null()];
+        let words = c"this host's agent could not start the guest's fencer\n";
+        // SAFETY: plain system calls; both arrays end with a null pointer, and
+        // what they point to outlives them.
+        unsafe {
+            // What ends at the exec is all but 0 to 2 and the lifeline: the deadline becomes 0.
+            let is_held = libc::fcntl(lifeline.parent, libc::F_SETFD, 0) == 0;
+            if is_held && libc::dup2(self.deadline, 0) == 0 {
+                let program = c"/proc/self/exe".as_ptr();
+                libc::execve(program, arguments.as_ptr(), environment.as_ptr());
+            }
+            libc::write(2, words.as_ptr().cast(), words.count_bytes());
+            libc::_exit(1)
+        }
+    }
+}
+
+/// Writes a number as text, without allocating.
+fn decimal(number: libc::pid_t, digits: &mut [u8; 12]) -> *const c_char {
+    let mut rest = number.unsigned_abs();
+    // The last byte stays zero: it ends the text.
+    let mut at = digits.len() - 1;
+    loop {
+        at -= 1;
+        digits[at] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            return digits[at..].as_ptr().cast();
+        }
+    }
+}
+
+/// A pipe whose writing end only the guest's parent has, for as long as it lives. In a pid
+/// namespace of its own the guest cannot ask who its parent is.
+pub(super) struct Lifeline {
+    guest: RawFd,
+    parent: RawFd,
+}
+
+impl Lifeline {
+    /// In the parent, before the guest is born.
+    pub(super) fn new() -> io::Result<Self> {
+        let mut ends = [0; 2];
+        // SAFETY: writes two numbers to this stack.
+        check(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) })?;
+        let [guest, parent] = ends;
+        Ok(Self { guest, parent })
+    }
+
+    /// In the guest: from now on its parent's end is its own, also if the parent has ended
+    /// already. The kernel closes the files of a dying process before it tells its children,
+    /// so whoever is not seen here has not told them yet.
+    pub(super) fn bind(&self) -> io::Result<()> {
+        // SAFETY: plain system calls, and one structure on this stack.
+        unsafe {
+            libc::close(self.parent);
+            check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0))?;
+            let mut seen = libc::pollfd {
+                fd: self.guest,
+                events: libc::POLLIN,
+                revents: 0,
+            };
+            match libc::poll(&raw mut seen, 1, 0) {
+                0 => Ok(()),
+                _ => Err(io::Error::from_raw_os_error(libc::ESRCH)),
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Renews this node's certificate with a new key. A host that was switched off until its
+//! certificate expired may still ask for the next one, and for nothing else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_proto::v1::RenewCertificateRequest;
+use nube_proto::v1::join_service_client::JoinServiceClient;
+use nube_tls::{Identity, KeyRequest};
+use tonic::transport::Channel;
+
+use crate::host::clock::unix_now_s;
+use crate::log::chain;
+use crate::session::blobs::Controllers;
+use crate::session::tls::Tls;
+
+/// An answer needs one read of the cluster.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs for the life of the agent.
+pub async fn run(tls: Tls, controllers: Controllers) {
+    let jitter: f64 = rand::random();
+    let mut failures = 0_u32;
+    loop {
+        let life = tls.identity().life();
+        if !life.is_due(unix_now_s(), jitter) {
+            failures = 0;
+            tokio::time::sleep(life.look_again_after()).await;
+            continue;
+        }
+        if let Err(cause) = ask_any(&tls, &controllers).await {
+            if failures == 0 {
+                let left = life.left(unix_now_s());
+                tracing::warn!(cause, ?left, "this node's certificate is not renewed yet");
+            }
+            failures = failures.saturating_add(1);
+            tokio::time::sleep(life.retry_after(failures)).await;
+        }
+    }
+}
+
+/// Called before each session: an expired certificate opens none.
+pub async fn if_expired(tls: &Tls, controller: &str) -> Result<(), String> {
+    let is_expired = || tls.identity().life().left(unix_now_s()).is_zero();
+    if !is_expired() {
+        return Ok(());
+    }
+    let channel = tls.connect(controller).await;
+    let channel = channel.map_err(|error| chain(&error))?;
+    let _turn = tls.renewal().await;
+    match is_expired() {
+        true => renew(tls.identity(), channel).await,
+        // Another controller has answered meanwhile.
+        false => Ok(()),
+    }
+}
+
+/// Asks connected controllers in turn; any of them can answer.
+async fn ask_any(tls: &Tls, controllers: &Controllers) -> Result<(), String> {
+    let _turn = tls.renewal().await;
+    let mut last = "no controller is connected".to_owned();
+    for (link, channel) in controllers.connected_now() {
+        match renew(tls.identity(), channel).await {
+            Ok(()) => return Ok(()),
+            Err(cause) => last = format!("controller {link}: {cause}"),
+        }
+    }
+    Err(last)
+}
+
+async fn renew(identity: &Arc<Identity>, channel: Channel) -> Result<(), String> {
+    let request = KeyRequest::generate().map_err(|error| error.to_string())?;
+    let message = RenewCertificateRequest {
+        certificate_signing_request: request.der.into(),
+    };
+    let mut client = JoinServiceClient::new(channel);
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.renew_certificate(message)).await;
+    let answer = answer.map_err(|_| "no answer in time")?;
+    let answer = answer.map_err(|status| status.message().escape_debug().to_string())?;
+    let (identity, certificate) = (Arc::clone(identity), answer.into_inner().certificate);
+    // Files are synced: not on a thread that serves.
+    let replace = move || identity.replace(&certificate, &request.key_pem);
+    let replaced = tokio::task::spawn_blocking(replace).await;
+    replaced
+        .map_err(|error| error.to_string())?
+        .map_err(|error| chain(&error))?;
+    tracing::info!("this node's certificate is renewed");
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! One file per noun; this one lists the commands and hands out the work.
+
+/// One call of a generated client, with its retries.
+macro_rules! call {
+    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr )) => {{
+        let request = $request;
+        let attempt = |link| {
+            let request = request.clone();
+            async move { $service::new(link).$method(request).await }
+        };
+        $client.call($what, attempt).await
+    }};
+}
+
+/// Every page of a list, merged into one answer.
+macro_rules! pages {
+    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr ) -> $list:ident) => {{
+        let mut request = $request;
+        request.page_size = nube_types::limits::PAGE_SIZE_MAX;
+        let mut merged = call!($client, $what, $service.$method(request.clone()))?;
+        while !merged.next_page_token.is_empty() {
+            request.page_token = std::mem::take(&mut merged.next_page_token);
+            let page = call!($client, $what, $service.$method(request.clone()))?;
+            merged.$list.extend(page.$list);
+            merged.revision = page.revision;
+            merged.next_page_token = page.next_page_token;
+        }
+        merged
+    }};
+}
+
+mod access_key;
+mod address;
+mod bill;
+mod clone;
+mod cluster;
+mod console;
+mod context;
+mod cp;
+mod doctor;
+mod event;
+mod exec;
+mod explain;
+mod identity;
+pub(crate) mod image;
+mod init;
+mod instance;
+mod instance_type;
+mod join;
+mod launch;
+mod load_balancer;
+mod logs;
+mod member;
+mod network;
+mod node;
+mod path;
+mod preview;
+mod principal;
+mod project;
+mod resize;
+mod scp;
+mod security_group;
+mod shell;
+mod snapshot;
+mod ssh;
+pub mod ssh_key;
+mod status;
+mod subnet;
+mod system;
+mod terminal;
+mod tunnel;
+mod up;
+mod watch;
+mod whoami;
+mod why;
+
+use clap::Subcommand;
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+
+use crate::args::instance::Type;
+use crate::args::{self, Cli, Global};
+use crate::config::Locations;
+use crate::names;
+use crate::output::Output;
+
+/// The verbs of every day first, then the groups.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    Init(args::init::Init),
+    Up(args::cloud::Up),
+    Down(args::cloud::Down),
+    /// Controllers, nodes, instances and the bill so far, on one screen.
+    Status,
+    Launch(args::instance::Launch),
+    Clone(args::instance::Clone),
+    #[command(visible_alias = "ls")]
+    List(args::instance::List),
+    Show(args::instance::Show),
+    Identity(args::instance::Identity),
+    /// Start stopped or failed instances; harmless when they run.
+    Start(args::instance::Change),
+    /// Stop instances; disk and address stay.
+    ///
+    /// Presses the power button and cuts the power after 30 s. Billing ends
+    /// when the request is committed.
+    Stop(args::instance::ForceChange),
+    /// Power button and a new boot on the same host.
+    Reboot(args::instance::ForceChange),
+    Resize(args::instance::Resize),
+    /// Delete instances; the disks are lost.
+    ///
+    /// Accepted in every state and wins over every other wish. Billing ends
+    /// when the request is committed.
+    #[command(visible_alias = "rm")]
+    Delete(args::instance::Change),
+    Ssh(args::ssh::Ssh),
+    Exec(args::exec::Exec),
+    Cp(args::cp::Cp),
+    Console(args::instance::Console),
+    Scp(args::ssh::Scp),
+    Logs(args::instance::Logs),
+    Why(args::event::Why),
+    Explain(args::event::Explain),
+    Events(args::event::Events),
+    Watch(args::event::Watch),
+    Bill(args::bill::Bill),
+    /// What instances boot: build, import, create, list, show, share, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Image(args::image::Image),
+    /// What disks held at one moment: create, restore, list, show, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Snapshot(args::snapshot::Snapshot),
+    /// Sizes on offer and what they cost.
+    #[command(subcommand, arg_required_else_help = true)]
+    Type(args::instance::Type),
+    /// Keys that may log in: import, generate, list, show, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    SshKey(args::ssh_key::SshKey),
+    /// Private networks: create, list, show, attach-gateway, detach-gateway, map,
+    /// delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Network(args::network::Network),
+    /// Ranges of networks: create, list, show, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Subnet(args::network::Subnet),
+    /// What may pass to and from instances: create, list, show, add-rule,
+    /// remove-rule, attach, detach, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    SecurityGroup(args::security_group::SecurityGroup),
+    /// Public addresses: allocate, list, show, associate, disassociate, release,
+    /// pool.
+    #[command(subcommand, arg_required_else_help = true)]
+    Address(args::address::Address),
+    /// Load balancers: create, list, show, drain, undrain, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    LoadBalancer(args::load_balancer::LoadBalancer),
+    ExplainPath(args::network::ExplainPath),
+    /// Who owns what, and how much: create, list, show, quota, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Project(args::project::Project),
+    /// People and programs: create, list, show, role, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    Principal(args::principal::Principal),
+    /// Secrets to act with: create, list, delete.
+    #[command(subcommand, arg_required_else_help = true)]
+    AccessKey(args::principal::AccessKey),
+    /// Who you are to the cloud, and what you may do.
+    #[command(name = "whoami")]
+    WhoAmI,
+    /// Hosts: list, show, add, drain, uncordon, label.
+    #[command(subcommand, arg_required_else_help = true)]
+    Node(args::node::Node),
+    /// The controllers: members, add, remove, promote, status, transfer-leader,
+    /// renew-certificate, revoke-certificates, backup, restore.
+    #[command(subcommand, arg_required_else_help = true)]
+    Cluster(args::cluster::Cluster),
+    /// Clouds that you use: list, use, show, add, remove.
+    #[command(subcommand, arg_required_else_help = true)]
+    Context(args::context::Context),
+    Completion(args::shell::Completion),
+    Man(args::shell::Man),
+    Doctor(args::doctor::Doctor),
+    Join(args::join::Join),
+    #[command(hide = true)]
+    Tunnel(args::ssh::Tunnel),
+}
+
+/// What every command has at hand.
+pub struct App {
+    pub global: Global,
+    pub output: Output,
+}
+
+impl App {
+    /// The cloud that flags and environment name.
+    pub fn client(&self) -> Result<Client> {
+        crate::client::open(&self.global)
+    }
+
+    /// The file that says which cloud that is.
+    pub fn locations(&self) -> Result<Locations> {
+        Locations::of(&self.global)
+    }
+
+    /// The directory of this machine's own cloud.
+    pub fn cloud_dir(&self) -> Result<std::path::PathBuf> {
+        crate::config::cloud_dir(&self.global)
+    }
+
+    /// How answers are printed: as the flag says, else as the context says. A
+    /// broken file is told by whoever needs more of it.
+    fn format(global: &Global) -> crate::args::Format {
+        let configured = || Locations::of(global).and_then(|l| l.read()).ok()?.output;
+        global.output.or_else(configured).unwrap_or_default()
+    }
+}
+
+/// Runs one command; the number is the exit code of the process.
+pub async fn run(cli: Cli) -> Result<u8> {
+    let app = App {
+        output: Output::new(App::format(&cli.global)),
+        global: cli.global,
+    };
+    match dispatch(&app, cli.command).await {
+        Err(error) if error.exit() == Exit::NotFound => Err(suggest(&app, error).await),
+        other => other,
+    }
+}
+
+/// Names the thing that was probably meant.
+async fn suggest(app: &App, error: Error) -> Error {
+    let Some(subject) = error.subject().cloned() else {
+        return error;
+    };
+    let known = names::of(&app.global, &subject.kind).await;
+    match names::nearest(&subject.name, &known) {
+        Some(name) => error.hint(format!("did you mean `{name}`?")),
+        None => error,
+    }
+}
+
+async fn dispatch(app: &App, command: Command) -> Result<u8> {
+    match command {
+        Command::Ssh(args) => return ssh::run(app, args).await,
+        Command::Exec(args) => return exec::run(app, args).await,
+        Command::Scp(args) => return scp::run(app, args).await,
+        Command::Bill(args) => return bill::run(app, args).await,
+        Command::Doctor(args) => return doctor::run(app, &args).await,
+        Command::Cp(args) => cp::run(app, args).await?,
+        Command::Init(args) => init::run(app, args).await?,
+        Command::Up(args) => up::run(app, args).await?,
+        Command::Down(args) => up::down(app, &args).await?,
+        Command::Status => status::run(app).await?,
+        Command::Launch(args) if args.dry_run => return preview::run(app, args).await,
+        Command::Launch(args) => launch::run(app, args).await?,
+        Command::Clone(args) => clone::run(app, args).await?,
+        Command::Identity(args) => identity::run(app, args).await?,
+        Command::List(args) => instance::list(app, args).await?,
+        Command::Show(args) => instance::show(app, args).await?,
+        Command::Start(args) => {
+            instance::change(app, instance::PowerAction::Start, args, false).await?
+        }
+        Command::Delete(args) => {
+            instance::change(app, instance::PowerAction::Delete, args, false).await?
+        }
+        Command::Stop(args) => {
+            instance::change(app, instance::PowerAction::Stop, args.change, args.force).await?;
+        }
+        Command::Reboot(args) => {
+            instance::change(app, instance::PowerAction::Reboot, args.change, args.force).await?;
+        }
+        Command::Resize(args) => resize::run(app, args).await?,
+        Command::Console(args) => console::run(app, args).await?,
+        Command::Logs(args) => logs::run(app, args).await?,
+        Command::Image(verb) => image::run(app, verb).await?,
+        Command::Snapshot(verb) => snapshot::run(app, verb).await?,
+        Command::Type(Type::List) => instance_type::list(app).await?,
+        Command::SshKey(verb) => ssh_key::run(app, verb).await?,
+        Command::Node(verb) => node::run(app, verb).await?,
+        Command::Cluster(verb) => cluster::run(app, verb).await?,
+        Command::Why(args) => why::run(app, args).await?,
+        Command::Explain(args) => explain::run(app, args).await?,
+        Command::Events(args) => event::run(app, args).await?,
+        Command::Watch(args) => watch::run(app, args).await?,
+        Command::Network(verb) => network::run(app, verb).await?,
+        Command::Subnet(verb) => subnet::run(app, verb).await?,
+        Command::SecurityGroup(verb) => security_group::run(app, verb).await?,
+        Command::Address(verb) => address::run(app, verb).await?,
+        Command::LoadBalancer(verb) => load_balancer::run(app, verb).await?,
+        Command::ExplainPath(args) => path::run(app, args).await?,
+        Command::Project(verb) => project::run(app, verb).await?,
+        Command::Principal(verb) => principal::run(app, verb).await?,
+        Command::AccessKey(verb) => access_key::run(app, verb).await?,
+        Command::WhoAmI => whoami::run(app).await?,
+        Command::Context(verb) => context::run(app, verb)?,
+        Command::Completion(args) => shell::completion(&args)?,
+        Command::Man(args) => shell::man(&args)?,
+        Command::Join(args) => join::run(app, args).await?,
+        Command::Tunnel(args) => tunnel::run(app, args).await?,
+    }
+    Ok(0)
+}

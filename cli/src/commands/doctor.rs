@@ -1,0 +1,168 @@
+//! `doctor`: what is wrong with this host and this cloud, and what to do.
+//!
+//! ```text
+//! look (controllers), machine (this host) ─► facts ─► cell, load, host (pure) ─► checks
+//! ```
+
+mod credentials;
+mod host;
+mod launch;
+mod machine;
+mod survey;
+
+/// For people: the table, then what to do, worst first.
+pub fn view(style: Style, checks: &[Check]) -> String {
+    let mut table = Table::new(style, &["", "AREA", "CHECK", "FOUND"]);
+    for check in checks {
+        let tone = match check.verdict {
+            Verdict::Ok => Tone::Good,
+            Verdict::Warn => Tone::Busy,
+            Verdict::Fail => Tone::Bad,
+        };
+        table.row([
+            Value::new(check.verdict.word(), tone),
+            check.area.into(),
+            check.name.as_str().into(),
+            check.found.as_str().into(),
+        ]);
+    }
+    let mut text = table.render();
+    let mut todo: Vec<&Check> = checks
+        .iter()
+        .filter(|check| !check.todo.is_empty())
+        .collect();
+    todo.sort_by_key(|check| std::cmp::Reverse(check.verdict));
+    if !todo.is_empty() {
+        text.push_str("\nwhat to do\n");
+    }
+    for check in todo {
+        let (word, name) = (check.verdict.word(), escape(&check.name));
+        text.push_str(&format!("  {word:4}  {name}: {}\n", escape(&check.todo)));
+        for command in &check.commands {
+            text.push_str(&format!("          {}\n", escape(command)));
+        }
+    }
+    let count = |verdict| {
+        checks
+            .iter()
+            .filter(|check| check.verdict == verdict)
+            .count()
+    };
+    let (warned, failed) = (count(Verdict::Warn), count(Verdict::Fail));
+    let checked = plural(checks.len(), "check");
+    text.push_str(&format!(
+        "\n{checked}: {failed} failed, {warned} to look at\n"
+    ));
+    text
+}
+
+#[cfg(test)]
+mod test;
+
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_os::firewall::FORWARDING;
+use nube_present::health::{Check, Verdict};
+use nube_present::text::{escape, plural};
+
+use super::App;
+use super::system::{self, Service};
+use super::up::layout::LocalCluster;
+use crate::args::doctor::Doctor;
+use crate::config::{Locations, cloud_dir};
+use crate::output::now_ms;
+use crate::output::table::{Style, Table, Tone, Value};
+
+/// `doctor`; the number is the exit code.
+pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
+    app.output.refuse_csv()?;
+    let locations = Locations::of(&app.global)?;
+    let mut checks = credentials::check(&locations, now_ms() / 1_000);
+    let dir = cloud_dir(&app.global)?;
+    let local = LocalCluster::read(&dir).ok().flatten();
+    let is_host = Service::Agent.is_configured() && dir == std::path::Path::new(system::HOME);
+    let looks_here = args.host || local.is_some() || is_host;
+    // The nodes of `up` have network namespaces of their own, which this process does not see.
+    let repeats_node = looks_here && local.is_none();
+    match crate::client::open(&app.global) {
+        Ok(client) => checks.extend(of_cloud(&client, args, repeats_node).await),
+        // A host that has joined has no operator's certificate, and needs none.
+        Err(_) if is_host && !args.launch && !locations.config.exists() => {}
+        Err(error) => checks.push(no_client(&error.render())),
+    }
+    if looks_here {
+        let facts = tokio::task::spawn_blocking(move || machine::inspect(&dir, local.as_ref()));
+        match facts.await {
+            Ok(facts) => checks.extend(host::check(&facts)),
+            Err(error) => checks.push(Check::fail(
+                "host",
+                "look",
+                error.to_string(),
+                "report this",
+            )),
+        }
+    }
+    let worst = nube_present::health::worst(&checks);
+    app.output
+        .value(&nube_present::health::json(&checks), |style| {
+            view(style, &checks)
+        })?;
+    Ok(u8::from(worst == Verdict::Fail))
+}
+
+fn no_client(text: &str) -> Check {
+    let found = text.trim_start_matches("error: ").lines().next();
+    let todo =
+        "`cloudctl init` or `up` makes a cloud on this machine; --config or --dir names another";
+    Check::fail("client", "configuration", found.unwrap_or_default(), todo)
+}
+
+/// A node's report of these may be a moment old, so this machine's own are tried again.
+fn drop_own_problems(load: &mut nube_present::health::load::Load) {
+    const TRIED_HERE: [&str; 3] = ["cgroups", "network", FORWARDING];
+    let boot_id = system::boot_id();
+    for node in load.nodes.iter_mut().filter(|node| node.boot_id == boot_id) {
+        node.problems
+            .retain(|problem| !TRIED_HERE.contains(&problem.check.as_str()));
+    }
+}
+
+async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Check> {
+    let answers = survey::controllers(client).await;
+    let mut checks = nube_present::health::cluster::check(&answers);
+    if !nube_present::health::cluster::can_read(&answers) {
+        let todo = "bring the controllers back first";
+        checks.push(Check::warn(
+            "load",
+            "nodes, instances",
+            "not looked at: no leader",
+            todo,
+        ));
+        return checks;
+    }
+    // First, because a start that works clears what the node reports.
+    let launched = match args.launch {
+        true => launch::check(client, &args.probe).await,
+        false => Vec::new(),
+    };
+    match survey::load(client).await {
+        Ok(mut load) => {
+            if repeats_node && rustix::process::geteuid().is_root() {
+                drop_own_problems(&mut load);
+            }
+            checks.extend(nube_present::health::load::check(&load));
+        }
+        Err(error) => {
+            let text = error.render();
+            let found = text.lines().next().unwrap_or_default();
+            checks.push(Check::fail(
+                "load",
+                "nodes, instances",
+                found,
+                "run this again",
+            ));
+        }
+    }
+    checks.extend(launched);
+    checks
+}

@@ -1,0 +1,427 @@
+//! `up` and `down`: a whole cloud on this machine, as real processes. Running
+//! `up` again starts what does not run; nothing is decided twice.
+//!
+//! ```text
+//! check machine ─► hosts (namespaces) ─► bootstrap (once) ─► controllers ─► agents ─► ready
+//! ```
+
+mod down;
+pub mod layout;
+pub mod preflight;
+mod process;
+mod restore;
+
+use std::fs::File;
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use nube_proto::v1::NodeState;
+use serde::Deserialize;
+
+use self::layout::{LocalCluster, binary};
+use self::process::Process;
+use super::{App, address, cluster, node};
+use crate::args::Global;
+use crate::args::cloud::{Sizes, Up};
+use crate::output::progress::{Progress, Track, warn};
+use nube_client::Client;
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_present::text::shell_word;
+
+pub use self::down::run as down;
+pub use self::restore::run as restore;
+
+const CONTROLLERS: u32 = 3;
+const NODES: u32 = 2;
+const BASE_PORT: u16 = 7101;
+/// Guests get this much of what is free; the rest is for everything else.
+const SHARE_NUMERATOR: u64 = 2;
+const SHARE_DENOMINATOR: u64 = 3;
+
+/// `up`.
+pub async fn run(app: &App, args: Up) -> Result<()> {
+    app.output.refuse_csv()?;
+    layout::keep_private();
+    let dir = app.cloud_dir()?;
+    let turn = LocalCluster::read(&dir)?
+        .is_none()
+        .then(wait_for_turn)
+        .flatten();
+    // Another `up` may have made this cloud while this one waited.
+    let known = LocalCluster::read(&dir)?;
+    let turn = turn.filter(|_| known.is_none());
+    let cluster = match &known {
+        Some(cluster) => keep(cluster, &args.sizes)?,
+        None => decide(&args.sizes)?,
+    };
+    restore::refuse_half(&dir)?;
+    let progress = Progress::new();
+    let track = progress.track("up");
+    track.doing("looking at this machine");
+    let report = preflight::check(&dir, &cluster, known.is_none());
+    for line in &report.degraded {
+        warn(line);
+    }
+    report.firewall.iter().for_each(super::system::warn);
+    report.into_result()?;
+    track.done("this machine can run a cloud");
+    if args.check {
+        return Ok(());
+    }
+    // The record first: whatever is made from here on, `down --purge` finds it.
+    cluster.write(&dir)?;
+    // Two at a time would start the same processes twice.
+    let alone = File::open(&dir).and_then(|dir| dir.lock().map(|()| dir));
+    let _alone = alone.context(format!("locking `{}`", dir.display()))?;
+    let hosts = make_hosts(&cluster)?;
+    drop(turn);
+    track.done(&format!("{} hosts on {}/24", hosts.len(), cluster.subnet()));
+    bootstrap(&dir, &cluster, &args.sizes, &hosts)?;
+    renew_operator(&dir, &cluster)?;
+    start_controllers(&dir, &cluster, &track)?;
+    start_agents(&dir, &hosts, &track)?;
+    ready(app, &dir, &cluster, &args, &track).await?;
+    drop(track);
+    next_steps(app, &cluster)
+}
+
+/// A cloud keeps the sizes it was made with.
+fn keep(cluster: &LocalCluster, args: &Sizes) -> Result<LocalCluster> {
+    let differs = |what: &str, have: u64, want: Option<u64>| match want {
+        Some(want) if want != have => Err(Error::usage(format!(
+            "this cloud was made with {have} {what}, not {want}"
+        ))
+        .hint("`cloudctl down --purge` first, or leave the flag out")),
+        _ => Ok(()),
+    };
+    differs(
+        "controllers",
+        cluster.controllers.into(),
+        args.controllers.map(Into::into),
+    )?;
+    differs("nodes", cluster.nodes.into(), args.nodes.map(Into::into))?;
+    differs(
+        "as base port",
+        cluster.base_port.into(),
+        args.base_port.map(Into::into),
+    )?;
+    differs(
+        "as subnet index",
+        cluster.subnet_index.into(),
+        args.subnet_index.map(Into::into),
+    )?;
+    Ok(cluster.clone())
+}
+
+fn decide(args: &Sizes) -> Result<LocalCluster> {
+    let subnet_index = match args.subnet_index {
+        Some(index) => index,
+        None => free_subnet()?,
+    };
+    Ok(LocalCluster {
+        id: format!("{:08x}", rand::random::<u32>()),
+        controllers: args.controllers.unwrap_or(CONTROLLERS),
+        nodes: args.nodes.unwrap_or(NODES),
+        base_port: args.base_port.unwrap_or(BASE_PORT),
+        subnet_index,
+    })
+}
+
+/// Held from the choice of a free network until its addresses are taken: two clouds
+/// that begin at the same moment would choose the same one. Without the right to this
+/// file there is no right to make a network either, and the checks say so.
+fn wait_for_turn() -> Option<File> {
+    std::fs::create_dir_all("/run/nube").ok()?;
+    let file = File::create("/run/nube/up.lock").ok()?;
+    file.lock().ok()?;
+    Some(file)
+}
+
+/// A network whose first address is not this machine's already.
+fn free_subnet() -> Result<u8> {
+    let taken = |index: &u8| UdpSocket::bind((format!("10.213.{index}.1"), 0)).is_ok();
+    (1..=254)
+        .find(|index| !taken(index))
+        .ok_or_else(|| Error::failed("all networks 10.213.N.0/24 are in use"))
+}
+
+/// An emulated host, as the agent's testbed prints it.
+#[derive(Debug, Deserialize)]
+struct Host {
+    node: String,
+    namespace: String,
+    address: String,
+}
+
+fn make_hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
+    let mut command = Command::new(binary("cloud-agent")?);
+    command.args([
+        "testbed",
+        "create",
+        "--cell",
+        &cluster.id,
+        "--subnet",
+        &cluster.subnet(),
+    ]);
+    let out = output(command.args(cluster.node_names()), "making the hosts")?;
+    serde_json::from_slice(&out).context("the testbed's answer")
+}
+
+/// Runs a helper to its end; its words go into the error.
+fn output(command: &mut Command, what: &str) -> Result<Vec<u8>> {
+    let output = command.stdin(Stdio::null()).output().context(what)?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    let text = String::from_utf8_lossy(&output.stderr);
+    let error = Error::failed(format!("{what} failed ({})", output.status));
+    Err(text
+        .lines()
+        .rev()
+        .take(5)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .rev()
+        .fold(error, Error::detail))
+}
+
+/// CA, certificates and config files, the first time.
+fn bootstrap(dir: &Path, cluster: &LocalCluster, sizes: &Sizes, hosts: &[Host]) -> Result<()> {
+    if dir.join("pki").exists() {
+        return Ok(());
+    }
+    let mut command = Command::new(binary("cloud-controller")?);
+    command.arg("bootstrap");
+    describe(&mut command, dir, cluster, sizes);
+    for host in hosts {
+        command.args(["--node-address", &host.address]);
+    }
+    output(&mut command, "making the cluster's CA and files")?;
+    Ok(())
+}
+
+/// The arguments that say what the cluster looks like.
+fn describe(command: &mut Command, dir: &Path, cluster: &LocalCluster, sizes: &Sizes) {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let share = |free: u64| free * SHARE_NUMERATOR / SHARE_DENOMINATOR / u64::from(cluster.nodes);
+    let memory = sizes
+        .memory_mib_per_node
+        .unwrap_or_else(|| share(preflight::memory_free_mib()));
+    let disk = sizes
+        .disk_mib_per_node
+        .unwrap_or_else(|| share(preflight::disk_free_mib(dir)));
+    let vcpus = sizes
+        .vcpus_per_node
+        .unwrap_or(u32::try_from(cores).unwrap_or(1));
+    command.arg("--dir").arg(dir);
+    for (flag, value) in [
+        ("--controllers", u64::from(cluster.controllers)),
+        ("--nodes", cluster.nodes.into()),
+        ("--base-port", cluster.base_port.into()),
+        ("--memory-mib-per-node", memory),
+        ("--vcpus-per-node", vcpus.into()),
+        ("--uid-base", cluster.uid_base().into()),
+        ("--disk-mib-per-node", disk),
+    ] {
+        command.args([flag, &value.to_string()]);
+    }
+    command.args(["--underlay", &cluster.underlay()]);
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str()
+        .ok_or_else(|| Error::usage(format!("`{}` is not UTF-8", path.display())))
+}
+
+fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
+    let program = binary("cloud-controller")?;
+    let mut stopped = cluster.controller_names(dir);
+    stopped.retain(|name| !Process::of(&dir.join(name)).is_running());
+    let config = |name: &str| dir.join(name).join("controller.toml");
+    // Each migrates old data when it starts: none may do so unless all of them can.
+    for name in &stopped {
+        let mut check = Command::new(&program);
+        check.args(["check-data", "--config"]).arg(config(name));
+        output(&mut check, &format!("checking the data of {name}"))?;
+    }
+    for name in &stopped {
+        let config = config(name);
+        Process::of(&dir.join(name)).start(&program, &["run", "--config", text(&config)?])?;
+        track.done(&format!("{name} started"));
+    }
+    Ok(())
+}
+
+/// An agent renews an expired certificate only for a limited time. The CA's key is on this
+/// machine, so no node has to join again.
+fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
+    let mut off: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
+    off.retain(|node| !Process::of(&dir.join(node)).is_running());
+    if off.is_empty() {
+        return Ok(());
+    }
+    let mut command = Command::new(binary("cloud-controller")?);
+    command.arg("certify").arg("--dir").arg(dir).args(off);
+    output(&mut command, "checking the nodes' certificates").map(drop)
+}
+
+fn renew_operator(dir: &Path, cluster: &LocalCluster) -> Result<()> {
+    let Some(controller) = cluster.controller_names(dir).into_iter().next() else {
+        return Ok(());
+    };
+    let mut command = Command::new(binary("cloud-controller")?);
+    command
+        .args(["certify-operator", "--if-due", "--out"])
+        .arg(dir.join("pki"));
+    command
+        .arg("--config")
+        .arg(dir.join(controller).join("controller.toml"));
+    output(&mut command, "renewing the operator's certificate").map(drop)
+}
+
+fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
+    let program = binary("cloud-agent")?;
+    certify(dir, hosts)?;
+    for host in hosts {
+        let home = dir.join(&host.node);
+        if !Process::of(&home).is_running() {
+            let config = home.join("agent.toml");
+            let args = [
+                "run",
+                "--config",
+                text(&config)?,
+                "--netns",
+                &host.namespace,
+            ];
+            Process::of(&home).start(&program, &args)?;
+            track.done(&format!("{} started", host.node));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until there is a leader and every node is heard.
+async fn ready(
+    app: &App,
+    dir: &Path,
+    cluster: &LocalCluster,
+    args: &Up,
+    track: &Track<'_>,
+) -> Result<()> {
+    const POLL: Duration = Duration::from_millis(200);
+    let begun = Instant::now();
+    // This cloud's own file, whatever other cloud the environment names.
+    let config = Some(dir.join("client.toml"));
+    let client = crate::client::open(&Global {
+        config,
+        context: None,
+        project: None,
+        ..app.global.clone()
+    })?;
+    track.doing("waiting for a leader and the nodes");
+    loop {
+        all_alive(dir, cluster)?;
+        let seen = not_ready(&client, cluster).await;
+        match seen {
+            Ok(None) => break,
+            Ok(Some(_)) | Err(_) if begun.elapsed() < args.ready_timeout => {
+                tokio::time::sleep(POLL).await;
+            }
+            Ok(Some(lacks)) => {
+                return Err(Error::new(
+                    Exit::Unavailable,
+                    format!("not ready in time: {lacks}"),
+                ));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    address::add_pool(&client, cluster.address_pool()).await?;
+    let leader = cluster::get(&client, false).await?.leader_id;
+    track.done(&format!(
+        "controller {leader} leads, {} nodes are ready",
+        cluster.nodes
+    ));
+    Ok(())
+}
+
+/// What is not ready yet.
+async fn not_ready(client: &Client, cluster: &LocalCluster) -> Result<Option<String>> {
+    let status = cluster::get_from_all(client).await?;
+    if status.leader_id == 0 {
+        return Ok(Some("there is no leader".to_owned()));
+    }
+    let silent = status
+        .members
+        .iter()
+        .filter(|member| !member.reachable)
+        .count();
+    if silent > 0 {
+        return Ok(Some(format!(
+            "{silent} of {} controllers do not answer",
+            status.members.len()
+        )));
+    }
+    let nodes = node::list_all(client).await?.nodes;
+    let ready = nodes
+        .iter()
+        .filter(|node| node.state() == NodeState::Ready)
+        .count();
+    let wanted = usize::try_from(cluster.nodes).unwrap_or(usize::MAX);
+    Ok((ready < wanted).then(|| format!("{ready} of {wanted} nodes are ready")))
+}
+
+/// A process that ended will not become ready: say why at once.
+fn all_alive(dir: &Path, cluster: &LocalCluster) -> Result<()> {
+    for name in cluster
+        .controller_names(dir)
+        .into_iter()
+        .chain(cluster.node_names())
+    {
+        let process = Process::of(&dir.join(&name));
+        if !process.is_running() {
+            let log = dir.join(&name).join("log");
+            let error = Error::failed(format!("{name} ended"));
+            let error = process.log_tail().into_iter().fold(error, Error::detail);
+            return Err(error.hint(format!("the whole log is in `{}`", log.display())));
+        }
+    }
+    Ok(())
+}
+
+fn next_steps(app: &App, cluster: &LocalCluster) -> Result<()> {
+    let endpoint = |number| format!("127.0.0.1:{}", cluster.port(number));
+    let endpoints: Vec<_> = (1..=cluster.controllers).map(endpoint).collect();
+    let answer = serde_json::json!({
+        "cell": cluster.id,
+        "controllers": cluster.controllers,
+        "nodes": cluster.nodes,
+        "endpoints": endpoints,
+    });
+    app.output.value(&answer, |_| first_steps(app))
+}
+
+/// What to type next, for a cluster on this machine.
+pub fn first_steps(app: &App) -> String {
+    let other = app.locations().is_ok_and(|meant| meant.context.is_some());
+    let ctl = match &app.global.dir {
+        Some(dir) => format!("cloudctl --dir {}", shell_word(&dir.display().to_string())),
+        // Another cloud is in use: what is typed next must not go there.
+        None if other => "cloudctl --context local".to_owned(),
+        None => "cloudctl".to_owned(),
+    };
+    let steps = [
+        "status",
+        "ssh-key generate me",
+        "image build micro",
+        "launch micro --name hello",
+        "ssh hello",
+    ];
+    let lines: String = steps
+        .iter()
+        .map(|step| format!("  {ctl} {step}\n"))
+        .collect();
+    format!("The cloud is up. Next:\n{lines}")
+}

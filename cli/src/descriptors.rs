@@ -1,0 +1,147 @@
+//! The contract as data: messages by name, and what has names that can be listed. A new
+//! noun needs no line here.
+
+use nube_client::Link;
+use nube_present::json::POOL;
+use prost_reflect::prost::Message;
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Response, Status};
+
+/// The call that lists all of one kind.
+#[derive(Debug, Clone)]
+pub struct List(MethodDescriptor);
+
+impl List {
+    /// For a kind as the controllers name it, `ssh_key` or `ssh key`.
+    #[must_use]
+    pub fn of(kind: &str) -> Option<Self> {
+        let kind = kind.replace(['_', ' '], "").to_lowercase();
+        let mut methods = POOL
+            .services()
+            .flat_map(|s| s.methods().collect::<Vec<_>>());
+        let found = methods.find(|method| {
+            method.name().starts_with("List")
+                && listed(method).is_some_and(|(_, one)| one.name().to_lowercase() == kind)
+        });
+        found.map(Self)
+    }
+
+    /// The names on the first page; ids of what has no name.
+    pub async fn names(&self, link: Link, page_size: u32) -> Result<Response<Vec<String>>, Status> {
+        let Self(method) = self;
+        let mut request = DynamicMessage::new(method.input());
+        // Lists that are never long have one page alone.
+        if method.input().get_field_by_name("page_size").is_some() {
+            request.set_field_by_name("page_size", Value::U32(page_size));
+        }
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let path = PathAndQuery::try_from(path).map_err(|e| Status::internal(e.to_string()))?;
+        let mut client = tonic::client::Grpc::new(link);
+        let ready = client.ready().await;
+        ready.map_err(|error| Status::unavailable(error.to_string()))?;
+        let codec = Dynamic(method.output());
+        let answer = client.unary(Request::new(request), path, codec).await?;
+        Ok(answer.map(|answer| names(method, &answer)))
+    }
+}
+
+/// The field of an answer that holds what was asked for, and the message of one of them.
+fn listed(method: &MethodDescriptor) -> Option<(String, MessageDescriptor)> {
+    method
+        .output()
+        .fields()
+        .find_map(|field| match field.kind() {
+            Kind::Message(one) if field.is_list() => Some((field.name().to_owned(), one)),
+            _ => None,
+        })
+}
+
+fn names(method: &MethodDescriptor, answer: &DynamicMessage) -> Vec<String> {
+    let Some((field, one)) = listed(method) else {
+        return Vec::new();
+    };
+    let mut known_by = ["name", "id"].into_iter();
+    let known_by = known_by.find(|field| one.get_field_by_name(field).is_some());
+    let all = answer.get_field_by_name(&field);
+    let all = all.as_deref().and_then(Value::as_list).unwrap_or_default();
+    let name = |one: &Value| {
+        let name = one.as_message()?.get_field_by_name(known_by?)?;
+        name.as_str().map(str::to_owned)
+    };
+    all.iter().filter_map(name).collect()
+}
+
+/// Messages that only the contract describes; this is the type of the answer.
+#[derive(Debug, Clone)]
+struct Dynamic(MessageDescriptor);
+
+impl Codec for Dynamic {
+    type Encode = DynamicMessage;
+    type Decode = DynamicMessage;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for Dynamic {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let encoded = item.encode(buffer);
+        encoded.map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl Decoder for Dynamic {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
+        let decoded = DynamicMessage::decode(self.0.clone(), buffer);
+        decoded
+            .map(Some)
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn kinds_are_known_by_the_controllers_words() {
+        let method = |kind| List::of(kind).map(|list| list.0.name().to_owned());
+        assert_eq!(method("ssh key").as_deref(), Some("ListSshKeys"));
+        assert_eq!(
+            method("instance_type").as_deref(),
+            Some("ListInstanceTypes")
+        );
+        assert_eq!(method("bill line"), None);
+    }
+
+    #[test]
+    fn things_are_known_by_their_names_and_keys_by_their_ids() {
+        let list = |kind, answer| {
+            let List(method) = List::of(kind).expect("listed");
+            let value: serde_json::Value = serde_json::from_str(answer).expect("json");
+            let answer = DynamicMessage::deserialize(method.output(), value).expect("an answer");
+            names(&method, &answer)
+        };
+        let keys = r#"{"access_keys": [{"id": "ak-1"}, {"id": "ak-2"}], "revision": 7}"#;
+        assert_eq!(list("access_key", keys), ["ak-1", "ak-2"]);
+        assert_eq!(
+            list("node", r#"{"nodes": [{"id": "n-1", "name": "a"}]}"#),
+            ["a"]
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! Prints answers to standard output, each in one of five formats. Progress and errors
+//! go to standard error, so that a pipe receives only the answer.
+
+pub mod progress;
+pub mod table;
+
+use std::io::{IsTerminal, Write};
+
+use nube_client::error::{Context, Error, Result};
+use prost::{Message, Name};
+
+use crate::args::Format;
+use table::Style;
+
+/// Where answers are printed, and in which format.
+#[derive(Debug, Clone, Copy)]
+pub struct Output {
+    format: Format,
+    style: Style,
+}
+
+impl Output {
+    /// Prints to the standard output of this process.
+    #[must_use]
+    pub fn new(format: Format) -> Self {
+        let terminal = std::io::stdout().is_terminal();
+        Self {
+            format,
+            style: Style {
+                wide: format == Format::Wide,
+                terminal,
+                color: terminal && wants_color(|name| std::env::var_os(name)),
+            },
+        }
+    }
+
+    #[must_use]
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// How tables are drawn on this output.
+    #[must_use]
+    pub fn style(&self) -> Style {
+        self.style
+    }
+
+    /// Prints `message` in a format for programs, or the text that `table` makes of it.
+    pub fn message<M: Message + Name>(
+        &self,
+        message: &M,
+        table: impl FnOnce(Style) -> String,
+    ) -> Result<()> {
+        match self.format {
+            Format::Table | Format::Wide => print(&table(self.style)),
+            Format::Json => print(&nube_present::json::json(message)?),
+            Format::Yaml => print(&nube_present::json::yaml(message)?),
+            Format::Csv => Err(Error::usage("-o csv is for `bill` and `bill usage`")),
+        }
+    }
+
+    /// Like `message`, for an answer that is put together from several messages.
+    pub fn value(
+        &self,
+        value: &serde_json::Value,
+        table: impl FnOnce(Style) -> String,
+    ) -> Result<()> {
+        match self.format {
+            Format::Table | Format::Wide => print(&table(self.style)),
+            Format::Json => print(&nube_present::json::json_text(value)?),
+            Format::Yaml => print(&nube_present::json::yaml_text(value)?),
+            Format::Csv => Err(Error::usage("-o csv is for `bill` and `bill usage`")),
+        }
+    }
+
+    /// Like `message`, for answers that can also be printed as CSV.
+    pub fn spreadsheet<M: Message + Name>(
+        &self,
+        message: &M,
+        csv: impl FnOnce() -> Vec<Vec<String>>,
+        table: impl FnOnce(Style) -> String,
+    ) -> Result<()> {
+        if self.format != Format::Csv {
+            return self.message(message, table);
+        }
+        let mut writer = csv::Writer::from_writer(Vec::new());
+        for row in csv() {
+            writer.write_record(&row).context("csv")?;
+        }
+        let bytes = writer.into_inner().context("csv")?;
+        print(&String::from_utf8_lossy(&bytes))
+    }
+
+    /// Whether the format is for people. Hints may then follow the answer.
+    #[must_use]
+    pub fn for_people(&self) -> bool {
+        matches!(self.format, Format::Table | Format::Wide)
+    }
+
+    /// Refuses the format CSV. Commands that change things call it before they do.
+    pub fn refuse_csv(&self) -> Result<()> {
+        if self.format == Format::Csv {
+            return Err(Error::usage("-o csv is for `bill` and `bill usage`"));
+        }
+        Ok(())
+    }
+}
+
+/// Respects `NO_COLOR` (no-color.org) and terminals without colours.
+fn wants_color(env: impl Fn(&str) -> Option<std::ffi::OsString>) -> bool {
+    let refused = env("NO_COLOR").is_some_and(|value| !value.is_empty());
+    !refused && env("TERM").is_none_or(|value| value != "dumb")
+}
+
+/// Writes text to standard output, and ends it with a newline.
+pub fn print(text: &str) -> Result<()> {
+    let newline = if text.ends_with('\n') { "" } else { "\n" };
+    print_bytes(format!("{text}{newline}").as_bytes())
+}
+
+/// Writes bytes as they are. If the reader has gone away, as with `| head`, that is no
+/// failure.
+pub fn print_bytes(bytes: &[u8]) -> Result<()> {
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        other => other.context("standard output"),
+    }
+}
+
+/// The local clock. It is only used to print ages.
+#[must_use]
+pub fn now_ms() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod test;

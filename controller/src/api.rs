@@ -1,0 +1,81 @@
+//! What tenants and operators call: one file per noun. Reads look at a linearizable
+//! view. Changes go through `mutate`: a handler checks fields, says which command the
+//! message means on a given state, and shows the result. It decides nothing that
+//! `apply` would not check again.
+
+pub mod access_key;
+pub mod address;
+pub mod backup;
+pub mod billing;
+pub mod clone;
+pub mod cluster;
+pub mod event;
+pub mod exec;
+pub mod image;
+pub mod instance;
+pub mod instance_type;
+pub mod join;
+pub mod launch;
+pub mod load_balancer;
+pub mod mutate;
+pub mod network;
+pub mod node;
+mod operator;
+pub mod path;
+pub mod preview;
+pub mod principal;
+pub mod project;
+pub mod resize;
+pub mod resolve;
+pub mod security_group;
+pub mod serial;
+pub mod snapshot;
+pub mod ssh_key;
+pub mod stream;
+pub mod subnet;
+mod upload;
+mod user_data;
+pub mod watch;
+
+use std::sync::Arc;
+
+use nube_proto::v1;
+use nube_types::limits::MESSAGE_BYTES_MAX;
+use tonic::service::Routes;
+
+use crate::context::SharedContext;
+
+/// Services with messages of a usual size.
+macro_rules! services {
+    ($context:ident, $($module:ident: $generated:ident::$server:ident,)*) => {
+        Routes::default()$(.add_service(
+            v1::$generated::$server::new($module::Service(Arc::clone($context)))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        ))*
+    };
+}
+
+/// One service for each noun.
+#[must_use]
+pub fn routes(context: &SharedContext) -> Routes {
+    services! {
+        context,
+        instance: instance_service_server::InstanceServiceServer,
+        instance_type: instance_type_service_server::InstanceTypeServiceServer,
+        image: image_service_server::ImageServiceServer,
+        snapshot: snapshot_service_server::SnapshotServiceServer,
+        ssh_key: ssh_key_service_server::SshKeyServiceServer,
+        project: project_service_server::ProjectServiceServer,
+        network: network_service_server::NetworkServiceServer,
+        subnet: subnet_service_server::SubnetServiceServer,
+        security_group: security_group_service_server::SecurityGroupServiceServer,
+        address: address_service_server::AddressServiceServer,
+        load_balancer: load_balancer_service_server::LoadBalancerServiceServer,
+        principal: principal_service_server::PrincipalServiceServer,
+        access_key: access_key_service_server::AccessKeyServiceServer,
+        event: event_service_server::EventServiceServer,
+        node: node_service_server::NodeServiceServer,
+        billing: billing_service_server::BillingServiceServer,
+        cluster: cluster_service_server::ClusterServiceServer,
+    }
+}

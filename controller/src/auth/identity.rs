@@ -1,0 +1,185 @@
+//! Who a certificate was made for, read from it after it was verified. What
+//! that one may do is said in `authorise`.
+//!
+//! The name is a URI in the certificate's SAN: `nube://CLUSTER/ROLE/NAME`. An agent that
+//! joined by token has its installation behind its name, `NODE.INSTALLATION`: a host that
+//! joins anew has another one, and the certificates of the one before are void.
+
+use std::path::Path;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use tonic::{Request, Status};
+
+/// A caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// What it is.
+    pub role: Role,
+    /// As in the certificate; goes into the audit.
+    pub name: String,
+    /// Agents: which installation of the host; zero when it came with the cell. Operators:
+    /// the certificate's number (`nube_state::operator`).
+    pub installation: u64,
+    /// When the certificate ends, in seconds since the epoch.
+    pub expires_s: u64,
+}
+
+/// What a certificate was made for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A person or program that rents and runs the cloud.
+    Operator,
+    /// A compute host's agent.
+    Agent,
+    /// Another replica.
+    Controller,
+}
+
+impl Role {
+    fn parse(word: &str) -> Option<Self> {
+        Some(match word {
+            "operator" => Self::Operator,
+            "agent" => Self::Agent,
+            "controller" => Self::Controller,
+            _ => return None,
+        })
+    }
+
+    /// As in the certificate.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Operator => "operator",
+            Self::Agent => "agent",
+            Self::Controller => "controller",
+        }
+    }
+}
+
+impl Identity {
+    /// Only an agent's expired certificate passes the handshake, and only to be renewed.
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        self.expires_s < crate::replica::clock::wall().seconds()
+    }
+
+    /// As in logs and the audit.
+    #[must_use]
+    pub fn actor(&self) -> String {
+        format!("{}/{}", self.role.word(), self.name)
+    }
+}
+
+/// The name in the certificate of one installation of a host.
+#[must_use]
+pub fn agent_name(node: &str, installation: u64) -> String {
+    match installation {
+        0 => node.to_owned(),
+        _ => format!("{node}.{installation:016x}"),
+    }
+}
+
+/// The name in an operator certificate of this number.
+#[must_use]
+pub fn operator_name(number: u64) -> String {
+    format!("admin.{number:016x}")
+}
+
+/// The name in an operator certificate that is issued now, without the cluster.
+#[must_use]
+pub fn new_operator_name() -> String {
+    let now_s = crate::replica::clock::wall().seconds();
+    operator_name(nube_state::operator::number(now_s, rand::random()))
+}
+
+/// The SAN of a certificate.
+#[must_use]
+pub fn uri(cluster_id: &str, role: Role, name: &str) -> String {
+    format!("nube://{cluster_id}/{}/{name}", role.word())
+}
+
+fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
+    let mut parts = uri.strip_prefix("nube://")?.split('/');
+    if parts.next()? != cluster_id {
+        return None;
+    }
+    let role = Role::parse(parts.next()?)?;
+    let name = parts.next().filter(|name| !name.is_empty())?;
+    let (name, installation) = match name.split_once('.') {
+        Some((node, digits)) if role != Role::Controller => {
+            (node, u64::from_str_radix(digits, 16).ok()?)
+        }
+        _ => (name, 0),
+    };
+    parts.next().is_none().then(|| Identity {
+        role,
+        name: name.to_owned(),
+        installation,
+        expires_s: u64::MAX,
+    })
+}
+
+/// Who a certificate in a PEM file was made for; not verified.
+pub fn of_file(path: &Path, cluster_id: &str) -> Option<Identity> {
+    let der = CertificateDer::from_pem_file(path).ok()?;
+    from_certificate(&der, cluster_id)
+}
+
+/// Who a certificate was made for; not verified.
+#[must_use]
+pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
+    use x509_parser::extensions::GeneralName;
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let names = certificate.subject_alternative_name().ok()??;
+    let identity = names
+        .value
+        .general_names
+        .iter()
+        .find_map(|name| match name {
+            GeneralName::URI(uri) => parse(uri, cluster_id),
+            _ => None,
+        })?;
+    let expires_s = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
+    Some(Identity {
+        expires_s,
+        ..identity
+    })
+}
+
+/// Of the leaf of a verified chain, if it is this cluster's.
+#[must_use]
+pub fn from_chain(chain: &[CertificateDer<'static>], cluster_id: &str) -> Option<Identity> {
+    from_certificate(chain.first()?, cluster_id)
+}
+
+/// The process that sent a request; `authorise` has let it in.
+pub fn of<T>(request: &Request<T>) -> Result<Identity, Status> {
+    let identity = request.extensions().get::<Identity>().cloned();
+    identity.ok_or_else(|| Status::unauthenticated("no identity"))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn only_exact_names_of_this_cluster_count() {
+        let good = parse("nube://c1/agent/n-1", "c1").expect("a good name");
+        assert_eq!((good.role, good.name.as_str()), (Role::Agent, "n-1"));
+        let named = agent_name("n-1", 0xab);
+        let again = parse(&uri("c1", Role::Agent, &named), "c1").expect("a good name");
+        assert_eq!((again.name.as_str(), again.installation), ("n-1", 0xab));
+        for bad in [
+            "nube://c1/agent/n-1.x",
+            "nube://c2/agent/n-1",
+            "nube://c1/root/x",
+            "nube://c1/agent/",
+            "nube://c1/agent",
+            "nube://c1/agent/a/b",
+            "http://c1/agent/a",
+        ] {
+            assert_eq!(parse(bad, "c1"), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The tower layer around every service: asks `judge`, leaves the caller with
+//! the request, or answers at once.
+
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use nube_state::State;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::server::TlsConnectInfo;
+use tower::{Layer, Service};
+
+use super::revocation::Lasting;
+use super::{Caller, Credentials, Denied, PROJECT_METADATA, Permit, Rule, check, revocation};
+use crate::auth::identity;
+use crate::auth::identity::Identity;
+use crate::context::{Context, SharedContext};
+use crate::server::listener::Connection;
+use crate::server::observe;
+use crate::wire::status;
+
+/// How much of a refused request is read. A request that is not a stream is smaller.
+const REST_BYTES_MAX: usize = 64 << 10;
+const REST_WAIT: Duration = Duration::from_secs(2);
+
+/// All that an expired certificate may call.
+const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
+
+/// Wraps services.
+#[derive(Clone)]
+pub struct Authorise(pub SharedContext);
+
+impl<S> Layer<S> for Authorise {
+    type Service = Guard<S>;
+
+    fn layer(&self, inner: S) -> Guard<S> {
+        let context = Arc::clone(&self.0);
+        Guard { context, inner }
+    }
+}
+
+/// A wrapped service.
+#[derive(Clone)]
+pub struct Guard<S> {
+    context: SharedContext,
+    inner: S,
+}
+
+/// Path of the called method, left with each request that passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method(pub &'static str);
+
+/// What the layer leaves with a request.
+enum Passed {
+    Nobody,
+    Process(Identity),
+    Caller(Box<Caller>, Option<Permit>),
+}
+
+impl<S, B> Service<http::Request<B>> for Guard<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
+    S::Future: Send,
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<tonic::codegen::StdError>,
+{
+    type Response = http::Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, context: &mut task::Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
+        // The clone that was made ready is the one that is called.
+        let clone = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, clone);
+        let (context, asked) = (
+            Arc::clone(&self.context),
+            Asked::of(&request, &self.context),
+        );
+        if let Some((path, _)) = asked.rule {
+            request.extensions_mut().insert(Method(path));
+        }
+        Box::pin(async move {
+            let connection = asked.connection.clone();
+            let certificate = match &asked.credentials {
+                Credentials::Certificate(identity) => Some(identity.actor()),
+                _ => None,
+            };
+            let decided = decide(&context, asked).await;
+            let holder = match &decided {
+                // Who calls what anybody may call has proven nothing by it.
+                Ok(Passed::Nobody) => certificate,
+                Ok(Passed::Process(identity)) => Some(identity.actor()),
+                Ok(Passed::Caller(caller, _)) => Some(caller.actor.clone()),
+                Err(_) => None,
+            };
+            if let (Some(connection), Some(holder)) = (&connection, &holder)
+                && !connection.prove(holder)
+            {
+                return Ok(refuse(
+                    Body::new(request.into_body()),
+                    &status::too_many("connections"),
+                ));
+            }
+            match decided {
+                Ok(Passed::Nobody) => {}
+                Ok(Passed::Process(identity)) => {
+                    observe::caller(&identity.actor());
+                    request.extensions_mut().insert(identity);
+                }
+                Ok(Passed::Caller(caller, permit)) => {
+                    observe::caller(&caller.actor);
+                    let holds = revocation::holds(&context, &caller);
+                    request.extensions_mut().insert(*caller);
+                    permit.map(|permit| request.extensions_mut().insert(permit));
+                    let request = request.map(|body| Lasting::request(body, Arc::clone(&holds)));
+                    let response = inner.call(request).await?;
+                    return Ok(response.map(|body| Lasting::response(body, holds)));
+                }
+                Err(status) => return Ok(refuse(Body::new(request.into_body()), &status)),
+            }
+            inner.call(request.map(Body::new)).await
+        })
+    }
+}
+
+/// Answers with an error, and goes on reading the request for a moment. Otherwise HTTP/2 calls
+/// what is still on its way an error of the client, and ends the connection with all of its
+/// calls after `RESETS_MAX` of them.
+fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
+    tokio::spawn(tokio::time::timeout(REST_WAIT, async move {
+        let mut bytes = 0;
+        while bytes <= REST_BYTES_MAX
+            && let Some(Ok(frame)) = rest.frame().await
+        {
+            bytes += frame.data_ref().map_or(0, Bytes::len);
+        }
+    }));
+    status.clone().into_http()
+}
+
+/// What the decision rests on.
+struct Asked {
+    rule: Option<(&'static str, Rule)>,
+    credentials: Credentials,
+    project: Option<String>,
+    source: Option<String>,
+    connection: Option<Connection>,
+}
+
+impl Asked {
+    fn of<B>(request: &http::Request<B>, context: &Context) -> Self {
+        let text = |name: &str| {
+            let value = request.headers().get(name)?;
+            Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
+        };
+        let info = request.extensions().get::<TlsConnectInfo<Connection>>();
+        let certificate = info
+            .and_then(TlsConnectInfo::peer_certs)
+            .and_then(|chain| identity::from_chain(&chain, &context.config.cluster_id));
+        let credentials = match (text("authorization"), certificate) {
+            (Some(header), _) => Credentials::from_header(&header),
+            (None, Some(identity)) => Credentials::Certificate(identity),
+            (None, None) => Credentials::None,
+        };
+        let connection = info.map(|info| info.get_ref().clone());
+        let remote = connection.as_ref().map(Connection::remote);
+        Self {
+            rule: Rule::of(request.uri().path()),
+            credentials,
+            project: text(PROJECT_METADATA),
+            source: remote.map(|address| address.ip().to_string()),
+            connection,
+        }
+    }
+}
+
+async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
+    let (path, rule) = asked.rule.ok_or_else(|| Denied::NoMethod.status())?;
+    let (rates, credentials) = (&context.rates, &asked.credentials);
+    if let Credentials::Certificate(identity) = credentials
+        && identity.is_expired()
+        && path != RENEWAL
+    {
+        return Err(status::unauthenticated("this certificate has expired"));
+    }
+    let by_address = || match credentials {
+        Credentials::Certificate(_) => Ok(()),
+        _ => rates.of_address(asked.source.as_deref()),
+    };
+    match (rule, credentials) {
+        (Rule::Anyone, _) => {
+            by_address().map_err(status::too_fast)?;
+            return Ok(Passed::Nobody);
+        }
+        (Rule::Process(roles), Credentials::Certificate(identity))
+            if roles.contains(&identity.role) =>
+        {
+            return Ok(Passed::Process(identity.clone()));
+        }
+        _ => {}
+    }
+    let look = |state: &State| {
+        let project = asked.project.as_deref();
+        check(state, rule, credentials, project, asked.source.clone())
+    };
+    let mut checked = look(&context.views.now());
+    if checked
+        .as_ref()
+        .is_err_and(|denied| may_be_late(denied, credentials))
+    {
+        by_address().map_err(status::too_fast)?;
+        checked = look(&*context.read().await?);
+    }
+    let caller = checked.map_err(|denied| denied.status())?;
+    rates.of_caller(&caller).map_err(status::too_fast)?;
+    let permit = Permit::by_rule(&caller, rule);
+    Ok(Passed::Caller(Box::new(caller), permit))
+}
+
+/// This controller may be a moment behind the one that made the key or the project; a
+/// certificate does not depend on either.
+fn may_be_late(denied: &Denied, credentials: &Credentials) -> bool {
+    match denied {
+        Denied::Unauthenticated(_) => matches!(credentials, Credentials::Token(..)),
+        Denied::NoProject(_) | Denied::Forbidden(_) | Denied::NotReady => {
+            *credentials != Credentials::None
+        }
+        Denied::NoMethod => false,
+    }
+}

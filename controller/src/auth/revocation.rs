@@ -1,0 +1,209 @@
+//! Ends an open call when its caller loses the right to it, for example because the access
+//! key was deleted. While a call is open, the right is checked again and again. Once it is
+//! gone, the handler reads an error instead of more data, and the client gets
+//! `UNAUTHENTICATED` instead of more data, even if the handler ignores its error.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use nube_state::State;
+use tokio::time::{Instant, Interval, interval_at};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{BAD_KEY, Caller};
+use crate::context::SharedContext;
+use crate::wire::status;
+
+/// Time between two checks. A call ends at most this long after this controller has applied
+/// the end of the right.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns whether the caller still has the right to the call.
+pub(super) type Holds = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Checks the right in the newest state that this controller has applied.
+pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
+    let (context, caller) = (Arc::clone(context), caller.clone());
+    Arc::new(move || caller.still_holds(&context.views.now()))
+}
+
+impl Caller {
+    /// Whether the caller still has the project and the role with which the call came in.
+    #[must_use]
+    pub fn still_holds(&self, state: &State) -> bool {
+        if state.projects.get(&self.project).is_none() {
+            return false;
+        }
+        let Some(id) = self.access_key else {
+            // The connection ends when the certificate expires.
+            let is_valid = |number| nube_state::operator::is_valid(state, number);
+            return self.certificate.is_none_or(is_valid);
+        };
+        let key = state.access_keys.get(&id);
+        let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
+        // A key without a project is for the whole cell.
+        let needed = match key.map(|key| key.project) {
+            Some(None) => self.cell_role,
+            _ => self.project_role,
+        };
+        permissions.is_some() && permissions >= needed
+    }
+}
+
+/// Decides how the end is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    /// From the client to the handler, which reads an error.
+    Request,
+    /// From the handler to the client, which gets a status in the trailers.
+    Response,
+}
+
+/// The body of one direction of a call, which ends with the caller's right.
+pub(super) struct Lasting {
+    inner: Body,
+    holds: Holds,
+    checks: Interval,
+    direction: Direction,
+    is_over: bool,
+}
+
+impl Lasting {
+    /// Wraps what the client sends.
+    pub(super) fn request<B>(inner: B, holds: Holds) -> Body
+    where
+        B: HttpBody<Data = Bytes> + Send + 'static,
+        B::Error: Into<tonic::codegen::StdError>,
+    {
+        Body::new(Self::new(Body::new(inner), holds, Direction::Request))
+    }
+
+    /// Wraps what the handler answers.
+    pub(super) fn response(inner: Body, holds: Holds) -> Body {
+        Body::new(Self::new(inner, holds, Direction::Response))
+    }
+
+    fn new(inner: Body, holds: Holds, direction: Direction) -> Self {
+        Self {
+            inner,
+            holds,
+            checks: interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL),
+            direction,
+            is_over: false,
+        }
+    }
+
+    /// Ends the body. The inner one is dropped, so that whoever writes to it gets an error.
+    fn end(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+        self.is_over = true;
+        self.inner = Body::empty();
+        let status = status::unauthenticated(BAD_KEY);
+        if self.direction == Direction::Request {
+            return Some(Err(status));
+        }
+        let mut trailers = http::HeaderMap::new();
+        Some(match status.add_header(&mut trailers) {
+            Ok(()) => Ok(Frame::trailers(trailers)),
+            Err(status) => Err(status),
+        })
+    }
+}
+
+impl HttpBody for Lasting {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        // The check comes before the data, or a stream without pauses would never end.
+        while self.checks.poll_tick(context).is_ready() {
+            if !(self.holds)() {
+                return Poll::Ready(self.end());
+            }
+        }
+        Pin::new(&mut self.inner).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_over || self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use futures::StreamExt;
+    use http_body_util::{BodyExt, StreamBody};
+    use tonic::Code;
+
+    use super::*;
+
+    fn endless(
+        pause: Duration,
+    ) -> StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Status>>> {
+        let data = futures::stream::repeat(()).then(move |()| async move {
+            tokio::time::sleep(pause).await;
+            Ok(Frame::data(Bytes::from_static(b"x")))
+        });
+        StreamBody::new(data)
+    }
+
+    /// Seconds after the end of the right until the stream ends, and how.
+    async fn until_end(mut body: Body, right: &AtomicBool) -> (Duration, Option<Status>) {
+        for _ in 0..3 {
+            let frame = body.frame().await.expect("it goes on").expect("data");
+            assert!(frame.is_data());
+        }
+        right.store(false, Ordering::Relaxed);
+        let begun = Instant::now();
+        let status = loop {
+            match body.frame().await {
+                Some(Ok(frame)) if frame.is_data() => {}
+                Some(Ok(frame)) => {
+                    let trailers = frame.into_trailers().expect("trailers");
+                    break Status::from_header_map(&trailers);
+                }
+                Some(Err(status)) => break Some(status),
+                None => break None,
+            }
+        };
+        assert!(body.frame().await.is_none(), "nothing comes after the end");
+        (begun.elapsed(), status)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn both_directions_end_with_the_right_however_much_is_sent() {
+        for pause in [Duration::from_millis(10), Duration::from_secs(1)] {
+            for direction in [Direction::Request, Direction::Response] {
+                let right = Arc::new(AtomicBool::new(true));
+                let asked = Arc::clone(&right);
+                let holds: Holds = Arc::new(move || asked.load(Ordering::Relaxed));
+                let body = match direction {
+                    Direction::Request => Lasting::request(Box::pin(endless(pause)), holds),
+                    Direction::Response => {
+                        Lasting::response(Body::new(Box::pin(endless(pause))), holds)
+                    }
+                };
+                let (after, status) = until_end(body, &right).await;
+                assert!(after <= Duration::from_secs(5), "{after:?}");
+                let code = status.map(|status| status.code());
+                assert_eq!(code, Some(Code::Unauthenticated));
+            }
+        }
+    }
+}

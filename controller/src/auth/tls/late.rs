@@ -1,0 +1,72 @@
+//! Lets an agent through the handshake whose certificate expired while its host was switched
+//! off. `authorise` allows such a caller one method, the renewal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use crate::auth::identity;
+use crate::auth::identity::Role;
+
+/// How long after its expiry. Longer: a key on a discarded disk stays useful for longer.
+const LATE_S_MAX: u64 = 400 * 86_400;
+
+#[derive(Debug)]
+pub struct LateAgents {
+    pub strict: Arc<dyn ClientCertVerifier>,
+    pub cluster_id: String,
+}
+
+impl ClientCertVerifier for LateAgents {
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        // The name is not verified yet, but only chooses the time at which all of it is.
+        let agent = identity::from_certificate(leaf, &self.cluster_id);
+        let agent = agent.filter(|claimed| claimed.role == Role::Agent);
+        let is_late =
+            |end_s: &u64| (1..=LATE_S_MAX).contains(&now.as_secs().saturating_sub(*end_s));
+        let end_s = agent.map(|agent| agent.expires_s).filter(is_late);
+        let at = end_s.map_or(now, |end_s| {
+            UnixTime::since_unix_epoch(Duration::from_secs(end_s))
+        });
+        self.strict.verify_client_cert(leaf, chain, at)
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.strict.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.strict.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.strict.verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.strict.verify_tls13_signature(message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.strict.supported_verify_schemes()
+    }
+}

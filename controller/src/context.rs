@@ -1,0 +1,93 @@
+//! The context that every API handler and background loop of a controller gets.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::BoxFuture;
+use nube_consensus::Handle;
+use nube_state::Outcome;
+use nube_types::Shares;
+use tonic::Status;
+
+use crate::agents::Agents;
+use crate::auth::Rates;
+use crate::auth::pki::Issuer;
+use crate::auth::secret::Secret;
+use crate::config::Config;
+use crate::images::blob::Blobs;
+use crate::images::replication::Copying;
+use crate::metrics;
+use crate::placement::fleet::Hosts;
+use crate::replica::clock::Clock;
+use crate::replica::peer::transport::Peers;
+use crate::replica::propose::Proposer;
+use crate::replica::replay::Proofs;
+use crate::replica::view::{View, Views};
+use crate::replica::watch::History;
+use crate::wire::status;
+
+/// The parts of this controller.
+pub struct Context {
+    pub config: Config,
+    /// This controller's member of the Raft group.
+    pub raft: Handle<Outcome>,
+    /// The state as applied here. It may lag behind the leader's; [`Context::read`] does not.
+    pub views: Views,
+    /// The only way to change the replicated state.
+    pub proposer: Proposer,
+    /// Connections to the other controllers.
+    pub peers: Arc<Peers>,
+    /// The time that the controllers agree on, with which log entries are stamped.
+    pub clock: Arc<Clock>,
+    /// Sessions of agents with this controller.
+    pub agents: Agents,
+    /// The image files that are here.
+    pub blobs: Blobs,
+    /// Copies of image files that are on their way from other controllers.
+    pub copying: Copying,
+    /// Derives keys from the cluster's secret, and encrypts user-data.
+    pub secret: Secret,
+    /// The latest changes, for clients that watch.
+    pub history: History,
+    /// The scheduler's index of hosts.
+    pub hosts: Hosts,
+    /// Which programs the controllers run.
+    pub versions: crate::replica::peer::versions::Versions,
+    /// Limits the watch streams of each caller.
+    pub watchers: Shares<String>,
+    /// Limits the requests per second of each caller.
+    pub rates: Rates,
+    /// Replays of the log, with which callers verify their bills.
+    pub proofs: Proofs,
+    /// Makes certificates with the cluster's CA.
+    pub issuer: Issuer,
+}
+
+/// How handlers and loops hold the [`Context`]. It is a trait object to save compile time: with
+/// `Arc<Cell>` the compiler would prove for each of about a hundred handlers anew that
+/// every field of every record may move between threads.
+pub type SharedContext = Arc<dyn Deref<Target = Context> + Send + Sync>;
+
+impl Context {
+    #[must_use]
+    pub fn share(self) -> SharedContext {
+        Arc::new(Box::new(self))
+    }
+
+    /// Returns a state with everything that any controller acknowledged before this call
+    /// (a linearizable read by ReadIndex). Fails if no majority answers.
+    pub fn read(&self) -> BoxFuture<'_, Result<View, Status>> {
+        Box::pin(async {
+            let (begun, events) = (Instant::now(), metrics::events());
+            self.raft.read_index().await.map_err(|error| {
+                events.read_index_failures.inc();
+                status::unavailable(&error)
+            })?;
+            events
+                .read_index_seconds
+                .observe(begun.elapsed().as_secs_f64());
+            Ok(self.views.now())
+        })
+    }
+}

@@ -1,0 +1,456 @@
+//! Image files that this controller has, named by their SHA-256, in an object store: a
+//! local directory, or a bucket that all controllers share. A file is visible only after
+//! its digest was checked. How a file comes to all controllers is told in
+//! [`crate::copies`].
+//!
+//! Small clouds keep images on the volume of their log: uploads end before it is
+//! full, for a log that cannot write stops the whole cell.
+
+pub mod bucket;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use nube_state::Blob;
+use nube_types::Shares;
+use nube_types::limits::{IMAGE_VOLUME_FREE_BYTES_MIN, UPLOADS_MAX, UPLOADS_PER_CALLER_MAX};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
+use sha2::{Digest, Sha256};
+
+use self::bucket::Bucket;
+use crate::config::Config;
+use crate::replica::clock;
+
+/// Why a file could not be stored or read.
+#[derive(Debug, thiserror::Error)]
+pub enum BlobError {
+    /// It is not here.
+    #[error("file {0} is not stored")]
+    Absent(String),
+    /// The bytes are not what was announced.
+    #[error("{0}")]
+    Mismatch(String),
+    /// No room for it.
+    #[error("no room for more image files here: {0}")]
+    Full(String),
+    /// The directory or the bucket failed.
+    #[error("{}", told(.0))]
+    Store(#[source] object_store::Error),
+}
+
+/// What is wrong, and what an operator can do about it.
+fn told(error: &object_store::Error) -> String {
+    use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+    let next = match error {
+        PermissionDenied { .. } | Unauthenticated { .. } => {
+            "; see that the key in `credentials` of `image_bucket` is right, and that it may \
+             list, read, write and delete"
+        }
+        NotFound { .. } => "; see that what `image_dir` or `image_bucket` names is there",
+        _ => "",
+    };
+    // Services answer with pages of XML, and a log has lines.
+    let text = error.to_string().replace(['\r', '\n'], " ");
+    format!("{text}{next}")
+}
+
+impl From<object_store::Error> for BlobError {
+    fn from(error: object_store::Error) -> Self {
+        let mut cause: Option<&dyn std::error::Error> = Some(&error);
+        while let Some(error) = cause {
+            let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            if let Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) = kind {
+                return Self::Full("the volume is full".to_owned());
+            }
+            cause = error.source();
+        }
+        // The codes of MinIO and Ceph; S3 itself is never full.
+        let text = error.to_string();
+        if text.contains("StorageFull</Code>") || text.contains("QuotaExceeded</Code>") {
+            return Self::Full("the bucket is full".to_owned());
+        }
+        Self::Store(error)
+    }
+}
+
+/// How an upload is written: a stalled one holds so much in memory.
+#[derive(Clone, Copy)]
+struct Parts {
+    bytes: usize,
+    at_once: usize,
+}
+
+impl Parts {
+    const LOCAL: Self = Self {
+        bytes: 1 << 20,
+        at_once: 4,
+    };
+
+    /// S3 takes parts of 5 MiB at least, and 10,000 of them.
+    fn of_bucket(file_bytes: u64) -> Self {
+        const COUNT_MAX: u64 = 10_000;
+        let bytes = file_bytes.div_ceil(COUNT_MAX).max(5 << 20);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Self { bytes, at_once: 2 }
+    }
+}
+
+/// The files.
+#[derive(Clone)]
+pub struct Blobs {
+    store: Arc<dyn ObjectStore>,
+    /// The same place, with more patience.
+    for_uploads: Arc<dyn ObjectStore>,
+    /// Absent for a bucket.
+    volume: Option<Volume>,
+    /// A directory from before the bucket. Its files move there ([`crate::copies`]).
+    former: Option<Arc<Blobs>>,
+    /// Uploads under way, by who sends them.
+    pub uploads: Shares<String>,
+}
+
+/// Where the files lie.
+#[derive(Clone)]
+struct Volume {
+    dir: PathBuf,
+    free_bytes_min: u64,
+}
+
+impl Volume {
+    /// The store writes a file under its name, `#` and a number until it is whole, and
+    /// lists no such names: a controller that died among them left its part there.
+    fn sweep(&self, age: Duration) -> usize {
+        let files = std::fs::read_dir(self.dir.join(FILES));
+        let files = files.into_iter().flatten().filter_map(Result::ok);
+        let parts = files.filter(|file| file.file_name().to_string_lossy().contains('#'));
+        let is_old = |part: &std::fs::DirEntry| {
+            let written = part.metadata().and_then(|meta| meta.modified());
+            written.is_ok_and(|at| at.elapsed().is_ok_and(|passed| passed > age))
+        };
+        let old = parts.filter(is_old);
+        old.filter(|part| std::fs::remove_file(part.path()).is_ok())
+            .count()
+    }
+
+    /// Whether so many bytes more leave enough free.
+    fn check(&self, more: u64) -> Result<(), BlobError> {
+        let seen = rustix::fs::statvfs(&self.dir).map_err(|error| {
+            let source = Box::new(io::Error::from(error));
+            let store = "LocalFileSystem";
+            BlobError::from(object_store::Error::Generic { store, source })
+        })?;
+        let free = seen.f_bavail.saturating_mul(seen.f_frsize);
+        if free < self.free_bytes_min.saturating_add(more) {
+            let mib = |bytes: u64| bytes >> 20;
+            return Err(BlobError::Full(format!(
+                "{} MiB are free, {} MiB stay free, and the file needs {} MiB more; delete \
+                 images, or ask the operator for a larger volume",
+                mib(free),
+                mib(self.free_bytes_min),
+                mib(more)
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Where the files are in the store.
+const FILES: &str = "sha256";
+
+fn path(sha256: &[u8; 32]) -> Path {
+    Path::from(format!("{FILES}/{}", hex::encode(sha256)))
+}
+
+/// The digest that a file is named by; what has another name is not ours.
+fn digest_of(file: &ObjectMeta) -> Option<[u8; 32]> {
+    let mut sha256 = [0; 32];
+    hex::decode_to_slice(file.location.filename()?, &mut sha256).ok()?;
+    Some(sha256)
+}
+
+impl Blobs {
+    /// Files where the configuration wants them.
+    pub fn open(config: &Config) -> anyhow::Result<Self> {
+        match &config.image_bucket {
+            Some(bucket) => {
+                let mut blobs = Self::bucket(bucket)?;
+                if config.image_dir.join(FILES).exists() {
+                    blobs.former = Some(Arc::new(Self::local(&config.image_dir)?));
+                }
+                Ok(blobs)
+            }
+            None => Self::local(&config.image_dir),
+        }
+    }
+
+    fn bucket(bucket: &Bucket) -> anyhow::Result<Self> {
+        let (store, for_uploads) = bucket.open()?;
+        Ok(Self {
+            store: Arc::new(store),
+            for_uploads: Arc::new(for_uploads),
+            volume: None,
+            former: None,
+            uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_CALLER_MAX),
+        })
+    }
+
+    /// Files in a local directory.
+    pub fn local(dir: &std::path::Path) -> anyhow::Result<Self> {
+        Self::with_free(dir, IMAGE_VOLUME_FREE_BYTES_MIN)
+    }
+
+    fn with_free(dir: &std::path::Path, free_bytes_min: u64) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        // Whoever uploads is told that the file outlives a power cut.
+        let store = Arc::new(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true));
+        Ok(Self {
+            for_uploads: store.clone(),
+            store,
+            volume: Some(Volume {
+                dir: dir.to_owned(),
+                free_bytes_min,
+            }),
+            former: None,
+            uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_CALLER_MAX),
+        })
+    }
+
+    /// The files from before the bucket.
+    #[must_use]
+    pub fn former(&self) -> Option<&Self> {
+        self.former.as_deref()
+    }
+
+    /// The size of a stored file in bytes.
+    pub async fn size(&self, sha256: &[u8; 32]) -> Result<u64, BlobError> {
+        match self.store.head(&path(sha256)).await {
+            Ok(meta) => Ok(meta.size),
+            Err(object_store::Error::NotFound { .. }) => {
+                Err(BlobError::Absent(hex::encode(sha256)))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Begins to store a file of this digest and size.
+    pub async fn upload(&self, sha256: [u8; 32], size: u64) -> Result<Upload, BlobError> {
+        let parts = match &self.volume {
+            Some(volume) => {
+                volume.check(size)?;
+                Parts::LOCAL
+            }
+            None => Parts::of_bucket(size),
+        };
+        // Nobody sees anything of it before it is finished.
+        let writer = self.for_uploads.put_multipart(&path(&sha256)).await?;
+        Ok(Upload {
+            volume: self.volume.clone(),
+            writer: WriteMultipart::new_with_chunk_size(writer, parts.bytes),
+            at_once: parts.at_once,
+            hasher: Sha256::new(),
+            sha256,
+            size,
+            seen: 0,
+        })
+    }
+
+    async fn list(&self) -> Result<Vec<ObjectMeta>, BlobError> {
+        let files = self.store.list(Some(&Path::from(FILES)));
+        Ok(files.try_collect().await?)
+    }
+
+    /// Those of `files` that are not here, or not with their size.
+    pub async fn missing(&self, mut files: Vec<Blob>) -> Result<Vec<Blob>, BlobError> {
+        let here = self.list().await?;
+        let here: BTreeMap<_, _> = here
+            .iter()
+            .filter_map(|file| Some((digest_of(file)?, file.size)))
+            .collect();
+        files.retain(|file| here.get(&file.sha256) != Some(&file.size_bytes));
+        Ok(files)
+    }
+
+    /// Removes files that nobody refers to, and what broken uploads left. Only what lies
+    /// there for `age` already: an upload may be about to take the same name. `referred`
+    /// is asked once more before each.
+    pub async fn collect(
+        &self,
+        age: Duration,
+        referred: impl Fn(&[u8; 32]) -> bool,
+    ) -> Result<usize, BlobError> {
+        let oldest_s = clock::wall().seconds().saturating_sub(age.as_secs());
+        let is_old = |file: &&ObjectMeta| {
+            u64::try_from(file.last_modified.timestamp()).is_ok_and(|at_s| at_s < oldest_s)
+        };
+        let mut removed = 0;
+        for file in self.list().await?.iter().filter(is_old) {
+            if digest_of(file).is_some_and(|sha256| !referred(&sha256)) {
+                self.store.delete(&file.location).await?;
+                removed += 1;
+            }
+        }
+        let parts = self.volume.as_ref().map_or(0, |volume| volume.sweep(age));
+        Ok(removed + parts)
+    }
+
+    /// The bytes of a file from an offset on.
+    pub async fn read(
+        &self,
+        sha256: &[u8; 32],
+        offset: u64,
+    ) -> Result<BoxStream<'static, Result<Bytes, object_store::Error>>, BlobError> {
+        match (self.read_here(sha256, offset).await, &self.former) {
+            // It is on its way into the bucket.
+            (Err(BlobError::Absent(_)), Some(former)) => former.read_here(sha256, offset).await,
+            (found, _) => found,
+        }
+    }
+
+    async fn read_here(
+        &self,
+        sha256: &[u8; 32],
+        offset: u64,
+    ) -> Result<BoxStream<'static, Result<Bytes, object_store::Error>>, BlobError> {
+        if offset >= self.size(sha256).await? {
+            return Ok(futures::stream::empty().boxed());
+        }
+        let range = Some(GetRange::Offset(offset));
+        let options = GetOptions {
+            range,
+            ..GetOptions::default()
+        };
+        Ok(self
+            .store
+            .get_opts(&path(sha256), options)
+            .await?
+            .into_stream())
+    }
+}
+
+/// A file on its way in; finish it or abort it.
+pub struct Upload {
+    volume: Option<Volume>,
+    writer: WriteMultipart,
+    at_once: usize,
+    hasher: Sha256,
+    sha256: [u8; 32],
+    size: u64,
+    seen: u64,
+}
+
+impl Upload {
+    /// Adds bytes; more than announced are refused before they are written.
+    pub async fn write(&mut self, data: Bytes) -> Result<(), BlobError> {
+        self.seen += data.len() as u64;
+        if self.seen > self.size {
+            let text = format!("more than the {} bytes announced", self.size);
+            return Err(BlobError::Mismatch(text));
+        }
+        // Others write there as well.
+        if let Some(volume) = &self.volume {
+            volume.check(0)?;
+        }
+        self.hasher.update(&data);
+        // Bounds the memory of a fast sender.
+        self.writer.wait_for_capacity(self.at_once).await?;
+        self.writer.put(data);
+        Ok(())
+    }
+
+    /// Checks size and digest, and only then makes the file visible.
+    pub async fn finish(self) -> Result<(), BlobError> {
+        let digest: [u8; 32] = self.hasher.finalize().into();
+        let fault = if self.seen != self.size {
+            Some(format!(
+                "{} bytes instead of the {} announced",
+                self.seen, self.size
+            ))
+        } else if digest != self.sha256 {
+            Some(format!("the bytes have sha256 {}", hex::encode(digest)))
+        } else {
+            None
+        };
+        if let Some(text) = fault {
+            self.writer.abort().await?;
+            return Err(BlobError::Mismatch(text));
+        }
+        self.writer.finish().await?;
+        Ok(())
+    }
+
+    /// Gives up; nothing stays.
+    pub async fn abort(self) {
+        if let Err(error) = self.writer.abort().await {
+            tracing::warn!("an aborted upload may have left a partial file: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    async fn store(blobs: &Blobs, claim: &[u8], bytes: &'static [u8]) -> Result<(), BlobError> {
+        let digest: [u8; 32] = Sha256::digest(claim).into();
+        let mut upload = blobs.upload(digest, claim.len() as u64).await?;
+        match upload.write(Bytes::from_static(bytes)).await {
+            Ok(()) => upload.finish().await,
+            Err(error) => {
+                upload.abort().await;
+                Err(error)
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_what_was_announced_becomes_visible() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let blobs = Blobs::local(dir.path()).expect("a store");
+        let digest: [u8; 32] = Sha256::digest(b"hello").into();
+        for wrong in [&b"hellO"[..], b"hell", b"hello!"] {
+            assert!(store(&blobs, b"hello", wrong).await.is_err());
+            assert!(matches!(
+                blobs.size(&digest).await,
+                Err(BlobError::Absent(_))
+            ));
+        }
+        store(&blobs, b"hello", b"hello")
+            .await
+            .expect("the right bytes");
+        assert_eq!(blobs.size(&digest).await.ok(), Some(5));
+        let chunks: Vec<_> = blobs
+            .read(&digest, 3)
+            .await
+            .expect("stored")
+            .collect()
+            .await;
+        let bytes: Vec<u8> = chunks
+            .into_iter()
+            .flat_map(|c| c.expect("readable"))
+            .collect();
+        assert_eq!(bytes, b"lo");
+    }
+
+    #[tokio::test]
+    async fn a_full_volume_takes_nothing_and_says_so() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let blobs = Blobs::with_free(dir.path(), u64::MAX / 2).expect("a store");
+        let refused = store(&blobs, b"hello", b"hello").await;
+        assert!(matches!(refused, Err(BlobError::Full(_))), "{refused:?}");
+        let source = Box::new(io::Error::from(io::ErrorKind::StorageFull));
+        let store = "LocalFileSystem";
+        let full = BlobError::from(object_store::Error::Generic { store, source });
+        assert!(matches!(full, BlobError::Full(_)), "{full:?}");
+        let source = "507: <Error><Code>XMinioStorageFull</Code></Error>".into();
+        let full = BlobError::from(object_store::Error::Generic { store, source });
+        assert!(matches!(full, BlobError::Full(_)), "{full:?}");
+    }
+}

@@ -1,0 +1,242 @@
+//! A bucket of an S3-compatible service, with the image files of all controllers.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use serde::{Deserialize, Serialize};
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// A service that sends nothing for so long is asked again.
+const SILENCE: Duration = Duration::from_secs(30);
+/// reqwest's read timeout includes sending the request. Two parts of 5 MiB share the link, so
+/// this allows 140 kbit/s. TCP's own timeouts notice a service that is gone.
+const PART_MAX: Duration = Duration::from_secs(600);
+/// An upload waits so long for a service that restarts: it would begin anew. Whoever reads
+/// goes on where it ended, so the crate's own patience of some seconds is enough there.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+/// Between two attempts of an upload, at most.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Where the bucket is, and who asks.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bucket {
+    /// `https://HOST[:PORT]` of the service; `http://` where its network is trusted.
+    pub endpoint: String,
+    /// The bucket's name. It belongs to this cell alone: files that the cell does not
+    /// refer to are deleted.
+    pub name: String,
+    /// The region that requests are signed for.
+    #[serde(default = "region_default")]
+    pub region: String,
+    /// File of mode 0600 with `access_key_id = "…"` and `secret_access_key = "…"`. Absent:
+    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` of the environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<PathBuf>,
+}
+
+fn region_default() -> String {
+    "us-east-1".to_owned()
+}
+
+/// It has no `Debug`, so that no log gets it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Credentials {
+    access_key_id: String,
+    secret_access_key: String,
+}
+
+impl Credentials {
+    fn load(file: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(file) = file else {
+            let said = |name| {
+                std::env::var(name).with_context(|| {
+                    format!("image_bucket: it names no `credentials`, and {name} is not set")
+                })
+            };
+            return Ok(Self {
+                access_key_id: said("AWS_ACCESS_KEY_ID")?,
+                secret_access_key: said("AWS_SECRET_ACCESS_KEY")?,
+            });
+        };
+        let name = file.display();
+        let text = std::fs::read(file).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+        let text = text.with_context(|| format!("reading {name}"))?;
+        let mode = std::fs::metadata(file)?.mode();
+        ensure!(
+            mode & 0o077 == 0,
+            "{name}: others may read it; chmod 600 it"
+        );
+        // The parser's own error would show the line with the secret.
+        toml::from_str(&text).ok().with_context(|| {
+            format!("{name}: `access_key_id = \"…\"` and `secret_access_key = \"…\"` are needed")
+        })
+    }
+}
+
+/// The client with this program's cryptography, which trusts whom the system trusts.
+#[derive(Debug)]
+struct Client {
+    read_timeout: Duration,
+}
+
+impl HttpConnector for Client {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        // Another part of the program may have done so before.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let client = reqwest::Client::builder()
+            .connect_timeout(CONNECT_MAX)
+            .read_timeout(self.read_timeout)
+            .redirect(reqwest::redirect::Policy::none())
+            .build();
+        let client = client.map_err(|error| object_store::Error::Generic {
+            store: "S3",
+            source: Box::new(error),
+        })?;
+        Ok(HttpClient::new(client))
+    }
+}
+
+/// The time alone ends it, not the number of attempts.
+fn patient() -> RetryConfig {
+    RetryConfig {
+        backoff: BackoffConfig {
+            max_backoff: PAUSE_MAX,
+            ..BackoffConfig::default()
+        },
+        max_retries: 1_000,
+        retry_timeout: AWAY_MAX,
+    }
+}
+
+impl Bucket {
+    /// Reads the credentials; asks the service nothing yet. One client is for reading,
+    /// the other one for uploads.
+    pub(super) fn open(&self) -> anyhow::Result<(AmazonS3, AmazonS3)> {
+        let is_plain = self.endpoint.starts_with("http://");
+        ensure!(
+            is_plain || self.endpoint.starts_with("https://"),
+            "image_bucket: `endpoint` is `https://HOST[:PORT]`"
+        );
+        let credentials = Credentials::load(self.credentials.as_deref())?;
+        let store = AmazonS3Builder::new()
+            .with_endpoint(&self.endpoint)
+            .with_allow_http(is_plain)
+            .with_bucket_name(&self.name)
+            .with_region(&self.region)
+            .with_access_key_id(credentials.access_key_id)
+            .with_secret_access_key(credentials.secret_access_key)
+            // Some S3-compatible services lack DeleteObjects.
+            .with_disable_bulk_delete(true);
+        let with_timeout =
+            |read_timeout| store.clone().with_http_connector(Client { read_timeout });
+        let uploads = with_timeout(PART_MAX).with_retry(patient()).build();
+        let store = with_timeout(SILENCE).build().context("image_bucket")?;
+        Ok((store, uploads.context("image_bucket")?))
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use std::os::unix::fs::OpenOptionsExt;
+
+    use bytes::Bytes;
+    use futures::TryStreamExt;
+    use hyper_util::rt::TokioIo;
+    use s3s::auth::SimpleAuth;
+    use s3s::service::S3ServiceBuilder;
+    use sha2::{Digest, Sha256};
+
+    use super::super::{BlobError, Blobs};
+    use super::*;
+
+    /// An S3 server whose buckets are the directories in `dir`.
+    async fn serve(dir: &Path) -> String {
+        let files = s3s_fs::FileSystem::new(dir).expect("a directory");
+        let mut service = S3ServiceBuilder::new(files);
+        service.set_auth(SimpleAuth::from_single("nube", "a secret"));
+        let service = service.build();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+        let listener = listener.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let http = hyper::server::conn::http1::Builder::new();
+                tokio::spawn(http.serve_connection(TokioIo::new(socket), service.clone()));
+            }
+        });
+        format!("http://{address}")
+    }
+
+    fn credentials(path: &Path, mode: u32, secret: &str) -> Bucket {
+        let mut options = std::fs::File::options();
+        let file = options.create_new(true).write(true).mode(mode).open(path);
+        let text = format!("access_key_id = \"nube\"\nsecret_access_key = {secret}\n");
+        std::io::Write::write_all(&mut file.expect("a new file"), text.as_bytes())
+            .expect("written");
+        Bucket {
+            endpoint: "http://127.0.0.1:9".to_owned(),
+            name: "images".to_owned(),
+            region: region_default(),
+            credentials: Some(path.to_owned()),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_bucket_keeps_files_as_a_directory_does() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("images")).expect("a bucket");
+        let bucket = Bucket {
+            endpoint: serve(dir.path()).await,
+            ..credentials(&dir.path().join("key"), 0o600, "\"a secret\"")
+        };
+        let blobs = Blobs::bucket(&bucket).expect("a store");
+        // Three parts, the last one short.
+        let data: Bytes = (0..11_u32 << 20).map(|at| (at >> 8) as u8).collect();
+        let digest: [u8; 32] = Sha256::digest(&data).into();
+        let store = async |claim, data: Bytes| {
+            let mut upload = blobs.upload(claim, data.len() as u64).await?;
+            upload.write(data).await?;
+            upload.finish().await
+        };
+        let wrong = store([7; 32], data.clone()).await;
+        assert!(matches!(wrong, Err(BlobError::Mismatch(_))), "{wrong:?}");
+        let absent = blobs.size(&[7; 32]).await;
+        assert!(matches!(absent, Err(BlobError::Absent(_))), "{absent:?}");
+        store(digest, data.clone()).await.expect("stored");
+        assert_eq!(blobs.size(&digest).await.expect("there"), 11 << 20);
+        let rest = blobs.read(&digest, 7 << 20).await.expect("there");
+        let rest: Vec<Bytes> = rest.try_collect().await.expect("read");
+        assert!(rest.concat() == data[7 << 20..], "other bytes");
+
+        // Ages count in whole seconds.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let collect = async |referred| blobs.collect(Duration::ZERO, |_| referred).await;
+        assert_eq!(collect(true).await.expect("collected"), 0);
+        assert_eq!(collect(false).await.expect("collected"), 1);
+        assert!(blobs.size(&digest).await.is_err());
+    }
+
+    #[test]
+    fn a_secret_is_in_no_error() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = |name: &str, mode, secret| {
+            let bucket = credentials(&dir.path().join(name), mode, secret);
+            let error = bucket.open().expect_err(name);
+            format!("{error:#} {error:?}")
+        };
+        let said = open("open", 0o644, "\"hidden\"");
+        assert!(said.contains("chmod 600"), "{said}");
+        let said = open("broken", 0o600, "hidden");
+        assert!(
+            said.contains("are needed") && !said.contains("hidden"),
+            "{said}"
+        );
+    }
+}

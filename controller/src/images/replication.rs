@@ -1,0 +1,250 @@
+//! Copies of image files: each controller has its own of every file that the state refers
+//! to, so the loss of one controller loses no image.
+//!
+//! An upload is answered when a majority of the voters has the file on disk ([`spread`]),
+//! as a majority has the log entry that names it. The others get their copies at the same
+//! time, and who was away looks for what it lacks ([`run`]). What is not here yet is
+//! passed on from a controller that has it ([`read`]).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
+use nube_proto::peer::v1::{FetchFileRequest, KeepFileRequest};
+use nube_state::{Blob, upload};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use crate::context::{Context, SharedContext};
+use crate::images::blob::BlobError;
+use crate::wire::status;
+use crate::wire::status::blob_status;
+use crate::wire::stream::{BoxStream, chunks};
+
+/// Between two looks for files that are not here.
+const EVERY: Duration = Duration::from_secs(30);
+/// A controller that sends nothing for so long is left for the next one.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// Files that are fetched at this moment: each of them once, however many ask for it.
+#[derive(Default)]
+pub struct Copying(Mutex<BTreeMap<[u8; 32], Arc<tokio::sync::Mutex<()>>>>);
+
+impl Copying {
+    fn turn(&self, sha256: &[u8; 32]) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(*sha256).or_default())
+    }
+}
+
+/// Looks for files that are not here, for the life of the controller.
+pub async fn run(context: SharedContext) {
+    let mut lacking = 0;
+    loop {
+        // A controller that was cut off does not know what came since.
+        if let Ok(state) = context.read().await {
+            let files = upload::stored(&state);
+            drop(state);
+            lacking = catch_up(&context, files, lacking).await;
+        }
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+/// Copies what is missing; how many files are missing still. It is said when that changes.
+async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
+    let missing = match context.blobs.missing(files).await {
+        Ok(missing) => missing,
+        Err(error) => {
+            tracing::warn!("looking for image files: {error}");
+            return before;
+        }
+    };
+    let (mut lacking, mut reason) = (0, None);
+    for file in missing {
+        let sha256 = hex::encode(file.sha256);
+        match keep(context, &file, None).await {
+            Ok(()) => tracing::info!(sha256, "an image file was missing here and has come"),
+            Err(status) => {
+                lacking += 1;
+                reason = Some(status);
+            }
+        }
+    }
+    if let Some(reason) = reason
+        && lacking != before
+    {
+        let reason = reason.message();
+        tracing::warn!(lacking, "image files are missing here: {reason}");
+    }
+    lacking
+}
+
+/// The bytes of a file from an offset on, in pieces that fit a message.
+pub async fn read(
+    context: &Context,
+    sha256: &[u8; 32],
+    offset_bytes: u64,
+) -> Result<BoxStream<Bytes>, BlobError> {
+    let error = match context.blobs.read(sha256, offset_bytes).await {
+        Ok(file) => return Ok(chunks(file)),
+        // The others would ask the same bucket.
+        Err(error @ BlobError::Store(_)) if context.config.image_bucket.is_some() => {
+            return Err(error);
+        }
+        Err(error) => error,
+    };
+    for member in context.peers.ids() {
+        match fetch(context, member, sha256, offset_bytes).await {
+            Ok(file) => return Ok(file),
+            Err(status) => tracing::debug!(member, "file not fetched: {}", status.message()),
+        }
+    }
+    Err(error)
+}
+
+/// What another controller has itself.
+async fn fetch(
+    context: &Context,
+    member: u64,
+    sha256: &[u8; 32],
+    offset_bytes: u64,
+) -> Result<BoxStream<Bytes>, Status> {
+    let silent = || Status::unavailable("the other controller does not answer");
+    let channel = context.peers.dial(member).ok_or_else(silent)?;
+    let request = FetchFileRequest {
+        sha256: hex::encode(sha256),
+        offset_bytes,
+    };
+    let mut client = PeerServiceClient::new(channel);
+    let answer = timeout(SILENCE, client.fetch_file(request)).await;
+    let file = answer.map_err(|_elapsed| silent())??.into_inner();
+    let file = tokio_stream::StreamExt::timeout(file, SILENCE);
+    Ok(Box::pin(file.map(move |chunk| match chunk {
+        Ok(chunk) => Ok(chunk?.data),
+        Err(_elapsed) => Err(silent()),
+    })))
+}
+
+/// Has a file on disk here when it returns. It comes from another controller if need be,
+/// from `first` if that one has it.
+pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<(), Status> {
+    let turn = context.copying.turn(&file.sha256);
+    let _turn = turn.lock().await;
+    let size = context.blobs.size(&file.sha256).await;
+    if size.is_ok_and(|size| size == file.size_bytes) {
+        return Ok(());
+    }
+    if let Some(former) = context.blobs.former()
+        && let Ok(data) = former.read(&file.sha256, 0).await
+    {
+        return store(context, file, chunks(data)).await;
+    }
+    let mut members = context.peers.ids();
+    members.sort_by_key(|member| Some(*member) != first);
+    for member in members {
+        match copy(context, file, member).await {
+            Ok(()) => return Ok(()),
+            // From elsewhere it is as large.
+            Err(status) if status.code() == Code::ResourceExhausted => return Err(status),
+            Err(status) => tracing::debug!(member, "file not copied: {}", status.message()),
+        }
+    }
+    let sha256 = hex::encode(file.sha256);
+    let text = format!("no other controller delivered the file {sha256}");
+    Err(Status::unavailable(text))
+}
+
+/// From the first byte on each time: when one controller's copy is damaged, the next
+/// one's is whole.
+async fn copy(context: &Context, file: &Blob, member: u64) -> Result<(), Status> {
+    let data = fetch(context, member, &file.sha256, 0).await?;
+    store(context, file, data).await
+}
+
+async fn store(context: &Context, file: &Blob, mut data: BoxStream<Bytes>) -> Result<(), Status> {
+    let wrong = |error: BlobError| blob_status("file", &error);
+    let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
+    let mut upload = upload.map_err(wrong)?;
+    while let Some(part) = data.next().await {
+        let written = match part {
+            Ok(part) => upload.write(part).await.map_err(wrong),
+            Err(status) => Err(status),
+        };
+        if let Err(status) = written {
+            upload.abort().await;
+            return Err(status);
+        }
+    }
+    upload.finish().await.map_err(wrong)
+}
+
+/// Sends a file that is here to all voters, and waits until a majority has it on disk.
+pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
+    let members = context.raft.status().members;
+    let voters = members.iter().filter(|member| member.voter);
+    let voters: Vec<u64> = voters.map(|member| member.id).collect();
+    let (answer, mut answers) = mpsc::channel(voters.len().max(1));
+    for member in voters.iter().copied().filter(|id| *id != context.config.id) {
+        let (channel, answer) = (context.peers.channel(member), answer.clone());
+        let request = KeepFileRequest {
+            sha256: hex::encode(file.sha256),
+            size_bytes: file.size_bytes,
+        };
+        // It goes on when a majority has the file: the others get theirs as well.
+        tokio::spawn(async move {
+            let kept = match channel {
+                Some(channel) => PeerServiceClient::new(channel).keep_file(request).await,
+                None => Err(Status::unavailable("it is not known yet")),
+            };
+            // Nobody listens any more when a majority has it.
+            let _ = answer.send((member, kept)).await;
+        });
+    }
+    drop(answer);
+    let mut copies = voters.iter().filter(|id| **id == context.config.id).count();
+    let mut refusals = Vec::new();
+    while copies <= voters.len() / 2 {
+        match answers.recv().await {
+            Some((_, Ok(_))) => copies += 1,
+            Some((member, Err(status))) => refusals.push((member, status)),
+            None => return Err(too_few(copies, voters.len(), &refusals)),
+        }
+    }
+    Ok(())
+}
+
+fn too_few(copies: usize, voters: usize, refusals: &[(u64, Status)]) -> Status {
+    let mut text =
+        format!("the file reached {copies} of {voters} controllers, and a majority has to have it");
+    for (member, status) in refusals {
+        text.push_str(&format!("; controller {member}: {}", status.message()));
+    }
+    let is_full = |(_, status): &(u64, Status)| status.code() == Code::ResourceExhausted;
+    match refusals.iter().any(is_full) {
+        true => status::full(text),
+        false => Status::unavailable(text),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn who_uploads_learns_which_controllers_have_no_room() {
+        let away = (2, Status::unavailable("away"));
+        let full = (3, status::full("no room".to_owned()));
+        let said = too_few(1, 3, std::slice::from_ref(&away));
+        assert_eq!(said.code(), Code::Unavailable, "worth another attempt");
+        let said = too_few(1, 3, &[away, full]);
+        assert_eq!(said.code(), Code::ResourceExhausted);
+        assert!(said.message().contains("1 of 3"), "{}", said.message());
+        assert!(said.message().contains("controller 3: no room"));
+    }
+}

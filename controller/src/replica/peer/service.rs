@@ -1,0 +1,203 @@
+//! The service that other controllers call. The sender is the certificate's
+//! member, and its greeting must say the same.
+
+use futures::StreamExt;
+use nube_consensus::PeerHello;
+use nube_proto::peer::v1::peer_service_server::PeerService;
+use nube_proto::peer::v1::{
+    FetchFileRequest, FileChunk, GetVersionRequest, GetVersionResponse, InstallSnapshotResponse,
+    KeepFileRequest, KeepFileResponse, PeerMessages, PeerMessagesEnd, ProposeRequest,
+    ProposeResponse, ReadClockRequest, ReadClockResponse, SnapshotChunk,
+};
+use nube_state::{Blob, codec};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::auth::identity;
+use crate::context::SharedContext;
+use crate::images::replication;
+use crate::replica::peer::directory;
+use crate::replica::{clock, propose};
+use crate::wire::{field, status};
+
+/// Handlers.
+pub struct Service(pub SharedContext);
+
+fn member_of<T>(request: &Request<T>) -> Result<u64, Status> {
+    let identity = identity::of(request)?;
+    identity
+        .name
+        .parse()
+        .map_err(|_| Status::unauthenticated("the certificate names no member"))
+}
+
+impl Service {
+    fn check(&self, member: u64, hello: &[u8]) -> Result<PeerHello, Status> {
+        let refuse = |text: String| Status::permission_denied(text);
+        let hello = PeerHello::decode(hello).map_err(|error| refuse(error.to_string()))?;
+        if hello.from != member {
+            return Err(refuse(format!(
+                "member {member}'s certificate, not {}'s",
+                hello.from
+            )));
+        }
+        self.0
+            .raft
+            .check_peer(&hello)
+            .map_err(|error| refuse(error.to_string()))?;
+        Ok(hello)
+    }
+
+    /// Refuses a member that was removed: an old log must not vote again. Who is
+    /// merely unknown is heard, for this replica may lag behind.
+    fn check_removed(&self, member: u64) -> Result<(), Status> {
+        let (state, raft) = (self.0.views.now(), self.0.raft.status());
+        if directory::is_out(&state, &raft, member) {
+            return Err(status::member_removed(member));
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for Service {
+    type FetchFileStream = crate::wire::stream::BoxStream<FileChunk>;
+
+    async fn messages(
+        &self,
+        request: Request<Streaming<PeerMessages>>,
+    ) -> Result<Response<PeerMessagesEnd>, Status> {
+        let member = member_of(&request)?;
+        let mut frames = request.into_inner();
+        let mut hello = None;
+        while let Some(frame) = frames.message().await? {
+            self.check_removed(member)?;
+            let known = match &hello {
+                None => {
+                    let known = self.check(member, &frame.hello)?;
+                    self.0.peers.introduce(member, &frame.address);
+                    known
+                }
+                // A newer life of the peer may have spoken since.
+                Some(known) => {
+                    let known: &PeerHello = known;
+                    self.0
+                        .raft
+                        .check_peer(known)
+                        .map_err(|error| Status::permission_denied(error.to_string()))?;
+                    known.clone()
+                }
+            };
+            hello = Some(known);
+            let refused = self.0.raft.step_peer(member, frame.messages);
+            if refused > 0 {
+                tracing::debug!(member, refused, "inbox full, messages dropped");
+            }
+        }
+        Ok(Response::new(PeerMessagesEnd {}))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotChunk>>,
+    ) -> Result<Response<InstallSnapshotResponse>, Status> {
+        let member = member_of(&request)?;
+        self.check_removed(member)?;
+        let mut chunks = request.into_inner();
+        let first = chunks.message().await?;
+        let first = first.ok_or_else(|| Status::invalid_argument("no first chunk"))?;
+        self.check(member, &first.hello)?;
+        let wrong =
+            |error: nube_consensus::ReceiveError| status::fault("receiving a snapshot", &error);
+        let mut receiver = self
+            .0
+            .raft
+            .receive_snapshot(member, first.preamble)
+            .map_err(wrong)?;
+        receiver = write(receiver, first.data).await?;
+        while let Some(chunk) = chunks.message().await? {
+            receiver = write(receiver, chunk.data).await?;
+        }
+        receiver.finish().await.map_err(wrong)?;
+        Ok(Response::new(InstallSnapshotResponse {}))
+    }
+
+    async fn read_clock(
+        &self,
+        request: Request<ReadClockRequest>,
+    ) -> Result<Response<ReadClockResponse>, Status> {
+        self.check_removed(member_of(&request)?)?;
+        let wall_ms = clock::wall().0;
+        Ok(Response::new(ReadClockResponse { wall_ms }))
+    }
+
+    async fn get_version(
+        &self,
+        request: Request<GetVersionRequest>,
+    ) -> Result<Response<GetVersionResponse>, Status> {
+        self.check_removed(member_of(&request)?)?;
+        Ok(Response::new(super::versions::own()))
+    }
+
+    async fn fetch_file(
+        &self,
+        request: Request<FetchFileRequest>,
+    ) -> Result<Response<Self::FetchFileStream>, Status> {
+        self.check_removed(member_of(&request)?)?;
+        let message = request.into_inner();
+        let sha256 = field::sha256("sha256", &message.sha256)?;
+        // Only what is here: two that lack a file would ask each other for ever.
+        let file = self.0.blobs.read(&sha256, message.offset_bytes).await;
+        let file = file.map_err(|error| Status::not_found(error.to_string()))?;
+        let chunks =
+            crate::wire::stream::chunks(file).map(|chunk| chunk.map(|data| FileChunk { data }));
+        Ok(Response::new(Box::pin(chunks)))
+    }
+
+    async fn keep_file(
+        &self,
+        request: Request<KeepFileRequest>,
+    ) -> Result<Response<KeepFileResponse>, Status> {
+        let member = member_of(&request)?;
+        self.check_removed(member)?;
+        let message = request.into_inner();
+        let file = Blob {
+            sha256: field::sha256("sha256", &message.sha256)?,
+            size_bytes: message.size_bytes,
+        };
+        replication::keep(&self.0, &file, Some(member)).await?;
+        Ok(Response::new(KeepFileResponse {}))
+    }
+
+    async fn propose(
+        &self,
+        request: Request<ProposeRequest>,
+    ) -> Result<Response<ProposeResponse>, Status> {
+        self.check_removed(member_of(&request)?)?;
+        // Decoded before it enters the log: an entry that nobody can read would
+        // stop every replica.
+        let envelope = codec::decode_envelope(&request.get_ref().envelope)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        match self.0.proposer.append(envelope).await {
+            Ok(committed) => Ok(Response::new(ProposeResponse {
+                index: committed.index,
+                outcome: codec::encode_outcome(&committed.outcome).into(),
+            })),
+            Err(error) => Err(propose::forwarded(&error)),
+        }
+    }
+}
+
+async fn write(
+    mut receiver: nube_consensus::SnapshotReceiver,
+    data: bytes::Bytes,
+) -> Result<nube_consensus::SnapshotReceiver, Status> {
+    let written = tokio::task::spawn_blocking(move || {
+        let result = receiver.chunk(&data);
+        (receiver, result)
+    });
+    let (receiver, result) = written
+        .await
+        .map_err(|error| status::fault("receiving a snapshot", &error))?;
+    result.map_err(|error| status::fault("receiving a snapshot", &error))?;
+    Ok(receiver)
+}

@@ -1,0 +1,95 @@
+//! Asks the other controllers which program they run, for the cluster version and for
+//! `cloudctl status`.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
+use nube_proto::peer::v1::{GetVersionRequest, GetVersionResponse};
+use nube_state::{State, member, version};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use crate::context::{Context, SharedContext};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// What both releases without `GetVersion` call themselves.
+const FIRST_RELEASES: &str = "0.1.0";
+
+/// The answers of the last round. A silent controller has none: it may come back with an
+/// older program.
+#[derive(Debug, Default)]
+pub struct Versions(Mutex<BTreeMap<u64, GetVersionResponse>>);
+
+/// This program's answer.
+#[must_use]
+pub fn own() -> GetVersionResponse {
+    GetVersionResponse {
+        version: nube_os::version::text().to_owned(),
+        cluster_version_max: version::MAX,
+    }
+}
+
+impl Versions {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, GetVersionResponse>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[must_use]
+    pub fn of(&self, member: u64) -> GetVersionResponse {
+        self.lock().get(&member).cloned().unwrap_or_default()
+    }
+
+    /// The highest cluster version that all controllers support, learners included.
+    #[must_use]
+    pub fn common(&self, state: &State, raft: &nube_consensus::Status) -> u32 {
+        let supported = members(state, raft).map(|id| self.of(id).cluster_version_max);
+        supported.min().unwrap_or(0)
+    }
+}
+
+fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item = u64> {
+    let in_table = member::present(state).map(|member| member.id);
+    let all = in_table.chain(raft.members.iter().map(|member| member.id));
+    all.collect::<std::collections::BTreeSet<_>>().into_iter()
+}
+
+/// Runs for the life of the controller.
+pub async fn run(context: SharedContext) {
+    loop {
+        let ids: Vec<u64> = members(&context.views.now(), &context.raft.status()).collect();
+        let answers = futures::future::join_all(ids.into_iter().map(|id| ask(&context, id))).await;
+        *context.versions.lock() = answers.into_iter().flatten().collect();
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn ask(context: &Context, id: u64) -> Option<(u64, GetVersionResponse)> {
+    if id == context.config.id {
+        return Some((id, own()));
+    }
+    Some((id, ask_over(context.peers.channel(id)?).await?))
+}
+
+/// Whether a controller answers, and runs one of the releases without `GetVersion`.
+pub async fn is_first_release(channel: Channel) -> bool {
+    let answer = ask_over(channel).await;
+    answer.is_some_and(|answer| answer.version == FIRST_RELEASES)
+}
+
+async fn ask_over(channel: Channel) -> Option<GetVersionResponse> {
+    let mut client = PeerServiceClient::new(channel);
+    let answer = tokio::time::timeout(INTERVAL, client.get_version(GetVersionRequest {})).await;
+    match answer.ok()? {
+        Ok(answer) => Some(answer.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => Some(GetVersionResponse {
+            version: FIRST_RELEASES.to_owned(),
+            cluster_version_max: 0,
+        }),
+        Err(status) => {
+            tracing::debug!("a peer's version was not read: {status}");
+            None
+        }
+    }
+}

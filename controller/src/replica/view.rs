@@ -1,0 +1,137 @@
+//! What reads see: the state after the last applied batch, shared by everyone,
+//! copied by nobody.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nube_state::State;
+use tokio::sync::{oneshot, watch};
+
+/// One state, shared. It says `Send + Sync` by itself, as [`crate::cell::SharedContext`]
+/// does: otherwise the compiler proves it for the whole state again in each handler.
+pub type View = Arc<dyn Deref<Target = State> + Send + Sync>;
+
+/// Who waits for a log entry, by its index. Each is woken once, when that entry is
+/// applied: a channel of views would wake everybody at every batch.
+#[derive(Default)]
+struct Waiting(Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>);
+
+impl Waiting {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<oneshot::Sender<()>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Publishes views; owned by the state machine.
+pub struct Publisher {
+    views: watch::Sender<View>,
+    waiting: Arc<Waiting>,
+}
+
+/// Reads views; cheap to clone.
+#[derive(Clone)]
+pub struct Views {
+    views: watch::Receiver<View>,
+    waiting: Arc<Waiting>,
+}
+
+fn share(state: State) -> View {
+    Arc::new(Box::new(state))
+}
+
+/// A publisher with its first view.
+#[must_use]
+pub fn channel(first: State) -> (Publisher, Views) {
+    let (sender, receiver) = watch::channel(share(first));
+    let waiting = Arc::new(Waiting::default());
+    let publisher = Publisher {
+        views: sender,
+        waiting: Arc::clone(&waiting),
+    };
+    let views = Views {
+        views: receiver,
+        waiting,
+    };
+    (publisher, views)
+}
+
+impl Publisher {
+    /// Makes a state visible, and wakes those who wait for an entry that is in it.
+    pub fn publish(&self, state: State) {
+        let index = state.index;
+        self.views.send_replace(share(state));
+        // After the view: whoever looks at it under this lock either sees the entry
+        // or is among those who are woken here.
+        let mut waiting = self.waiting.lock();
+        while let Some(first) = waiting.first_entry()
+            && *first.key() <= index
+        {
+            for one in first.remove() {
+                // The caller may have given up.
+                let _ = one.send(());
+            }
+        }
+    }
+}
+
+impl Views {
+    /// The newest view.
+    #[must_use]
+    pub fn now(&self) -> View {
+        Arc::clone(&self.views.borrow())
+    }
+
+    /// Waits for a view that was not seen by this handle; false when the state
+    /// machine has stopped.
+    pub async fn changed(&mut self) -> bool {
+        self.views.changed().await.is_ok()
+    }
+
+    /// The newest view, marked as seen.
+    pub fn take(&mut self) -> View {
+        Arc::clone(&self.views.borrow_and_update())
+    }
+
+    /// Waits until the entry at `index` is applied on this controller. Asks nobody: the
+    /// index came from the leader. A controller that is cut off waits without end, so
+    /// callers put a deadline around it.
+    pub async fn applied(&self, index: u64) {
+        let woken = {
+            let mut waiting = self.waiting.lock();
+            if self.views.borrow().index >= index {
+                return;
+            }
+            let (sender, receiver) = oneshot::channel();
+            waiting.entry(index).or_default().push(sender);
+            receiver
+        };
+        // The sender stays in the list until the entry is there.
+        let _ = woken.await;
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn at(index: u64) -> State {
+        let mut state = State::default();
+        state.index += index;
+        state
+    }
+
+    #[tokio::test]
+    async fn who_waits_for_an_entry_is_woken_when_the_view_holds_it() {
+        let (publisher, views) = channel(at(3));
+        views.applied(3).await;
+        let mut later = Box::pin(views.applied(7));
+        assert!(futures::poll!(&mut later).is_pending());
+        publisher.publish(at(6));
+        assert!(futures::poll!(&mut later).is_pending());
+        // Batches skip indexes: raft's own entries have some.
+        publisher.publish(at(9));
+        later.await;
+        assert!(views.waiting.lock().is_empty());
+    }
+}

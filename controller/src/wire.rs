@@ -1,0 +1,7 @@
+//! Conversions between records and protobuf messages, status codes and field validation.
+
+pub mod convert;
+pub mod field;
+pub mod page;
+pub mod status;
+pub mod stream;

@@ -1,0 +1,126 @@
+//! What owners ask of an instance. A wish that is fulfilled already changes
+//! nothing; delete is accepted in every state and wins.
+
+use nube_billing::EndReason;
+
+use crate::command::{ChangeInstance, PowerAction};
+use crate::instance::{
+    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
+};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::{address, load_balancer, resource, trust};
+
+pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
+    let id = &command.instance;
+    let instance = resource::owned::<Instance>(state, command.project, id)?.clone();
+    if command.by_name && instance.state == InstanceState::Deleted {
+        return Err(resource::absent::<Instance>(id));
+    }
+    match command.action {
+        PowerAction::Delete => delete(state, instance),
+        _ if instance.desired == DesiredState::Deleted => {
+            return Err(resource::absent::<Instance>(id));
+        }
+        _ if instance.on_host_failure == HostFailurePolicy::Keep
+            && trust::is_stranded(state, &instance) =>
+        {
+            return Err(Refusal::WrongState {
+                name: instance.name,
+                state: "lost with its host".to_owned(),
+                advice: "delete it and launch another".to_owned(),
+            });
+        }
+        PowerAction::Start => start(state, instance),
+        PowerAction::Stop => stop(state, instance, command.force),
+        PowerAction::Reboot => reboot(state, instance, command.force)?,
+    }
+    // Named, so that a repetition finds it whatever its name means by then.
+    Ok(Outcome::Instances(vec![command.instance]))
+}
+
+fn start(state: &mut State, mut instance: Instance) {
+    let fulfilled = instance.desired == DesiredState::Running;
+    if fulfilled && instance.state != InstanceState::Failed {
+        return;
+    }
+    instance.take_next_type();
+    instance.desired = DesiredState::Running;
+    instance.generation += 1;
+    instance.force = false;
+    instance.stage = InstanceStage::None;
+    instance.reason.clear();
+    // While the host is still bringing it down, `stopping` stays true.
+    if instance.state != InstanceState::Stopping {
+        instance.state = InstanceState::Pending;
+    }
+    instance::store(state, instance);
+}
+
+fn stop(state: &mut State, mut instance: Instance, force: bool) {
+    let under_way = instance.desired == DesiredState::Stopped
+        && instance.state == InstanceState::Stopping
+        && (instance.force || !force);
+    // A stop that failed may be asked for again.
+    if under_way || instance.state == InstanceState::Stopped {
+        return;
+    }
+    trust::end_run(state, &instance, EndReason::Stopped);
+    instance.desired = DesiredState::Stopped;
+    instance.generation += 1;
+    instance.force = force;
+    instance.state = InstanceState::Stopping;
+    instance.stage = InstanceStage::None;
+    instance.reason.clear();
+    if trust::is_stranded(state, &instance) {
+        instance::life::conclude_stop(&mut instance);
+    }
+    instance::store(state, instance);
+}
+
+fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), Refusal> {
+    if instance.state != InstanceState::Running || instance.desired != DesiredState::Running {
+        return Err(Refusal::WrongState {
+            name: instance.name,
+            state: instance.state.word().to_owned(),
+            advice: "only a running instance can be rebooted; start it instead".to_owned(),
+        });
+    }
+    if instance.next_type.is_some() {
+        // The run of the old type ends here; the new one's begins when it runs.
+        trust::end_run(state, &instance, EndReason::Stopped);
+        instance.take_next_type();
+        instance.state = InstanceState::Pending;
+        instance.stage = InstanceStage::None;
+    }
+    instance.generation += 1;
+    instance.reboot_count += 1;
+    instance.force = force;
+    instance::store(state, instance);
+    Ok(())
+}
+
+fn delete(state: &mut State, mut instance: Instance) {
+    if instance.desired == DesiredState::Deleted {
+        return;
+    }
+    trust::end_run(state, &instance, EndReason::DeleteRequested);
+    instance.desired = DesiredState::Deleted;
+    instance.generation += 1;
+    instance.stage = InstanceStage::None;
+    instance.reason.clear();
+    // Its address stays its owner's, and points at nothing.
+    address::forget_instance(state, instance.id);
+    load_balancer::forget_target(state, instance.network, instance.id);
+    let reachable = state
+        .nodes
+        .get(&instance.node)
+        .is_some_and(|node| node.reachable);
+    if reachable {
+        instance.state = InstanceState::Deleting;
+    } else {
+        let nothing_left = trust::is_stranded(state, &instance);
+        instance::life::conclude_delete(&mut instance, nothing_left);
+    }
+    instance::store(state, instance);
+}

@@ -1,0 +1,49 @@
+//! Commands about nodes, and their audit records.
+
+use minicbor::{Decode, Encode};
+use nube_types::{Labels, NodeId, TimestampMs};
+
+use crate::event::Note;
+use crate::{Node, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SetNodeLabels {
+    /// Which.
+    #[n(0)]
+    pub node: NodeId,
+    /// Checked labels to set.
+    #[n(1)]
+    pub set: Labels,
+    /// Keys to remove.
+    #[n(2)]
+    pub remove: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SetNodeReachable {
+    /// Which.
+    #[n(0)]
+    pub node: NodeId,
+    /// What it is now.
+    #[n(1)]
+    pub reachable: bool,
+    /// The last instant it was proven alive.
+    #[n(2)]
+    pub last_seen: TimestampMs,
+}
+
+pub(crate) fn note_drained(state: &State, id: NodeId, drained: bool) -> Note {
+    let action = if drained {
+        "node.drain"
+    } else {
+        "node.uncordon"
+    };
+    Note::about::<Node>(action, state, &id)
+}
+
+pub(crate) fn note_labels(state: &State, c: &SetNodeLabels) -> Note {
+    let set = c.set.iter().map(|(key, value)| format!("{key}={value}"));
+    let removed = c.remove.iter().map(|key| format!("{key}-"));
+    let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
+    Note::about::<Node>("node.label", state, &c.node).saying(detail)
+}

@@ -1,0 +1,132 @@
+//! The texts that `apply` stores in `Instance::reason` and in the details of state events.
+//! They are part of the state hash, so they never change. No other code matches on them.
+
+use std::fmt;
+
+/// Generates [`Reason`] from templates. Fields are listed in the order of their placeholders.
+macro_rules! reasons {
+    ($($name:ident $({ $($field:ident),+ })? = $template:literal,)*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Reason<'a> {
+            $($name $({ $($field: &'a str),+ })?,)*
+            /// Text from an agent.
+            Other(&'a str),
+        }
+
+        impl fmt::Display for Reason<'_> {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                match self {
+                    $(Self::$name $({ $($field),+ })? => {
+                        write!(f, $template $($(, $field = $field)+)?)
+                    })*
+                    Self::Other(text) => f.write_str(text),
+                }
+            }
+        }
+
+        impl<'a> Reason<'a> {
+            /// The first template that matches.
+            #[must_use]
+            pub fn parse(text: &'a str) -> Self {
+                $(if let Some(&[$($($field),+)?]) = fields($template, text).as_deref() {
+                    return Self::$name $({ $($field),+ })?;
+                })*
+                Self::Other(text)
+            }
+
+            #[cfg(test)]
+            fn examples() -> Vec<Self> {
+                vec![$(Self::$name $({ $($field: stringify!($field)),+ })?),*]
+            }
+        }
+    };
+}
+
+reasons! {
+    PoweredOff = "the guest switched itself off",
+    HostDiskFull = "paused because its host's disk is full; it resumes when there is space",
+    HostLost = "its host was lost; it waits for room on another",
+    HostRemoved { host } =
+        "its host {host} was removed for ever, and its disk with it; delete it and launch another",
+    DiskLost { name } =
+        "its host lost it, disk and all; `cloudctl start {name}` makes it anew from its image, \
+         or delete it",
+    TimedOut { state, retry } =
+        "its host did not finish `{state}` in time; try `cloudctl {retry}` or delete it",
+    Placed { host } = "placed on {host}",
+    Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
+    NodeReachable = "reachable",
+    NodeUnreachable = "unreachable",
+    NodeFenced = "fenced: nothing that may be replaced runs there",
+    OverlayConflict { holder } = "its overlay address or key belongs to host {holder}",
+    TrafficCapped = "it reports more traffic than its link carries; the rest waits",
+    StateChangedBecause { from, to, reason } = "{from} → {to}: {reason}",
+    StateChanged { from, to } = "{from} → {to}",
+}
+
+impl Reason<'_> {
+    /// The text of an event for a caller who may not see the names of hosts.
+    #[must_use]
+    pub fn without_hosts(self) -> String {
+        match self {
+            Self::Placed { .. } => Self::Placed { host: "a host" },
+            Self::Replaced { .. } => Self::Replaced {
+                host: "another host",
+                lost: "its host",
+            },
+            other => other,
+        }
+        .to_string()
+    }
+}
+
+/// What stands in the place of each `{placeholder}`, if the text has the template's form.
+fn fields<'a>(template: &str, text: &'a str) -> Option<Vec<&'a str>> {
+    let mut literals = template.split(['{', '}']).step_by(2).peekable();
+    let mut rest = text.strip_prefix(literals.next()?)?;
+    let mut fields = Vec::new();
+    while let Some(literal) = literals.next() {
+        let (field, after) = match literals.peek() {
+            Some(_) => rest.split_once(literal)?,
+            None => (rest.strip_suffix(literal)?, ""),
+        };
+        fields.push(field);
+        rest = after;
+    }
+    rest.is_empty().then_some(fields)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn every_reason_is_parsed_from_its_text() {
+        for reason in Reason::examples() {
+            assert_eq!(Reason::parse(&reason.to_string()), reason);
+        }
+    }
+
+    #[test]
+    fn other_text_is_kept() {
+        for text in [
+            "",
+            "reachable?",
+            "start machine: no KVM",
+            "placed anew on h1",
+        ] {
+            assert_eq!(Reason::parse(text), Reason::Other(text));
+            assert_eq!(Reason::parse(text).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn tenants_get_placements_without_host_names() {
+        let masked = |text| Reason::parse(text).without_hosts();
+        assert_eq!(masked("placed on h1"), "placed on a host");
+        assert_eq!(
+            masked("placed anew on h2: h1 was lost"),
+            "placed anew on another host: its host was lost"
+        );
+    }
+}

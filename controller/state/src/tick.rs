@@ -1,0 +1,44 @@
+//! Replicated time: records heartbeats, and expires whatever has a deadline.
+
+use minicbor::{Decode, Encode};
+use nube_types::{NodeId, TimestampMs};
+
+use crate::{Outcome, Refusal, State, image, instance, join_token, network, request};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Tick {
+    /// Nodes that proved themselves, and when (leader's clock).
+    #[n(0)]
+    pub seen: Vec<NodeSeen>,
+}
+
+/// A node was alive at this instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct NodeSeen {
+    /// Which.
+    #[n(0)]
+    pub node: NodeId,
+    /// When.
+    #[n(1)]
+    pub at: TimestampMs,
+}
+
+pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal> {
+    let time = state.time;
+    for seen in &tick.seen {
+        let at = seen.at.min(time);
+        if state
+            .nodes
+            .get(&seen.node)
+            .is_some_and(|node| at > node.last_seen)
+        {
+            state.nodes.update(&seen.node, |node| node.prove(at));
+        }
+    }
+    instance::life::advance(state);
+    network::expire(state);
+    request::expire(state);
+    join_token::expire(state);
+    image::expire(state);
+    Ok(Outcome::Done)
+}

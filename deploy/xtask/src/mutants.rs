@@ -1,0 +1,157 @@
+//! `cargo xtask museum`: puts known bugs into the code, to prove that the tests notice
+//! them.
+//!
+//! Each patch in `tests/sim/museum` breaks one law. It is applied to a separate
+//! checkout of the newest commit; the simulator is built there and runs seeds until one
+//! fails. If no seed fails, the command fails, because the simulator could not find
+//! such a bug in the product either. The first patch, the canary, is so obvious that
+//! every seed should fail. If even that one is not noticed, the other results mean
+//! nothing.
+
+mod hunt;
+mod mutant;
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+
+use crate::{process, workspace};
+use hunt::Catch;
+use mutant::Mutant;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Only those whose name contains this (the canary always)
+    #[arg(long)]
+    only: Option<String>,
+    /// Only those from this one on, as `12` (the canary always)
+    #[arg(long)]
+    from: Option<String>,
+    /// Seeds that are played against each bug
+    #[arg(long, default_value_t = 500)]
+    count: u64,
+    /// Lists the bugs and ends
+    #[arg(long)]
+    list: bool,
+}
+
+/// Tries every bug, beginning with the canary.
+pub fn run(args: &Args) -> Result<()> {
+    let root = workspace::root()?;
+    let mut mutants = mutant::all(&root)?;
+    if let Some(only) = &args.only {
+        mutants.retain(|mutant| mutant.is_canary() || mutant.name.contains(only));
+    }
+    if let Some(from) = &args.from {
+        mutants.retain(|mutant| mutant.is_canary() || mutant.name >= *from);
+    }
+    if args.list {
+        for mutant in &mutants {
+            println!("{:<32} {:<4} {}", mutant.name, mutant.invariant, mutant.bug);
+        }
+        return Ok(());
+    }
+    ensure!(
+        mutants.first().is_some_and(Mutant::is_canary),
+        "the museum has no canary"
+    );
+    let target = env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
+    let tree = root.join("target/museum/tree");
+    check_out(&root, &tree)?;
+    println!(
+        "{:<32} {:<4} {:>6} {:>6} {:>7}  found by",
+        "bug", "law", "seed", "after", "seconds"
+    );
+    let mut escaped = Vec::new();
+    for mutant in &mutants {
+        let begun = Instant::now();
+        // One that does not compile any more must not hide what the others would show.
+        let catch = match hunt_one(&tree, &target, mutant, args.count) {
+            Ok(catch) => catch,
+            Err(error) => {
+                eprintln!("{}: {error:#}", mutant.name);
+                None
+            }
+        };
+        println!(
+            "{}",
+            line(mutant, catch.as_ref(), begun.elapsed().as_secs())
+        );
+        if catch.is_none() && mutant.is_canary() {
+            bail!("the canary lives: the judges are asleep");
+        }
+        if catch.is_none() {
+            escaped.push(mutant.name.as_str());
+        }
+    }
+    ensure!(escaped.is_empty(), "not found: {}", escaped.join(", "));
+    println!("{} bugs, all found", mutants.len());
+    Ok(())
+}
+
+/// Checks out the newest commit into a directory of its own. It is kept for the next
+/// run, so that only changed crates are built again.
+fn check_out(root: &Path, tree: &Path) -> Result<()> {
+    let head = process::capture_text(git(root).args(["rev-parse", "HEAD"]))?;
+    if !tree.is_dir() {
+        process::capture(git(root).args(["worktree", "prune"]))?;
+        process::capture(
+            git(root)
+                .args(["worktree", "add", "--detach"])
+                .arg(tree)
+                .arg(head.trim()),
+        )?;
+        return Ok(());
+    }
+    process::capture(git(tree).args(["checkout", "--force", "--detach", head.trim()]))?;
+    Ok(())
+}
+
+fn hunt_one(tree: &Path, build: &Path, mutant: &Mutant, count: u64) -> Result<Option<Catch>> {
+    process::capture(git(tree).arg("apply").arg(&mutant.path))?;
+    let caught = hunt::hunt(tree, build, mutant, count);
+    // This also happens after a failure, because the next bug needs a clean checkout.
+    process::capture(git(tree).args(["apply", "--reverse"]).arg(&mutant.path))?;
+    caught
+}
+
+fn git(directory: &Path) -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(directory);
+    git
+}
+
+fn line(mutant: &Mutant, catch: Option<&Catch>, seconds: u64) -> String {
+    let (name, invariant) = (&mutant.name, &mutant.invariant);
+    match catch {
+        Some(Catch { seed, after, by }) => {
+            let number = |number: &Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
+            let (seed, after) = (number(seed), number(after));
+            format!("{name:<32} {invariant:<4} {seed:>6} {after:>6} {seconds:>7}  {by}")
+        }
+        None => format!("{name:<32} {invariant:<4} NOT FOUND{seconds:>14}"),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use anyhow::Context;
+
+    use super::*;
+
+    #[test]
+    fn every_patch_applies_and_names_a_invariant() -> Result<()> {
+        let root = workspace::root()?;
+        let mutants = mutant::all(&root)?;
+        assert!(mutants[0].is_canary());
+        assert!(mutants.len() > 20, "{} bugs", mutants.len());
+        for mutant in &mutants {
+            process::capture(git(&root).args(["apply", "--check"]).arg(&mutant.path))
+                .with_context(|| format!("{} is out of date", mutant.name))?;
+        }
+        Ok(())
+    }
+}

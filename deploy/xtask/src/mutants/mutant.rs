@@ -1,0 +1,81 @@
+//! A known bug: a patch whose first line is `LAW: what is wrong`. An optional second
+//! line, `checker: model` or `checker: consensus`, says which tests should notice it, if
+//! not the simulator.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+
+/// The tests that should notice a bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Checker {
+    /// The simulator in `tests/sim`.
+    Simulator,
+    /// The models in `tests/model`.
+    Model,
+    /// The tests of `controller/consensus` that are named after the law.
+    Consensus,
+}
+
+pub struct Mutant {
+    /// Name of the patch file, without its ending.
+    pub name: String,
+    pub path: PathBuf,
+    /// Number of the broken law in tests/invariants.md.
+    pub invariant: String,
+    /// Describes what is wrong.
+    pub bug: String,
+    pub checker: Checker,
+}
+
+impl Mutant {
+    /// The canary must be noticed at once; otherwise the tests do not work.
+    pub fn is_canary(&self) -> bool {
+        self.name.ends_with("-canary")
+    }
+}
+
+/// All bugs, ordered by their numbers.
+pub fn all(root: &Path) -> Result<Vec<Mutant>> {
+    let directory = root.join("tests/sim/mutants");
+    let mut paths = Vec::new();
+    for entry in
+        fs::read_dir(&directory).with_context(|| format!("read `{}`", directory.display()))?
+    {
+        let path = entry?.path();
+        if path.extension().is_some_and(|ending| ending == "patch") {
+            paths.push(path);
+        }
+    }
+    paths.sort();
+    paths.into_iter().map(read).collect()
+}
+
+fn read(path: PathBuf) -> Result<Mutant> {
+    let text = fs::read_to_string(&path).with_context(|| format!("read `{}`", path.display()))?;
+    let name = path.file_stem().unwrap_or_default().to_string_lossy();
+    let mut lines = text.lines();
+    let (invariant, bug) = lines
+        .next()
+        .and_then(|line| line.split_once(": "))
+        .with_context(|| format!("{name}: the first line is not `LAW: what is wrong`"))?;
+    let number = invariant.strip_prefix(['A', 'B', 'C', 'D', 'E', 'F']);
+    ensure!(
+        number.is_some_and(|number| number.parse::<u8>().is_ok()),
+        "{name}: `{invariant}` is no law"
+    );
+    let checker = match lines.next() {
+        Some("") => Checker::Simulator,
+        Some("checker: model") => Checker::Model,
+        Some("checker: consensus") => Checker::Consensus,
+        other => anyhow::bail!("{name}: the second line says {other:?}"),
+    };
+    Ok(Mutant {
+        name: name.into_owned(),
+        invariant: invariant.to_owned(),
+        bug: bug.to_owned(),
+        checker,
+        path,
+    })
+}

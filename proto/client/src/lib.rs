@@ -1,0 +1,338 @@
+//! Calls the controllers. Any of them answers any call, so a failed attempt goes to the
+//! next one, with the same request id, until the deadline. The connection uses TLS; the
+//! client shows a certificate unless it has an access key. A controller is recognised
+//! by a fixed name in its certificate, not by its address.
+
+mod changes;
+pub mod error;
+mod link;
+mod retry;
+pub mod wait;
+mod watch;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::{Code, Response, Status};
+
+use self::error::{Context, Error, Exit, Result};
+use link::Stamp;
+use retry::Verdict;
+
+pub use changes::{Changes, News};
+pub use link::Link;
+pub use watch::Watch;
+
+/// This name is in the certificate of every controller: clients trust the role, not the
+/// address.
+const SERVER_NAME: &str = "controller.nube.internal";
+
+/// Message of the status that the client itself makes when no answer came in time.
+const SILENT: &str = "no answer in time";
+
+pub struct Options<'a> {
+    /// `host:port` of each controller.
+    pub endpoints: &'a [String],
+    pub ca_pem: String,
+    pub credentials: Credentials,
+    /// Name or id of the project that calls go to.
+    pub project: Option<&'a str>,
+    /// Time limit for a call with all its attempts, instead of the default.
+    pub deadline: Option<Duration>,
+    /// The id of the client's only mutation, instead of a random one.
+    pub request_id: Option<String>,
+    /// Called once per slow call, with a message that may quote a server.
+    pub notify: fn(&str),
+}
+
+pub enum Credentials {
+    Certificate { cert_pem: String, key_pem: String },
+    AccessKey(String),
+}
+
+#[derive(Debug, Clone)]
+struct Target {
+    address: String,
+    link: Link,
+}
+
+#[derive(Debug)]
+pub struct Client {
+    targets: Vec<Target>,
+    /// Index of the controller that answered last.
+    current: AtomicUsize,
+    /// Whether any attempt was ever answered. If so, there is a cloud worth waiting
+    /// for.
+    reached: AtomicBool,
+    deadline: Option<Duration>,
+    request_id: Option<String>,
+    notify: fn(&str),
+}
+
+impl Client {
+    /// It does not connect yet.
+    pub fn open(options: Options<'_>) -> Result<Self> {
+        Ok(Self {
+            notify: options.notify,
+            ..Self::new(targets(&options)?, options.deadline, options.request_id)
+        })
+    }
+
+    fn new(targets: Vec<Target>, deadline: Option<Duration>, request_id: Option<String>) -> Self {
+        // Starts with a random controller, to spread the clients. Nobody knows the
+        // leader beforehand.
+        let first = rand::random_range(0..targets.len().max(1));
+        Self {
+            targets,
+            current: AtomicUsize::new(first),
+            reached: AtomicBool::new(false),
+            deadline,
+            request_id,
+            notify: |_| {},
+        }
+    }
+
+    /// The id of one mutation: the value of `--request-id`, or a random one. Get it
+    /// once, before the first attempt, so that all attempts have the same.
+    #[must_use]
+    pub fn request_id(&self) -> String {
+        match &self.request_id {
+            Some(id) => id.clone(),
+            None => uuid::Uuid::new_v4().to_string(),
+        }
+    }
+
+    /// Refuses to use one `--request-id` for several mutations, because the second
+    /// would be answered with the outcome of the first.
+    pub fn allow_mutations(&self, count: usize) -> Result<()> {
+        if self.request_id.is_some() && count > 1 {
+            return Err(Error::usage(format!(
+                "--request-id names one mutation, not {count}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The address of each controller and the way to call it, for commands that ask all
+    /// of them.
+    pub fn each(&self) -> impl Iterator<Item = (&str, Link)> {
+        let pair = |target: &Target| target.link.clone();
+        self.targets
+            .iter()
+            .map(move |t| (t.address.as_str(), pair(t)))
+    }
+
+    /// Repeats a call until it is answered or the deadline has passed. `what` names the
+    /// action in error texts, for example `launch`.
+    pub async fn call<T, F>(&self, what: &str, attempt: impl FnMut(Link) -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        self.call_slow(what, retry::ATTEMPT_MAX, attempt).await
+    }
+
+    /// Like `call`, for calls whose answer may take up to `attempt_max`.
+    pub async fn call_slow<T, F>(
+        &self,
+        what: &str,
+        attempt_max: Duration,
+        mut attempt: impl FnMut(Link) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        let mut tries = Tries::new(self, attempt_max);
+        loop {
+            let target = self.target()?;
+            let answer = attempt(target.link.clone());
+            let status = match tokio::time::timeout(tries.attempt_max(), answer).await {
+                Ok(Ok(response)) => {
+                    self.reached.store(true, Ordering::Relaxed);
+                    return Ok(response.into_inner());
+                }
+                Ok(Err(status)) => status,
+                Err(_) => Status::new(Code::DeadlineExceeded, SILENT),
+            };
+            tries.failed(what, &target.address, &status)?;
+            let wait = retry::asked_to_wait(&status);
+            if wait.is_none() {
+                self.skip(&target.address);
+            }
+            tokio::time::sleep(tries.pause().max(wait.unwrap_or_default())).await;
+        }
+    }
+
+    /// Switches to the next controller, because the current one is reachable but sends
+    /// nothing.
+    pub fn leave(&self) {
+        if let Ok(target) = self.target() {
+            self.skip(&target.address);
+        }
+    }
+
+    /// Switches to the controller after `address`, unless another task has done so
+    /// already.
+    fn skip(&self, address: &str) {
+        let now = self.current.load(Ordering::Relaxed);
+        let len = self.targets.len().max(1);
+        if self
+            .targets
+            .get(now % len)
+            .is_some_and(|t| t.address == address)
+        {
+            self.current.store((now + 1) % len, Ordering::Relaxed);
+        }
+    }
+
+    fn target(&self) -> Result<Target> {
+        let index = self.current.load(Ordering::Relaxed) % self.targets.len().max(1);
+        let target = self.targets.get(index).cloned();
+        target.ok_or_else(|| Error::failed("`endpoints` is empty"))
+    }
+}
+
+/// The attempts of one call.
+struct Tries<'a> {
+    client: &'a Client,
+    started: Instant,
+    attempt_max: Duration,
+    failures: u32,
+    /// Whether nothing listened at any address that this call tried.
+    nobody: bool,
+    noticed: bool,
+}
+
+impl<'a> Tries<'a> {
+    fn new(client: &'a Client, attempt_max: Duration) -> Self {
+        Self {
+            client,
+            started: Instant::now(),
+            attempt_max,
+            failures: 0,
+            nobody: true,
+            noticed: false,
+        }
+    }
+
+    /// The time limit for the whole call: `--timeout` if given, a short time if there
+    /// seems to be no cloud, otherwise the usual time, which is at least that of one
+    /// attempt.
+    fn deadline(&self) -> Duration {
+        let usual = retry::DEADLINE.max(self.attempt_max);
+        let absent = self.nobody && self.failures > 0;
+        match self.client.deadline {
+            Some(deadline) => deadline,
+            None if absent && !self.client.reached.load(Ordering::Relaxed) => retry::NOBODY_MAX,
+            None => usual,
+        }
+    }
+
+    fn attempt_max(&self) -> Duration {
+        let left = self.deadline().saturating_sub(self.started.elapsed());
+        self.attempt_max.min(left.max(Duration::from_millis(100)))
+    }
+
+    fn pause(&self) -> Duration {
+        let endpoints = self.client.targets.len();
+        retry::pause(self.failures, endpoints, rand::random::<f64>())
+    }
+
+    /// Decides what follows a failed attempt. An error ends the call.
+    fn failed(&mut self, what: &str, address: &str, status: &Status) -> Result<()> {
+        let verdict = retry::verdict(status);
+        self.failures = self.failures.saturating_add(1);
+        self.nobody &= verdict == Verdict::RetryRefused;
+        let reason = retry::reason(status);
+        if verdict == Verdict::Final {
+            return Err(match by_controller(status) {
+                true => Error::from_status(what, status),
+                false => Error::new(Exit::Unavailable, format!("{what}: {address}: {reason}"))
+                    .hint("check `ca`, `cert` and `key`: `cloudctl context show` names the files"),
+            });
+        }
+        if self.started.elapsed() >= self.deadline() {
+            return Err(self.gave_up(what, address, status, &reason));
+        }
+        if !self.noticed && self.started.elapsed() >= retry::NOTICE_AFTER {
+            self.noticed = true;
+            (self.client.notify)(&match by_controller(status) {
+                true => format!("{what}: {reason}; still trying"),
+                false => format!("{what}: no answer from {address} yet ({reason}); still trying"),
+            });
+        }
+        Ok(())
+    }
+
+    fn gave_up(&self, what: &str, address: &str, status: &Status, reason: &str) -> Error {
+        // If a controller answered with a reason, that reason is better than ours.
+        if by_controller(status) {
+            return Error::from_status(what, status);
+        }
+        let seconds = self.started.elapsed().as_secs();
+        let endpoints = self.client.targets.iter().map(|t| t.address.as_str());
+        let endpoints = endpoints.collect::<Vec<_>>().join(", ");
+        let message = format!("{what}: no controller answered in {seconds} s");
+        let error = Error::new(Exit::Unavailable, message)
+            .detail(format!("asked: {endpoints}"))
+            .detail(format!("last answer, from {address}: {reason}"));
+        if self.nobody {
+            return error.hint("nothing listens there: `cloudctl up` starts this machine's cloud");
+        }
+        error.hint(
+            "`cloudctl cluster status --stale` asks one controller; repeating with the same \
+             --request-id is safe",
+        )
+    }
+}
+
+/// Whether a stream that ended with this status may be opened again, here or on another
+/// controller.
+pub fn is_lost(status: &Status) -> bool {
+    retry::verdict(status) != Verdict::Final
+}
+
+/// Whether a controller sent this status. A failure of the connection has a cause
+/// attached.
+fn by_controller(status: &Status) -> bool {
+    std::error::Error::source(status).is_none() && status.message() != SILENT
+}
+
+fn targets(options: &Options<'_>) -> Result<Vec<Target>> {
+    let project = options.project;
+    let tls = ClientTlsConfig::new()
+        .domain_name(SERVER_NAME)
+        .ca_certificate(Certificate::from_pem(&options.ca_pem))
+        .timeout(Duration::from_secs(5));
+    let (tls, stamp) = match &options.credentials {
+        Credentials::Certificate { cert_pem, key_pem } => {
+            let identity = Identity::from_pem(cert_pem, key_pem);
+            (tls.identity(identity), Stamp::new(None, project)?)
+        }
+        Credentials::AccessKey(token) => (tls, Stamp::new(Some(token), project)?),
+    };
+    let target = |address: &String| {
+        let endpoint = Endpoint::from_shared(format!("https://{address}"))
+            .and_then(|endpoint| tuned(endpoint).tls_config(tls.clone()))
+            .context(format!("endpoint `{address}`"))?;
+        Ok(Target {
+            address: address.clone(),
+            link: Link::new(endpoint.connect_lazy(), stamp.clone()),
+        })
+    };
+    options.endpoints.iter().map(target).collect()
+}
+
+/// With pings the client notices that a controller was paused or cut off. Without them
+/// a watch or a tunnel would wait for it for ever.
+fn tuned(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .connect_timeout(Duration::from_secs(3))
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(Duration::from_secs(5))
+        .keep_alive_timeout(Duration::from_secs(10))
+        .keep_alive_while_idle(true)
+}
+
+#[cfg(test)]
+pub mod test;

@@ -1,0 +1,204 @@
+//! An instance's timeline, from its events and its placement explanation.
+
+use nube_proto::v1::{
+    Event, Instance, InstanceStage, InstanceState, PlacementExplanation, ReasonCode,
+};
+
+use crate::placement;
+use crate::text::{enum_word, escape, time};
+
+/// The API reports a paused VM as running, with a stage of its own.
+pub fn is_paused(instance: &Instance) -> bool {
+    instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
+}
+
+/// What else happened in the same log entry stands below its time.
+const INDENT: &str = "                      ";
+
+/// All that is known of one instance.
+pub struct Timeline {
+    pub name: String,
+    pub id: String,
+    /// Gone from the list an hour after its end.
+    pub instance: Option<Instance>,
+    /// Oldest first.
+    pub events: Vec<Event>,
+    pub placement: Option<PlacementExplanation>,
+    /// Older events than this are forgotten; 0: none.
+    pub oldest_revision: u64,
+}
+
+pub fn render(timeline: &Timeline) -> String {
+    let mut text: String = heading(timeline)
+        .iter()
+        .map(|line| escape(line) + "\n")
+        .collect();
+    let whole = timeline.events.first().is_some_and(is_birth);
+    if timeline.oldest_revision > 0 && !whole {
+        let oldest = timeline.oldest_revision;
+        text.push_str(&format!(
+            "\n(what was before revision {oldest} is forgotten)\n"
+        ));
+    }
+    if !timeline.events.is_empty() {
+        text.push('\n');
+    }
+    // One log entry is one moment: the wish, and what followed from it at once.
+    // The explanation that is kept is that of its newest place.
+    let newest = timeline.events.iter().rfind(|event| is_new_place(event));
+    for entry in timeline.events.chunk_by(|a, b| a.revision == b.revision) {
+        let mut margin = format!("{}  ", time(entry[0].time_ms));
+        let explained = newest.is_none_or(|newest| newest.revision == entry[0].revision);
+        let placement = timeline.placement.as_ref().filter(|_| explained);
+        for line in lines(entry, placement) {
+            text.push_str(&format!("{margin}{}\n", escape(&line)));
+            INDENT.clone_into(&mut margin);
+        }
+    }
+    text
+}
+
+fn heading(timeline: &Timeline) -> Vec<String> {
+    let (name, id) = (&timeline.name, &timeline.id);
+    let Some(instance) = &timeline.instance else {
+        return vec![format!("{name} ({id}) is gone")];
+    };
+    let state = instance.state();
+    let word = enum_word(state.as_str_name(), "INSTANCE_STATE");
+    let is = match state {
+        InstanceState::Failed => word,
+        _ => format!("is {word}"),
+    };
+    let since = match (state, instance.state_changed_at_ms) {
+        (_, 0) => String::new(),
+        (InstanceState::Failed, ms) => format!(" at {}", time(ms)),
+        (_, ms) => format!(" since {}", time(ms)),
+    };
+    let mut lines = vec![format!("{name} ({id}) {is}{since}")];
+    if state == InstanceState::Running && !instance.node_reachable {
+        lines.push("as far as anybody knows: its host is silent".to_owned());
+    }
+    if state == InstanceState::Running && instance.stage() == InstanceStage::Continued {
+        let how = "it did not boot: it continued from a moment of its image that its host keeps";
+        lines.push(how.to_owned());
+    }
+    if !instance.reason.is_empty() {
+        lines.push(instance.reason.clone());
+    }
+    lines
+}
+
+/// The launch itself, or what it meant for one of several instances: only the
+/// first one's entry names the launch.
+fn is_birth(event: &Event) -> bool {
+    event.action == "instance.launch" || is_placement(event)
+}
+
+fn is_placement(event: &Event) -> bool {
+    event.reason_code() == ReasonCode::Placed
+}
+
+/// It began anew on another host.
+fn is_new_place(event: &Event) -> bool {
+    event.reason_code() == ReasonCode::Replaced
+}
+
+/// What one log entry did.
+fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut actor = None;
+    let mut born = false;
+    for event in entry {
+        if is_birth(event) && !born {
+            born = true;
+            actor = Some(&event.actor);
+            lines.push(match event.action.as_str() {
+                "instance.launch" => sentence(event),
+                _ => launched(event, ""),
+            });
+            lines.extend(placement.iter().flat_map(|placement| placed(placement)));
+        }
+        match event.action.as_str() {
+            "instance.launch" => {}
+            _ if is_new_place(event) => {
+                lines.push(sentence(event));
+                lines.extend(placement.iter().flat_map(|placement| placed(placement)));
+            }
+            // The explanation says it better.
+            _ if is_placement(event) && placement.is_some() => {}
+            "instance.state" if actor == Some(&event.actor) => lines.push(event.detail.clone()),
+            _ => lines.push(sentence(event)),
+        }
+        actor = Some(&event.actor);
+    }
+    lines
+}
+
+fn launched(event: &Event, detail: &str) -> String {
+    let from = match event.source.as_str() {
+        "" => String::new(),
+        source => format!(" from {source}"),
+    };
+    let detail = match detail {
+        "" => String::new(),
+        detail => format!(": {detail}"),
+    };
+    format!("{} launched it{from}{detail}", event.actor)
+}
+
+/// Who did what, and why.
+fn sentence(event: &Event) -> String {
+    let actor = match event.actor.as_str() {
+        "" => "the control plane",
+        actor => actor,
+    };
+    let what = match event.action.as_str() {
+        "instance.launch" => return launched(event, &event.detail),
+        "instance.start" => format!("{actor} asked to start it"),
+        "instance.stop" => format!("{actor} asked to stop it"),
+        "instance.reboot" => format!("{actor} asked to reboot it"),
+        "instance.delete" => format!("{actor} asked to delete it"),
+        "instance.exec" => format!("{actor} ran a command in it"),
+        // The detail is the state and its reason.
+        "instance.state" => match event.detail.as_str() {
+            "" => format!("{actor} reported a new state"),
+            detail => return format!("{detail} ({actor})"),
+        },
+        action => format!("{actor}: {action}"),
+    };
+    let from = match event.source.as_str() {
+        "" => String::new(),
+        source => format!(" from {source}"),
+    };
+    match event.detail.as_str() {
+        "" => what + &from,
+        detail => format!("{what}{from}: {detail}"),
+    }
+}
+
+/// Where it was placed, and why there and not elsewhere.
+fn placed(placement: &PlacementExplanation) -> Vec<String> {
+    let fitting = placement::fitting(placement);
+    let mut lines = match placement::chosen(placement) {
+        Some(host) => {
+            let name = placement::host_name(host);
+            vec![format!("placed on {name}, score {}", host.score), fitting]
+        }
+        None => vec![fitting],
+    };
+    for host in placement.hosts.iter().filter(|host| !host.chosen) {
+        let name = placement::host_name(host);
+        lines.push(match (host.refused_for.as_str(), host.reason.as_str()) {
+            ("", _) => format!("not {name}: score {}", host.score),
+            (word, "") => format!("not {name}: {word}"),
+            (word, reason) => format!("not {name}: {word}, {reason}"),
+        });
+    }
+    let hidden = (placement.hosts_total as usize).saturating_sub(placement.hosts.len());
+    if hidden > 0 {
+        lines.push(format!(
+            "not {hidden} others; `cloudctl explain` shows the best of them"
+        ));
+    }
+    lines
+}

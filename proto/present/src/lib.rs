@@ -1,0 +1,11 @@
+//! Turns API messages into what people read, for every client. No I/O.
+
+#![forbid(unsafe_code)]
+
+pub mod bill;
+pub mod health;
+pub mod instance;
+pub mod json;
+pub mod network_map;
+pub mod placement;
+pub mod text;

@@ -1,0 +1,33 @@
+//! Reads a placement explanation.
+
+use nube_proto::v1::{HostVerdict, PlacementExplanation, PlacementStrategy};
+
+use crate::text::plural;
+
+/// As `2 of 3 hosts fit, the emptiest wins`.
+pub fn fitting(placement: &PlacementExplanation) -> String {
+    let (fit, total) = (placement.hosts_fitting, placement.hosts_total);
+    if fit == 0 {
+        return format!("none of {} fits", plural(total as usize, "host"));
+    }
+    let verb = if fit == 1 { "fits" } else { "fit" };
+    let wins = match placement.strategy() {
+        PlacementStrategy::Pack => "the fullest wins",
+        PlacementStrategy::Spread | PlacementStrategy::Unspecified => "the emptiest wins",
+    };
+    let hosts = plural(total as usize, "host");
+    format!("{fit} of {hosts} {verb}, {wins}")
+}
+
+/// The host that won, if one did.
+pub fn chosen(placement: &PlacementExplanation) -> Option<&HostVerdict> {
+    placement.hosts.iter().find(|host| host.chosen)
+}
+
+/// Its name; tenants see one that says nothing about the cell.
+pub fn host_name(host: &HostVerdict) -> &str {
+    match host.node_name.as_str() {
+        "" => &host.node_id,
+        name => name,
+    }
+}

@@ -1,0 +1,58 @@
+//! Instant start from outside: the moments that hosts keep, how a guest began, and who it
+//! says it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use nube_harness::{Cloud, eventually};
+
+/// What a command in a guest prints as `name=value`, one a line. Each must have a value.
+pub fn facts(cloud: &Cloud, name: &str, command: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let text = cloud.ssh(name, &[command])?;
+    let facts: BTreeMap<_, _> = text
+        .lines()
+        .filter_map(|line| line.split_once('='))
+        .map(|(fact, value)| (fact.to_owned(), value.trim().to_owned()))
+        .collect();
+    let empty = facts.values().any(String::is_empty);
+    anyhow::ensure!(!facts.is_empty() && !empty, "{name}: {text}");
+    Ok(facts)
+}
+
+/// Fails if two guests have one of their facts in common.
+pub fn nothing_is_shared(guests: &[BTreeMap<String, String>]) -> anyhow::Result<()> {
+    for fact in guests.first().context("no guests")?.keys() {
+        let values: BTreeSet<_> = guests.iter().map(|guest| guest.get(fact)).collect();
+        anyhow::ensure!(values.len() == guests.len(), "{fact}: {values:?}");
+    }
+    Ok(())
+}
+
+/// Files of kept moments below the cloud's directory.
+fn boot_snapshots(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.extend(boot_snapshots(&path)?);
+        } else if path.extension().is_some_and(|ending| ending == "moment") {
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+/// Waits for the moment that a first launch leaves behind.
+pub fn kept(cloud: &Cloud, within: Duration) -> anyhow::Result<PathBuf> {
+    eventually("a kept moment", within, || {
+        boot_snapshots(&cloud.dir())?.pop().context("none yet")
+    })
+}
+
+/// How far a guest is, as `INSTANCE_STAGE_CONTINUED`.
+pub fn stage(cloud: &Cloud, name: &str) -> anyhow::Result<String> {
+    let shown = cloud.json(&["show", name])?;
+    Ok(shown["stage"].as_str().context("a stage")?.to_owned())
+}

@@ -1,0 +1,63 @@
+//! Somebody on the hosts' own network who is none of them: a namespace on the bridge of the
+//! emulated hosts. He hears every frame between them, and sends what he likes.
+
+use std::process::Command;
+
+use anyhow::Context;
+use nube_harness::run;
+
+use crate::{Begun, Probe};
+
+/// Gone when dropped.
+pub struct Outsider {
+    name: String,
+    link: String,
+}
+
+impl Outsider {
+    /// Joins the network of the host that has this address.
+    pub fn beside(host: &str) -> anyhow::Result<Self> {
+        let pid = std::process::id();
+        let outsider = Self {
+            name: format!("nube-stranger-{pid}"),
+            link: format!("nst{pid}"),
+        };
+        let (name, link) = (outsider.name.as_str(), outsider.link.as_str());
+        let (subnet, _) = host.rsplit_once('.').context("an address")?;
+        let machine = format!("{subnet}.1");
+        let bridge = ip(&["-o", "-4", "addr", "show", "to", &machine])?;
+        let bridge = bridge.split_whitespace().nth(1).context("a bridge")?;
+        // It remembers no more who is where, and sends every frame to everybody.
+        ip(&["link", "set", bridge, "type", "bridge", "ageing_time", "0"])?;
+        ip(&["netns", "add", name])?;
+        let pair = ["link", "add", link, "type", "veth", "peer", "name", "eth0"];
+        ip(&[&pair[..], &["netns", name]].concat())?;
+        ip(&["link", "set", link, "master", bridge, "up"])?;
+        let own = format!("{subnet}.250/24");
+        ip(&["-n", name, "addr", "add", &own, "dev", "eth0"])?;
+        ip(&["-n", name, "link", "set", "eth0", "up"])?;
+        ip(&["-n", name, "route", "add", "default", "via", &machine])?;
+        Ok(outsider)
+    }
+
+    /// Starts the probe there.
+    pub fn begin(&self, probe: &Probe, args: &[&str]) -> anyhow::Result<Begun> {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.name]);
+        Begun::new(command.arg(probe.path()).args(args))
+    }
+}
+
+impl Drop for Outsider {
+    fn drop(&mut self) {
+        for gone in [["link", "del", &self.link], ["netns", "del", &self.name]] {
+            if let Err(error) = ip(&gone) {
+                eprintln!("a stranger was not removed: {error:#}");
+            }
+        }
+    }
+}
+
+fn ip(args: &[&str]) -> anyhow::Result<String> {
+    run(Command::new("ip").args(args))?.ok()
+}

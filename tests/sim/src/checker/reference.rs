@@ -1,0 +1,347 @@
+//! The one history: the log as the first replica applied it, replayed on a separate state. Every
+//! replica must apply the same entries after every restart (A6) and get the same answers and states
+//! (A4). A snapshot must contain exactly the state (A5). And the state must satisfy its own
+//! invariants at every index (C2, C3, D2, H, as numbered in `nube_state`).
+
+use std::collections::BTreeMap;
+
+use nube_controller::replica::clock::cluster::FRESH_MS;
+use nube_controller::replica::watch::{Shown, show};
+use nube_proto::v1;
+use nube_state::{
+    Change, Command, Outcome, Request, State, codec, invariant, operator, project, request,
+    version, watched,
+};
+use nube_types::{ProjectId, RequestId, TimestampMs};
+use prost::Message;
+
+use super::{fail, hold};
+use crate::clock::Clock;
+
+/// The clocks of a majority are right to 100 ms and run at most 0.4 % too fast for two minutes.
+/// Clocks that are wrong by less than the tolerated difference may add that. And a clock that was
+/// put right is believed a little longer, while another goes wrong as far: half of that time.
+const AHEAD_MS_MAX: i64 = 1_500 + FRESH_MS.cast_signed() / 2;
+
+/// Number of entries between two checks that a snapshot can be read back. A state that cannot be
+/// read mostly stays like that, and the replicas check their own snapshots as well.
+const READ_BACK_EVERY: u64 = 100;
+
+/// A log entry as the first replica applied it.
+struct Entry {
+    term: u64,
+    data: Vec<u8>,
+    outcome: Outcome,
+    /// Hash of the state after the entry.
+    hash: [u8; 32],
+}
+
+/// A change as a watcher sees it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seen {
+    /// Kind and id.
+    record: String,
+    /// Whose it is; empty: the cell's.
+    pub project: String,
+    removed: bool,
+}
+
+/// The changes of an entry that watchers must receive: the last change of each record, except for
+/// records that only the control plane needs. This repeats the rules of `nube_controller::watch` on
+/// purpose.
+fn visible(state: &State, index: u64, changes: &[Change]) -> Vec<Seen> {
+    let last: BTreeMap<_, _> = changes.iter().map(|change| (&change.key, change)).collect();
+    let read = last.into_values().filter_map(watched::read);
+    let shown = read.filter(|(record, removed)| *removed || record.revision() == index);
+    let mut seen: Vec<_> = shown
+        .filter_map(|(record, removed)| told(&show(state, &record, removed)))
+        .collect();
+    seen.sort_unstable();
+    seen
+}
+
+/// The change in a message to watchers, decoded as a client would do it.
+pub fn told(shown: &Shown) -> Option<Seen> {
+    let change = v1::Change::decode(shown.bytes(true)).ok()?;
+    Some(Seen {
+        record: format!("{}/{}", change.kind, change.id),
+        project: change.project_id,
+        removed: change.removed,
+    })
+}
+
+/// The history, and the state that it leads to.
+#[derive(Default)]
+pub struct Reference {
+    state: State,
+    log: BTreeMap<u64, Entry>,
+    /// The log index at which each request took effect.
+    effects: BTreeMap<(ProjectId, RequestId), u64>,
+    /// By log index: the changes that watchers must receive.
+    pub visible: BTreeMap<u64, Vec<Seen>>,
+    snapshots: BTreeMap<u64, blake3::Hash>,
+    /// Numbers of operator certificates that must stay invalid.
+    revoked: Vec<u64>,
+}
+
+impl Reference {
+    /// The newest state.
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The log index at which a request took effect, if it did.
+    #[must_use]
+    pub fn effect(&self, request: &Request) -> Option<u64> {
+        self.effects.get(&(request.project, request.id)).copied()
+    }
+
+    /// Number of applied entries.
+    #[must_use]
+    pub fn entries(&self) -> usize {
+        self.log.len()
+    }
+
+    /// The answer of the state machine to the entry at an index.
+    #[must_use]
+    pub fn outcome(&self, index: u64) -> Option<&Outcome> {
+        self.log.get(&index).map(|entry| &entry.outcome)
+    }
+
+    /// The last applied entry up to and including this index.
+    fn floor(&self, index: u64) -> Option<(u64, &Entry)> {
+        let (at, entry) = self.log.range(..=index).next_back()?;
+        Some((*at, entry))
+    }
+
+    /// Called when a replica has applied an entry.
+    pub fn applied(
+        &mut self,
+        now_ms: u64,
+        (member, index, term): (u64, u64, u64),
+        data: &[u8],
+        (outcome, replica): (&Outcome, &State),
+    ) {
+        if index > self.state.index {
+            self.advance(now_ms, index, term, data);
+        }
+        let Some(known) = self.log.get(&index) else {
+            fail(
+                "A6",
+                format!("member {member} applied {index}, where others have no entry"),
+            );
+        };
+        hold("A6", (known.term, &known.data[..]) == (term, data), || {
+            format!("member {member} applied another entry at {index}")
+        });
+        hold("A4", known.outcome == *outcome, || {
+            format!(
+                "member {member} answered {outcome:?} at {index}, others {:?}",
+                known.outcome
+            )
+        });
+        hold("A4", known.hash == codec::replica_hash(replica), || {
+            format!("member {member} has another state after {index}")
+        });
+    }
+
+    fn advance(&mut self, now_ms: u64, index: u64, term: u64, data: &[u8]) {
+        let Ok(envelope) = codec::decode_envelope(data) else {
+            fail("A8", format!("entry {index} cannot be decoded"));
+        };
+        let recalled = envelope
+            .request
+            .and_then(|asked| request::recall(&self.state, &asked));
+        let before = self.state.time;
+        let (enabled, issued) = (version::of(&self.state), self.certificates());
+        let outcome = nube_state::apply(&mut self.state, index, &envelope);
+        let is_enabled = version::needed(&envelope.command) <= enabled;
+        hold(
+            "A8",
+            is_enabled && version::of(&self.state) >= enabled,
+            || format!("entry {index} needs more than cluster version {enabled}, or lowers it"),
+        );
+        self.check_time(now_ms, before, index);
+        if let Some(asked) = envelope.request
+            && recalled.is_none()
+            && !matches!(outcome, Outcome::Refused(_))
+        {
+            let first = self.effects.insert((asked.project, asked.id), index);
+            hold("A3", first.is_none(), || {
+                format!(
+                    "request {:?} took effect at {first:?} and at {index}",
+                    asked.id
+                )
+            });
+        }
+        // A repeated launch gets its old answer and creates nothing. The limit may have been
+        // lowered since.
+        if recalled.is_none() {
+            self.check_quota(index, &envelope.command, &outcome);
+            self.check_revocation(issued, &envelope.command, &outcome);
+        }
+        let changes = self.state.take_changes();
+        let seen = visible(&self.state, index, &changes);
+        if !seen.is_empty() {
+            self.visible.insert(index, seen);
+        }
+        self.check_state(index, &envelope.command);
+        let hash = codec::replica_hash(&self.state);
+        let data = data.to_vec();
+        self.log.insert(
+            index,
+            Entry {
+                term,
+                data,
+                outcome,
+                hash,
+            },
+        );
+    }
+
+    /// Checks the invariants of the state. That takes longer the larger the state is, so large ones
+    /// are checked less often.
+    fn check_state(&self, index: u64, command: &Command) {
+        let rare = matches!(command, Command::Tick(_) | Command::ReportInstances(_));
+        let every = match self.state.instances.len() + self.state.nodes.len() {
+            0..=60 if !rare => 1,
+            0..=60 => 4,
+            _ => 32,
+        };
+        if index.is_multiple_of(READ_BACK_EVERY) {
+            self.check_invariants();
+        } else if index.is_multiple_of(every) {
+            self.check(&invariant::broken_in_place(&self.state));
+        }
+    }
+
+    /// Whatever was launched is within the quota of its project (C2). The quota may be lowered
+    /// later, even below what exists.
+    fn check_quota(&self, index: u64, command: &Command, outcome: &Outcome) {
+        let (Command::LaunchInstances(launch), Outcome::Instances(_)) = (command, outcome) else {
+            return;
+        };
+        let Some(size) = self.state.instance_types.get(&launch.instance_type) else {
+            return;
+        };
+        let rows = project::quota_rows(&self.state, launch.project, size, 0);
+        if let Some(row) = rows.iter().find(|row| row.used > row.limit) {
+            let (resource, used, limit) = (row.resource, row.used, row.limit);
+            fail(
+                "C2",
+                format!("{used} {resource} of {limit} after a launch at {index}"),
+            );
+        }
+    }
+
+    /// The newest operator certificate that can have been issued, and the one that was spared.
+    fn certificates(&self) -> [u64; 2] {
+        let spared = self
+            .state
+            .cluster
+            .and_then(|cluster| cluster.revoked_operators?.except);
+        let newest = operator::next_number(&self.state, u32::MAX);
+        [newest, spared.unwrap_or(newest)]
+    }
+
+    /// A revocation covers all earlier certificates but the caller's, and none becomes valid
+    /// again (E1).
+    fn check_revocation(&mut self, issued: [u64; 2], command: &Command, outcome: &Outcome) {
+        let (Command::RevokeOperatorCertificates(revoke), Outcome::Done) = (command, outcome)
+        else {
+            return;
+        };
+        let others = issued
+            .into_iter()
+            .filter(|number| Some(*number) != revoke.except);
+        self.revoked.extend(others);
+        let is_valid = |number: &u64| operator::is_valid(&self.state, *number);
+        let holds = !self.revoked.iter().any(is_valid) && revoke.except.iter().all(is_valid);
+        hold("E1", holds, || {
+            format!(
+                "the wrong certificates are valid after {}",
+                self.state.index
+            )
+        });
+    }
+
+    /// Checks the invariants of the newest state.
+    pub fn check_invariants(&self) {
+        self.check(&invariant::broken(&self.state));
+    }
+
+    fn check(&self, broken: &[String]) {
+        if let Some(broken) = broken.first() {
+            let invariant = ["A5", "A7", "C1", "C2", "C3", "D2", "E5", "H"];
+            let invariant = invariant
+                .into_iter()
+                .find(|invariant| broken.starts_with(invariant));
+            fail(
+                invariant.unwrap_or("state"),
+                format!("{broken} (index {})", self.state.index),
+            );
+        }
+    }
+
+    /// Time never goes back, and a minority of wrong clocks cannot move it far (D4).
+    fn check_time(&self, now_ms: u64, before: TimestampMs, index: u64) {
+        let now = self.state.time;
+        hold("D4", now >= before, || format!("time went back at {index}"));
+        let ahead_ms = self.ahead_ms(now_ms);
+        hold("D4", ahead_ms <= AHEAD_MS_MAX, || {
+            format!("replicated time is {ahead_ms} ms ahead of true time at {index}")
+        });
+    }
+
+    /// How far replicated time is ahead of true time; negative if it is behind.
+    #[must_use]
+    pub fn ahead_ms(&self, now_ms: u64) -> i64 {
+        let (truth, ours) = (Clock::truth(now_ms).0, self.state.time.0);
+        i64::try_from(ours).unwrap_or(i64::MAX) - i64::try_from(truth).unwrap_or(i64::MAX)
+    }
+
+    /// Called when a replica has written a snapshot of the state at an index.
+    pub fn snapshot(&mut self, member: u64, index: u64, body: &[u8]) {
+        let hash = blake3::hash(body);
+        let first = *self.snapshots.entry(index).or_insert(hash);
+        hold("A5", first == hash, || {
+            format!("the snapshot of member {member} at {index} has other bytes")
+        });
+        let Ok(read) = codec::decode_snapshot(body) else {
+            fail(
+                "A5",
+                format!("the snapshot of member {member} at {index} cannot be read"),
+            );
+        };
+        self.restored(member, &read);
+    }
+
+    /// Called when a replica has loaded a state instead of applying entries.
+    pub fn restored(&self, member: u64, state: &State) {
+        let Some((at, known)) = self.floor(state.index) else {
+            return;
+        };
+        hold("A5", codec::replica_hash(state) == known.hash, || {
+            format!(
+                "member {member} restored another state for {} than after {at}",
+                state.index
+            )
+        });
+    }
+
+    /// The ledger equals what the committed history adds up to (D1). The second implementation in
+    /// `nube_billing` computes that, and also checks D2 and D5.
+    pub fn check_bill(&self) {
+        let transitions: Vec<_> = self.state.transitions.iter().cloned().collect();
+        let ledger: Vec<_> = self.state.usage.iter().cloned().collect();
+        let report =
+            nube_billing::verify(&transitions, &ledger, &self.state.prices, self.state.time);
+        hold("D1", report.findings.is_empty(), || {
+            format!(
+                "the ledger is not what happened: {:?}",
+                report.findings.first()
+            )
+        });
+    }
+}
