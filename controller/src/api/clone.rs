@@ -7,7 +7,9 @@
 
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
-use nube_state::{Command, DiskFormat, HostFailurePolicy, Image, Instance, Kind, Refusal, State};
+use nube_state::{
+    Accelerator, Command, DiskFormat, HostFailurePolicy, Image, Instance, Kind, Refusal, State,
+};
 use tonic::Status;
 
 use super::image::create;
@@ -15,7 +17,7 @@ use super::mutate::{self, Change, Done, mutate};
 use super::{launch, resolve, stream};
 use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
-use crate::wire::{field, status};
+use crate::wire::{convert, field, status};
 
 /// Copies the disk, and launches the clones from the copy.
 pub async fn clone(
@@ -102,6 +104,13 @@ fn request(
         user_data: user_data.ok_or_else(unreadable)?.into(),
         labels: source.labels.clone(),
         on_host_failure: on_host_failure.into(),
+        zone: source.needs.zone.clone().unwrap_or_default(),
+        isolation: convert::isolation(source.needs.isolation).into(),
+        accelerator: match source.needs.accelerator {
+            None => String::new(),
+            Some(Accelerator::Kvm) => "kvm".to_owned(),
+            Some(Accelerator::Tcg) => "tcg".to_owned(),
+        },
         network: source.network.to_string(),
         security_groups: source
             .security_groups

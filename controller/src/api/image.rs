@@ -105,10 +105,15 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
 }
 
 /// A new cluster raises its version a second or two after it starts to serve, and an image
-/// registered before that would lack its hints for good.
+/// registered before that would lack its hints for good. An upgrade may take days, so an older
+/// cluster does not wait.
 async fn wait_for_hints(context: &SharedContext) {
     for _ in 0..50 {
-        if version::of(&context.views.now()) >= version::IMAGE_HINTS {
+        let state = context.views.now();
+        let age_ms =
+            |cluster: nube_state::Cluster| state.time.0.saturating_sub(cluster.created_at.0);
+        let is_new = state.cluster.map_or(0, age_ms) < 5_000;
+        if !is_new || version::of(&state) >= version::IMAGE_HINTS {
             return;
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;

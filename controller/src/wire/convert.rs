@@ -336,7 +336,7 @@ pub fn project(state: &State, project: &state::Project) -> v1::Project {
     }
 }
 
-fn isolation(min: Option<state::Isolation>) -> v1::IsolationClass {
+pub fn isolation(min: Option<state::Isolation>) -> v1::IsolationClass {
     match min {
         None | Some(state::Isolation::None) => v1::IsolationClass::None,
         Some(state::Isolation::SharedKernel) => v1::IsolationClass::SharedKernel,
