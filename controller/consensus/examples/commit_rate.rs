@@ -1,8 +1,8 @@
-//! Measures how many commits per second three members reach on this disk, beside the sync rate of
+//! Measures how many commits per second three members reach on this disk, next to the sync rate of
 //! the disk itself.
 //!
 //! `cargo run --release -p nube-consensus --example commit_rate [dir]`. It is not a test, because
-//! its figures belong to the machine.
+//! its results depend on the hardware.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;

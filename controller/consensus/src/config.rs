@@ -1,11 +1,9 @@
-//! The settings of one consensus member, each with what breaks when it is larger or smaller. The
-//! controller fills them from its configuration; [`crate::start`], `core` and `storage` read them.
+//! Settings of one consensus member, with the trade-off behind each value.
 
 use std::path::PathBuf;
 
 use crate::error::Error;
 
-/// Settings of one member. Build them with [`Config::new`] and change single fields.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Id of this member. It is never zero, and no other member ever uses it again, not even after
@@ -29,9 +27,9 @@ pub struct Config {
     /// Ticks between two heartbeats. Must stay well below `election_ticks_min`, or a single lost
     /// heartbeat starts an election.
     pub heartbeat_ticks: usize,
-    /// Smallest election timeout in ticks. A leader that hears no majority for this long steps down
-    /// as well. Smaller: the leader changes whenever a host is busy. Larger: the cluster has no
-    /// leader for longer after a crash.
+    /// Smallest election timeout in ticks. A leader that has no contact with a majority for this
+    /// long steps down as well. Smaller: the leader changes whenever a host is busy. Larger: the
+    /// cluster has no leader for longer after a crash.
     pub election_ticks_min: usize,
     /// Largest election timeout in ticks (inclusive). Closer to the minimum: votes are split more
     /// often. Larger: the worst failover takes longer.
@@ -105,7 +103,7 @@ impl Config {
         }
     }
 
-    /// Refuses settings with which the member would run but break its promises.
+    /// Rejects settings with which the member would run but violate its guarantees.
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |reason: &str| Err(Error::Config(reason.to_owned()));
         if self.id == 0 {
@@ -123,7 +121,7 @@ impl Config {
         if self.election_ticks_min < 3 * self.heartbeat_ticks {
             return refuse("election_ticks_min must be at least three heartbeats");
         }
-        // Timeouts are drawn from one tick above the minimum on; see `core::timeouts`.
+        // Timeouts start one tick above the minimum; see `core::timeouts`.
         if self.election_ticks_max < self.election_ticks_min + 2 {
             return refuse("election_ticks_max must exceed election_ticks_min by two or more");
         }

@@ -5,9 +5,9 @@
 //! simulator in tests; both run this same code.
 //!
 //! ```text
-//! step(Input)*  ─►  drain() ─►  Output: send now ▸ persist (+ send after) ▸ restore ▸ apply ▸ answer
-//!      ▲                                            │                            │
-//!      └───────────── Persisted(number) ────────────┴──────── Applied(index) ────┘
+//! step(Input)* ─► drain() ─► Output: send now ▸ persist (+ send after) ▸ restore ▸ apply ▸ answer
+//!      ▲                                           │                                 │
+//!      └──────────── Persisted(number) ────────────┴───────── Applied(index) ────────┘
 //! ```
 //!
 //! Design notes:
@@ -15,7 +15,7 @@
 //!   (`timeouts`).
 //! - Between raft's `ready()` and `advance_append_async()` nothing else may touch raft. The steps
 //!   in between are the functions of `ready.rs`, in their order.
-//! - raft goes on while the disk writes. That is sound because of two rules: batches are
+//! - raft keeps running while the disk writes. That is sound because of two rules: batches are
 //!   acknowledged in order, including empty ones, and a message that relies on a batch leaves only
 //!   after that batch and all earlier ones are durable (`io` is a FIFO queue).
 //! - A member does not campaign while entries of its own are not durable yet (`tick`). Its vote
@@ -27,8 +27,8 @@
 //!   the same throughput.
 //! - Reads are confirmed by the quorum only (`ReadOnlyOption::Safe`). The lease reads of raft-rs
 //!   have no clock behind them and return old data after a pause.
-//! - Applying on another thread was rejected. An entry takes about a microsecond to apply; a second
-//!   owner of the state would cost a lock or a copy.
+//! - Entries are applied on the driver thread. One takes about a microsecond, and a second owner of
+//!   the state would cost a lock or a copy.
 
 mod log_view;
 mod membership;
@@ -78,7 +78,7 @@ pub struct Core {
     membership: Membership,
     /// The index of the newest change of the membership, or of the snapshot that it came with.
     membership_index: u64,
-    /// The highest commit index that another leader has told this process.
+    /// The highest commit index that this process has received from another leader.
     told_commit: u64,
     change: Option<membership::Pending>,
     /// Number of the newest batch that held entries or a snapshot, and of the newest durable one.
@@ -86,7 +86,7 @@ pub struct Core {
     durable_batch: u64,
     /// Number of the newest batch handed out for writing.
     written_batch: u64,
-    /// Number of the newest batch that tells the disk that a change of membership is committed.
+    /// Number of the newest batch that records the commit of a membership change.
     change_batch: u64,
     /// A received snapshot that is being written, and the number of its batch.
     installing: Option<(u64, SnapshotMeta)>,
@@ -108,9 +108,8 @@ struct CoreConfig {
 }
 
 impl Core {
-    /// A member that continues from its recovered log. `applied` is the index of the recovered
-    /// state. It must be at least `recovered.snapshot.index`, so restore that snapshot first if it
-    /// is newer.
+    /// Creates a member from its recovered log. `applied` is the index of the recovered state. It
+    /// must be at least `recovered.snapshot.index`, so restore that snapshot first if it is newer.
     pub fn new(
         config: &Config,
         mut recovered: Recovered,
@@ -170,8 +169,8 @@ impl Core {
         Ok(core)
     }
 
-    /// Takes in one input. This is cheap; the work is done in [`Core::drain`]. It panics only where
-    /// raft finds its own invariants broken, after which the process must not go on.
+    /// Accepts one input. This is cheap; the work is done in [`Core::drain`]. Panics only if raft
+    /// detects a violation of its own invariants, and the process must then abort.
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
@@ -193,8 +192,7 @@ impl Core {
         self.pin_timeout(false);
     }
 
-    /// Gives waiting proposals and reads to raft, and collects everything that the caller has to
-    /// do.
+    /// Passes waiting proposals and reads to raft, and collects the work for the caller.
     pub fn drain(&mut self) -> Output {
         // This comes first, so that proposals placed now are not failed together with those of a
         // lost term.
@@ -209,7 +207,6 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    /// True when [`Core::drain`] would have something to hand out.
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.raw.has_ready()
@@ -244,14 +241,14 @@ impl Core {
             .peers
             .overdue(self.now, self.config.snapshot_timeout_ticks)
         {
-            tracing::warn!(to, "nobody reported the end of a snapshot transfer");
+            tracing::warn!(to, "snapshot transfer timed out");
             self.snapshot_reported(to, false);
         }
     }
 
     fn receive(&mut self, from: u64, bytes: &[u8], body_is_here: bool) {
         let Some(message) = wire::decode(bytes) else {
-            tracing::warn!(from, "dropped a message that is none");
+            tracing::warn!(from, "dropped an undecodable message");
             return;
         };
         if message.from != from || message.to != self.config.id {
@@ -272,9 +269,9 @@ impl Core {
         if !acceptable {
             return;
         }
-        // The commit index in a heartbeat is never above what this member acknowledged to that
-        // leader, and committed entries are never cut. So a heartbeat beyond the log proves that
-        // the log lost entries. raft would panic here, and after the restart nobody would know why.
+        // The commit index in a heartbeat never exceeds what this member acknowledged to that
+        // leader, and committed entries are never truncated. So a heartbeat beyond the log proves
+        // that the log lost entries. raft would panic here and leave no record of the cause.
         let last_index = self.raw.raft.raft_log.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeat
             && message.term >= self.raw.raft.term
@@ -285,8 +282,8 @@ impl Core {
         }
         self.peers.heard(from, self.now);
         self.note_commit(&message);
-        // The possible errors are a local message and an answer from a stranger. Neither needs any
-        // action.
+        // The possible errors are a local message type and a response from an unknown peer. Neither
+        // needs any action.
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(from, %error, "raft refused a message");
         }
@@ -337,7 +334,7 @@ impl Core {
                 leader: known(raft.leader_id),
             })
         } else {
-            // raft takes nothing from a leader that has removed itself. Another one will follow.
+            // raft drops proposals on a leader that has removed itself. A new leader will follow.
             let outside = raft.prs().get(self.config.id).is_none();
             let leaves = raft.lead_transferee.is_some() || outside;
             leaves.then_some(ProposeError::NotLeader {

@@ -1,6 +1,6 @@
-//! The thread that owns the core and the state machine. It waits for inputs and ticks of the real
-//! clock, gives them to the core, and does what the core answers; it decides nothing itself.
-//! [`start`] begins it. Callers reach it through `inbox`, and it reaches the disk through `io`.
+//! The thread that owns the core and the state machine. It feeds inputs and clock ticks to the core
+//! and performs the core's output; it makes no decisions. Callers reach it through `inbox`, and it
+//! reaches the disk through `io`.
 //!
 //! ```text
 //! callers, peers ─► inbox ─► [driver: core + state machine] ─► log thread ─► disk
@@ -8,7 +8,7 @@
 //!                                   ▼        └──── Persisted ───────┤
 //!                               transport ◄──── votes, acks ────────┘
 //! ```
-//! It is a thread and not a task for three reasons: a panic of raft must end the process, a slow
+//! It is a thread and not a task for three reasons: a panic of raft must abort the process, a slow
 //! disk may block it, and a busy async runtime must not delay its ticks.
 
 mod apply;
@@ -153,9 +153,9 @@ fn start_with<S: StateMachine>(
     ))
 }
 
-/// A state ahead of the log proves that the log lost its end. The start has taken what is left of
-/// the log for the whole of it, and the copy of the state may be given up at any time. So the loss
-/// is recorded, or a later start would not notice it (invariant B4).
+/// A state ahead of the log proves that the log lost its tail. Recovery has accepted the shortened
+/// log as complete, and the cached state may be discarded at any time. So the loss is recorded, or
+/// a later start would not detect it (invariant B4).
 fn refuse_for_good(
     storage: &mut impl LogStorage,
     applied: u64,
@@ -222,8 +222,8 @@ impl<S: StateMachine> Driver<S> {
             let now = Instant::now();
             if now >= next_tick {
                 next_tick += self.tick;
-                // Missed ticks are skipped. After a pause of this process they would say that the
-                // leader was silent, when in truth this member was.
+                // Missed ticks are skipped. After a pause of this process they would make the
+                // leader look unresponsive.
                 if next_tick < now {
                     next_tick = now + self.tick;
                 }
@@ -246,7 +246,7 @@ impl<S: StateMachine> Driver<S> {
         self.publish();
     }
 
-    /// Gives inputs to the core. Returns true if the member was asked to stop.
+    /// Returns true if the member was asked to stop.
     fn take_in(&mut self, taken: Taken<S::Reply>) -> bool {
         if let Some(number) = taken.persisted {
             self.core.step(Input::Persisted(number));
@@ -310,11 +310,11 @@ impl<S: StateMachine> Driver<S> {
         self.core.step(Input::Change { ticket, change });
     }
 
-    /// Does what the core asks for, in the order of the fields of [`Output`].
+    /// Performs the core's output, in the order of the fields of [`Output`].
     fn perform(&mut self, output: Output) {
         if let Some(index) = output.lost {
             self.log.push(Task::QuarantineMember(index));
-            // Nothing may leave this process any more. The log thread is about to end it.
+            // Nothing more may be sent. The log thread is about to abort the process.
             loop {
                 std::thread::park();
             }

@@ -16,7 +16,6 @@ pub enum EntryKind {
 pub struct LogEntry {
     /// Position in the log, counted from 1.
     pub index: u64,
-    /// Term of the leader that wrote the entry.
     pub term: u64,
     pub kind: EntryKind,
     pub data: Vec<u8>,
@@ -37,18 +36,15 @@ pub struct HardState {
 /// The members of a cluster. Both lists are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Members whose votes and acknowledgements count.
     pub voters: Vec<u64>,
-    /// Members that receive the log but do not vote.
     pub learners: Vec<u64>,
 }
 
-/// The position in the log that a snapshot stands for. The default stands for an empty log.
+/// The log position of a snapshot. The default is that of an empty log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Last index that the snapshot contains.
     pub index: u64,
-    /// Term of the entry at that index.
     pub term: u64,
     /// Membership after that entry.
     pub membership: Membership,
@@ -67,7 +63,6 @@ pub enum MembershipChange {
 }
 
 impl MembershipChange {
-    /// Id of the member that the change adds, promotes or removes.
     #[must_use]
     pub fn subject(&self) -> u64 {
         match *self {
@@ -88,13 +83,11 @@ impl Membership {
         }
     }
 
-    /// Whether `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: u64) -> bool {
         self.voters.contains(&id) || self.learners.contains(&id)
     }
 
-    /// How many voters must agree on a decision.
     #[must_use]
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1

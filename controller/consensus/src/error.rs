@@ -1,5 +1,5 @@
-//! The errors of this crate: faults that end a member, and refusals that its callers see. The
-//! controller turns them into gRPC codes in `api/status.rs`.
+//! Errors of this crate: faults that stop a member, and rejections that its callers see. The
+//! controller maps them to gRPC status codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,7 +7,6 @@ use std::path::PathBuf;
 /// Why a member could not start, or why its storage is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A setting is out of range.
     #[error("invalid consensus setting: {0}")]
     Config(String),
     #[error("{step} `{path}` failed")]
@@ -20,41 +19,26 @@ pub enum Error {
     },
     /// The disk is full, and nothing of the failed operation was written.
     #[error("no space left for `{path}`")]
-    NoSpace {
-        /// The file that should have grown.
-        path: PathBuf,
-    },
+    NoSpace { path: PathBuf },
     /// Bytes that were durable cannot be read back (invariant B1). The member must not run on them;
     /// it has to join again as a new learner, with an empty directory and a new id.
     #[error("`{path}` is damaged: {reason}")]
-    Damaged {
-        path: PathBuf,
-        /// Which check failed.
-        reason: String,
-    },
+    Damaged { path: PathBuf, reason: String },
     /// A part of the log, the term or the vote is lost (invariant B4). The member must never vote
     /// under this id again: remove it, and let it join with a new id.
     #[error("this member lost part of its memory: {reason}")]
-    Amnesia {
-        /// Which part is missing.
-        reason: String,
-    },
+    Amnesia { reason: String },
     /// The directory belongs to another cluster (invariant B5).
     #[error("the directory belongs to cluster {found}, not to {expected}")]
     WrongCluster {
-        /// Cluster id from the settings, in hexadecimal.
+        /// In hexadecimal.
         expected: String,
-        /// Cluster id in the directory, in hexadecimal.
+        /// In hexadecimal.
         found: String,
     },
     /// The directory belongs to another member (invariant B5).
     #[error("the directory belongs to member {found}, not to {expected}")]
-    WrongMember {
-        /// Member id from the settings.
-        expected: u64,
-        /// Member id in the directory.
-        found: u64,
-    },
+    WrongMember { expected: u64, found: u64 },
     /// The files were written in a format that this version does not know (invariant A8).
     #[error("`{path}` has format {found}, this version knows {known}")]
     UnknownFormat {
@@ -67,11 +51,7 @@ pub enum Error {
     Locked { path: PathBuf },
     /// The state machine refused a snapshot whose bytes are intact.
     #[error("state machine cannot restore the snapshot at index {index}: {reason}")]
-    Restore {
-        index: u64,
-        /// The state machine's explanation.
-        reason: String,
-    },
+    Restore { index: u64, reason: String },
     #[error("raft refused the recovered state: {0}")]
     Raft(String),
     #[error("the consensus member is stopped")]
@@ -79,23 +59,18 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a part of this member's own memory is lost or damaged. It can only join again with a
-    /// new id.
+    /// Whether this member's durable state is lost or damaged. It can only rejoin with a new id.
     #[must_use]
     pub fn identity_is_lost(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Amnesia { .. })
     }
 }
 
-/// Why a proposal has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This member does not lead. Nothing was done.
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, if it is known.
-        leader: Option<u64>,
-    },
+    NotLeader { leader: Option<u64> },
     /// A queue is full, or too much is uncommitted. Nothing was done.
     #[error("overloaded")]
     Overloaded,
@@ -121,16 +96,10 @@ impl ProposeError {
     }
 }
 
-/// Why a linearizable read could not be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed the read with its quorum in time.
     #[error("no leader confirmed the read in time")]
-    Unavailable {
-        /// The leader, if it is known.
-        leader: Option<u64>,
-    },
-    /// Too many reads are waiting.
+    Unavailable { leader: Option<u64> },
     #[error("overloaded")]
     Overloaded,
     #[error("consensus member is stopped")]
@@ -145,25 +114,19 @@ impl ReadError {
     }
 }
 
-/// Why a change of membership or leadership was not done.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, if it is known.
-        leader: Option<u64>,
-    },
+    NotLeader { leader: Option<u64> },
     /// The previous change is not applied yet, and only one may be under way (invariant A7).
     #[error("another membership change is in progress")]
     Busy,
-    /// The change makes no sense or would endanger the quorum. The text says which.
+    /// The change is invalid or would endanger the quorum.
     #[error("refused: {0}")]
     Refused(String),
-    /// Leadership was lost while the change was under way. Look at the list of members, then decide
-    /// whether to repeat it.
+    /// Leadership was lost during the change. Check the member list before retrying.
     #[error("outcome unknown: leadership changed")]
     UnknownOutcome,
-    /// The transfer of leadership did not happen in time.
     #[error("timed out")]
     TimedOut,
     #[error("consensus member is stopped")]

@@ -1,13 +1,12 @@
-//! Ends the process where going on would do harm. The quorum can replace a dead member, but a
-//! member whose state differs from the others would spread wrong answers. Recovery is left to the
-//! next start.
+//! Aborts the process where continuing would do harm. The quorum tolerates a dead member, but a
+//! member with diverged state would serve wrong answers. The next start recovers.
 
 use std::error::Error as _;
 use std::panic::AssertUnwindSafe;
 
 use crate::error::Error;
 
-/// Ends the process at once: no destructors run, no buffers are flushed, no messages leave.
+/// No destructors run, no buffers are flushed and no messages are sent.
 pub(crate) fn die(what: &str, reason: &str) -> ! {
     tracing::error!(what, reason, "consensus member cannot go on");
     // The log subscriber may buffer or filter, but the operator must find the reason.
@@ -15,7 +14,7 @@ pub(crate) fn die(what: &str, reason: &str) -> ! {
     std::process::abort()
 }
 
-/// Ends the process at once, and prints the error with all its causes.
+/// Aborts the process, printing the error with all its causes.
 pub(crate) fn die_of(what: &str, error: &Error) -> ! {
     let mut reason = error.to_string();
     let mut source = error.source();
@@ -27,8 +26,8 @@ pub(crate) fn die_of(what: &str, error: &Error) -> ! {
     die(what, &reason)
 }
 
-/// Runs the body of a thread, and ends the process if it panics. raft-rs panics when its invariants
-/// are broken, and a member that lost only one of its threads would still look alive.
+/// Runs the body of a thread, and aborts the process if it panics. raft-rs panics when its
+/// invariants are broken, and a member that lost only one of its threads would still look alive.
 pub(crate) fn abort_on_panic(what: &str, body: impl FnOnce()) {
     if std::panic::catch_unwind(AssertUnwindSafe(body)).is_err() {
         die(what, "panicked; the message is above");

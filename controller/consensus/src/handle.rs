@@ -1,5 +1,4 @@
-//! The handle of a running member: a cheap clone whose calls become messages to the driver. The
-//! controller proposes, reads, changes members and passes on peer messages through it.
+//! The cloneable handle of a running member. Its calls become messages to the driver.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,14 +17,11 @@ use crate::storage::{SnapshotStore, Space};
 use crate::transport::{PeerHello, PeerRefused, ReceiveError, SnapshotReceiver};
 use crate::wire;
 
-/// A proposal that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied<R> {
     /// Its position in the log, which is also the revision of what it changed.
     pub index: u64,
-    /// Term of the leader that wrote it.
     pub term: u64,
-    /// The answer of the state machine.
     pub reply: R,
 }
 
@@ -68,7 +64,6 @@ impl<R: Send + 'static> Handle<R> {
         self.shared.incarnation
     }
 
-    /// The member's directory, for [`crate::replay()`].
     #[must_use]
     pub fn dir(&self) -> &std::path::Path {
         &self.shared.dir
@@ -120,7 +115,7 @@ impl<R: Send + 'static> Handle<R> {
     }
 
     /// Asks a quorum whether anything newer was committed elsewhere, and waits until all that was
-    /// committed when this call began is applied here. State that is read afterwards is
+    /// committed when this call started is applied here. State that is read afterwards is
     /// linearizable (invariant A2). This works on followers and learners too. Returns the confirmed
     /// index.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
@@ -163,7 +158,7 @@ impl<R: Send + 'static> Handle<R> {
     }
 
     /// Removes a member. Only the leader can do it, and it cannot remove itself: transfer
-    /// leadership first. raft does not tell the removed member, so refuse its streams (see
+    /// leadership first. raft does not notify the removed member, so refuse its streams (see
     /// [`Status::is_member`]).
     pub async fn remove(&self, id: u64) -> Result<(), MembershipError> {
         self.change(MembershipChange::Remove(id)).await
@@ -196,8 +191,8 @@ impl<R: Send + 'static> Handle<R> {
         answer.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Stops the member: writes and syncs what is queued for the log, then ends its threads.
-    /// Everybody who still waits gets `Stopped` or `UnknownOutcome`. Repeated calls are harmless.
+    /// Writes and syncs what is queued for the log, then stops the member's threads. Waiting
+    /// callers get `Stopped` or `UnknownOutcome`. Idempotent.
     pub async fn shutdown(&self) {
         // The flag is set directly, because the driver may be waiting behind a log that waits for
         // disk space.
@@ -213,7 +208,7 @@ impl<R: Send + 'static> Handle<R> {
         if let Some(driver) = driver {
             let joined = tokio::task::spawn_blocking(move || driver.join()).await;
             if !matches!(joined, Ok(Ok(()))) {
-                tracing::error!("consensus driver did not end in order");
+                tracing::error!("consensus driver did not stop cleanly");
             }
         }
         // Another clone may be joining the thread. In that case wait for the last status.
@@ -225,7 +220,7 @@ impl<R: Send + 'static> Handle<R> {
             .await;
     }
 
-    /// The greeting that opens a stream to member `to`.
+    /// The handshake that opens a stream to member `to`.
     #[must_use]
     pub fn hello(&self, to: u64) -> PeerHello {
         PeerHello {
@@ -236,8 +231,8 @@ impl<R: Send + 'static> Handle<R> {
         }
     }
 
-    /// Checks the greeting of an incoming stream: the cluster and the addressee must be right, and
-    /// the incarnation must not be older than the newest one heard. Call it before
+    /// Checks the handshake of an incoming stream: the cluster and the addressee must be right, and
+    /// the incarnation must not be older than the newest one seen. Call it before
     /// [`Handle::step_peer`], and again when the same peer may have opened a newer stream.
     pub fn check_peer(&self, hello: &PeerHello) -> Result<(), PeerRefused> {
         if hello.cluster_id != self.shared.cluster_id {
@@ -272,10 +267,9 @@ impl<R: Send + 'static> Handle<R> {
         self.shared.inbox.messages(from, messages)
     }
 
-    /// Tells raft that messages to `peer` were lost, because a connection broke or a queue was
-    /// full.
+    /// Reports that messages to `peer` were lost, because a connection broke or a queue was full.
     pub fn report_unreachable(&self, peer: u64) {
-        // After a stop there is nobody to tell.
+        // Fails only after a stop.
         let _ = self.shared.inbox.control(Control::Unreachable(peer));
     }
 

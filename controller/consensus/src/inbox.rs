@@ -17,7 +17,6 @@ use crate::error::{Error, MembershipError, ProposeError, ReadError};
 use crate::handle::Applied;
 use crate::storage::SnapshotFile;
 
-/// A proposal and the caller that waits for it.
 pub(crate) struct Proposal<R> {
     pub(crate) data: Bytes,
     /// If set, propose only while this member leads in this term.
@@ -25,7 +24,6 @@ pub(crate) struct Proposal<R> {
     pub(crate) reply: oneshot::Sender<Result<Applied<R>, ProposeError>>,
 }
 
-/// A read, as the channel on which its caller waits.
 pub(crate) type Read = oneshot::Sender<Result<u64, ReadError>>;
 
 /// Inputs that must never be dropped.
@@ -54,7 +52,6 @@ pub(crate) enum Control {
     Stop,
 }
 
-/// Everything that the driver takes out at once.
 pub(crate) struct Taken<R> {
     pub(crate) persisted: Option<u64>,
     pub(crate) controls: Vec<Control>,
@@ -74,7 +71,6 @@ struct Lanes<R> {
     closed: bool,
 }
 
-/// Why an input was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Full {
     Overloaded,
@@ -138,7 +134,7 @@ impl<R> Inbox<R> {
         if lanes.closed {
             return Err(Full::Stopped);
         }
-        // Only new requests are refused. Inputs that end a running operation always find room.
+        // Only new requests are refused. Completions of running operations are always accepted.
         let request = matches!(
             control,
             Control::Transfer { .. } | Control::Membership { .. } | Control::SnapshotNow(_)
@@ -282,7 +278,11 @@ mod test {
         let taken = inbox.take(10, Instant::now());
         assert_eq!(taken.persisted, Some(4));
         assert_eq!((taken.proposals.len(), taken.messages.len()), (2, 2));
-        assert_eq!(inbox.proposal(proposal(1)), Ok(()), "there is room again");
+        assert_eq!(
+            inbox.proposal(proposal(1)),
+            Ok(()),
+            "there is capacity again"
+        );
         inbox.close();
         assert_eq!(inbox.proposal(proposal(1)), Err(Full::Stopped));
     }

@@ -1,5 +1,6 @@
 //! The log thread: one write and one sync for everything that is queued. `driver` feeds it. Any
-//! failure of the disk ends the process (invariant B2), but for a full disk while the member stops.
+//! failure of the disk aborts the process (invariant B2), except a full disk, for which the log
+//! waits (B3).
 //!
 //! The queue is strictly first in, first out, also for batches that hold nothing: `Persisted(n)`
 //! acknowledges every batch up to `n`, and the messages of a batch rely on all earlier ones.
@@ -21,7 +22,7 @@ use crate::error::Error;
 use crate::storage::LogStorage;
 
 /// Batches that may wait for the disk. When the queue is full the driver waits and its ticks stop:
-/// a member whose disk stands still should lose its leadership.
+/// a member whose disk hangs should lose its leadership.
 const QUEUE_MAX: usize = 4096;
 /// Batches joined into one write. Larger: the first of them is acknowledged later.
 const JOINED_MAX: usize = 256;
@@ -34,13 +35,12 @@ pub(crate) enum Task {
         snapshot: SnapshotMeta,
         to: u64,
     },
-    /// This member had acknowledged the entries up to this index, and its log lacks some of them. Record that
-    /// durably, and end the process.
+    /// This member acknowledged entries up to this index, and its log lacks some of them. Record
+    /// that durably and abort.
     QuarantineMember(u64),
     Stop,
 }
 
-/// What the log thread needs from the rest of the member.
 pub(crate) trait Outside: Send + 'static {
     fn persisted(&self, number: u64);
     fn send(&self, messages: Vec<Outgoing>);
@@ -104,8 +104,8 @@ struct Writer<S, O> {
     stopping: Arc<AtomicBool>,
 }
 
-/// The member stops while the storage waits for disk space. What was not written was never
-/// acknowledged, so nobody relies on it.
+/// The member is stopping while the storage waits for disk space. Unwritten data was never
+/// acknowledged, so it can be dropped.
 struct GivenUp;
 
 impl<S: LogStorage, O: Outside> Writer<S, O> {
@@ -184,9 +184,9 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
         Ok(go_on)
     }
 
-    /// Runs an operation of the storage; a failure ends the process. After a failed write or sync
-    /// nobody knows what is on the disk, and a second sync may report success without having
-    /// written anything. So no message that relies on it may leave.
+    /// Runs a storage operation and aborts on failure. After a failed write or sync the disk
+    /// contents are unknown, and a second sync may report success without writing anything. So no
+    /// message that depends on the write may be sent.
     fn must(
         &mut self,
         what: &str,

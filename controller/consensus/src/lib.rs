@@ -1,7 +1,7 @@
 //! A raft driver for any replicated state machine: consensus, its durable log, snapshots,
-//! membership, and the traits for what is replicated and how members talk. The crate knows nothing
-//! of clouds, of gRPC or of the other crates here. The controller uses all of it; simulators use
-//! the core and the storage.
+//! membership, and the traits for what is replicated and how members communicate. The crate knows
+//! nothing of clouds, of gRPC or of the other crates here. The controller uses all of it;
+//! simulators use the core and the storage.
 //!
 //! Reading order: [`StateMachine`] and [`Transport`] (what you implement), [`Config`], [`start`]
 //! and [`Handle`] (what you call); then `core` (which decides), `driver` (the thread that owns it),
@@ -14,15 +14,15 @@
 //!                       ▼ │
 //!                      io ─► storage: wal, superblock, snapshots
 //! ```
-//! **Promises**, with the numbers from `tests/invariants.md`:
+//! **Guarantees**, with the numbers from `docs/development/invariants.md`:
 //! - An answered proposal is on the disks of a majority and is never lost (A1).
 //! - After `read_index`, reads are linearizable on every member (A2).
 //! - Equal seeds give equal runs of the core (A4).
 //! - There is one leader per term, and a member votes once per term (A6).
 //! - Only one membership change is under way, and none costs the quorum by itself (A7).
-//! - Damaged bytes are noticed and never applied (B1); a failed write or sync ends the process
+//! - Damaged bytes are noticed and never applied (B1); a failed write or sync aborts the process
 //!   (B2); a full disk refuses writes and loses nothing (B3).
-//! - A member that lost its memory refuses to start (B4), and so does one with the directory of
+//! - A member that lost durable state refuses to start (B4), and so does one with the directory of
 //!   another member or cluster (B5).
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
 //! Passes messages of the core to the transport: groups them by peer, finds the file that belongs
-//! to a snapshot message, and tells raft what was dropped. `driver` and the log thread use it.
+//! to a snapshot message, and reports dropped messages to raft. `driver` and the log thread use it.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ impl<R: Send + 'static> Outbox<R> {
         };
         let inbox = Arc::clone(&self.inbox);
         let report = Arc::new(move |delivered| {
-            // After a stop there is nobody to tell.
+            // Fails only after a stop.
             let _ = inbox.control(Control::SnapshotReport { to, delivered });
         });
         self.transport
@@ -84,7 +84,7 @@ impl<R: Send + 'static> Outbox<R> {
     }
 
     fn tell(&self, control: Control) {
-        // After a stop there is nobody to tell.
+        // Fails only after a stop.
         let _ = self.inbox.control(control);
     }
 }

@@ -1,6 +1,5 @@
-//! Entry points for fuzzing: every place where this crate reads bytes that it did not
-//! just write. Each accepts any bytes, and panics only if the code behind it is wrong.
-//! Only `tests/fuzz` calls them.
+//! Fuzzing entry points for every parser in this crate. Each accepts any bytes and panics only on a
+//! bug. Used by `tests/fuzz`.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -19,7 +18,7 @@ pub fn headers(bytes: &[u8]) {
     superblock::probe(bytes);
 }
 
-/// Reads a greeting between members, and a raft message with its entries.
+/// Reads a handshake between members, and a raft message with its entries.
 pub fn peer_bytes(bytes: &[u8]) {
     if let Ok(hello) = PeerHello::decode(bytes) {
         assert_eq!(hello.encode(), bytes);

@@ -9,19 +9,18 @@ use crate::entry::{EntryKind, LogEntry, SnapshotMeta};
 use crate::error::Error;
 use crate::storage::{SnapshotStore, read_live};
 
-/// Attempts to read. The running member may cut or extend its log during one of them.
+/// Read attempts. A running member may compact or extend its log during one.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A member's newest snapshot and the committed entries after it.
 #[derive(Clone, Debug)]
 pub struct Replay {
     /// Position of the snapshot. The index is 0 if the member never had one.
     pub meta: SnapshotMeta,
     /// The bytes for `StateMachine::restore`.
     pub body: Vec<u8>,
-    /// The highest index that the directory says is committed. The running member may know a higher
-    /// one, which reaches the disk with the next write of the log.
+    /// The highest commit index on disk. The running member may know a higher one, which is stored
+    /// with the next write of the log.
     pub commit: u64,
     /// Term and index of the last entry. raft compares members by these to find out whose log is
     /// newer.
@@ -37,8 +36,8 @@ impl Replay {
     }
 
     /// Index, term and data of every proposal in the log, including those that this directory does
-    /// not know to be committed. A majority may have acknowledged them, so whoever lost that
-    /// majority for ever wants to keep them.
+    /// not know to be committed. A majority may have acknowledged them, so recovery from a
+    /// permanent loss of quorum must keep them.
     pub fn all(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         self.entries
             .iter()

@@ -1,6 +1,6 @@
-//! Copies a stopped member's directory with another encoding of its state and entries, for a
-//! change of the storage format. Term, vote, membership and the position of every entry stay
-//! the same, so the copy keeps all that the member has promised.
+//! Copies a stopped member's directory with another encoding of its state and entries, for a change
+//! of the storage format. Term, vote, membership and the position of every entry stay the same, so
+//! the copy honours all of the member's votes and acknowledgements.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! raft logs through slog and this project through tracing. This file connects the two.
+//! Forwards raft's slog output to tracing.
 
 use std::fmt::Write;
 
@@ -36,7 +36,8 @@ impl Drain for ToTracing {
         Ok(())
     }
 
-    /// This is asked before raft formats anything, because its debug lines print whole messages.
+    /// raft calls this before formatting, which matters because its debug lines print whole
+    /// messages.
     fn is_enabled(&self, level: Level) -> bool {
         match level {
             Level::Critical | Level::Error => {

@@ -3,7 +3,6 @@
 
 /// A replicated state machine. The driver owns it and makes all calls from one thread.
 pub trait StateMachine: Send + 'static {
-    /// The answer that the proposer gets.
     type Reply: Send + 'static;
 
     /// Applies one committed entry. Calls come in the order of the index, and never twice for one
@@ -11,7 +10,7 @@ pub trait StateMachine: Send + 'static {
     /// empty one of a new leader, changes of membership).
     ///
     /// It must be deterministic (invariant A4). It must neither fail nor panic, whatever bytes a
-    /// client sends: a panic here would end the process on one member after the other.
+    /// client sends: a panic here would crash one member after the other.
     fn apply(&mut self, index: u64, term: u64, data: &[u8]) -> Self::Reply;
 
     /// Called once after each batch of entries, to publish views and wake watchers. `index` may be

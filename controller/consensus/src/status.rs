@@ -1,13 +1,11 @@
 //! What a member publishes about itself. `driver` updates it once per tick and at every change of
 //! role, term, leader or membership; [`crate::Handle::status`] reads it.
 
-/// The part that a member plays in the current term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It follows a leader or waits for one.
     #[default]
     Follower,
-    /// It asks for votes, or asks whether an election would succeed.
+    /// Includes pre-vote candidates.
     Candidate,
     Leader,
 }
@@ -19,8 +17,8 @@ pub struct Member {
     pub voter: bool,
     /// The highest index that is known to be in its log. Only the leader knows it.
     pub matched: Option<u64>,
-    /// Milliseconds since it was last heard from, in whole ticks; zero for the leader itself. Only
-    /// the leader knows it.
+    /// Milliseconds since its last message, in whole ticks; zero for the leader itself. Only the
+    /// leader knows it.
     pub last_contact_ms: Option<u64>,
 }
 
@@ -33,14 +31,11 @@ pub struct Status {
     pub incarnation: u64,
     pub role: Role,
     pub term: u64,
-    /// The leader of the current term, if it is known.
     pub leader: Option<u64>,
     /// Whether this member leads and has committed an entry of its own term. Only then does it know
     /// the whole committed log. Work that only the leader does must wait for this, not for `role`.
     pub leader_ready: bool,
-    /// The highest index that this member knows to be committed.
     pub commit: u64,
-    /// The highest index that is applied on this member.
     pub applied: u64,
     /// Last index of this member's log, durable or not.
     pub last_index: u64,
@@ -48,7 +43,7 @@ pub struct Status {
     pub first_index: u64,
     /// Voters and learners, ordered by id.
     pub members: Vec<Member>,
-    /// Whether this member was removed and may end: a leader that stays knows of the removal.
+    /// Whether this member was removed and may exit: a remaining leader knows of the removal.
     pub let_go: bool,
     /// Index of the newest snapshot of this member's state; 0 if there is none.
     pub snapshot_index: u64,

@@ -38,13 +38,13 @@ pub struct PersistBatch {
     pub snapshot: Option<SnapshotMeta>,
     /// Term, vote and commit index, if one of them changed.
     pub hard_state: Option<HardState>,
-    /// Entries to append. If the first index is inside the log, the log is cut there.
+    /// Entries to append. If the first index is inside the log, the log is truncated there.
     pub entries: Vec<LogEntry>,
     /// False if only the commit index changed, which needs no sync of its own.
     pub must_sync: bool,
 }
 
-/// What a member remembers when it starts.
+/// The durable state that a member starts with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The commit index in it lies between the snapshot and the last entry.
@@ -67,9 +67,9 @@ impl Recovered {
     }
 }
 
-/// The durable log of one member, as the log thread sees it. Any error of `append` or `sync` ends
+/// The durable log of one member, as the log thread sees it. Any error of `append` or `sync` aborts
 /// the process, and the implementation never retries a failed write or sync (invariant B2 in
-/// `tests/invariants.md`).
+/// `docs/development/invariants.md`).
 pub trait LogStorage: Send + 'static {
     /// Takes one batch, in order. It is durable only after [`LogStorage::sync`]. If the disk is
     /// full, the call waits on a real disk. On a simulated one it returns [`Error::NoSpace`], as do

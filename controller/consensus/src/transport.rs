@@ -1,5 +1,5 @@
 //! The network between members as this crate sees it: the trait that a transport implements, the
-//! greeting that both ends check, and the two ends of a snapshot transfer. The controller
+//! handshake that both ends check, and the two ends of a snapshot transfer. The controller
 //! implements [`Transport`] with one gRPC stream per peer and one call per snapshot. Its receiving
 //! side calls [`crate::Handle::check_peer`], [`crate::Handle::step_peer`] and
 //! [`crate::Handle::receive_snapshot`].
@@ -14,14 +14,13 @@ pub use hello::{PeerHello, PeerRefused};
 pub use incoming::{ReceiveError, SnapshotReceiver};
 pub use outgoing::{OutgoingSnapshot, SNAPSHOT_CHUNK_BYTES};
 
-/// What became of the messages given to [`Transport::send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Sent {
     /// They wait in the queue for the peer. They may still be lost, and raft then sends them again.
     Queued,
-    /// They were dropped, because the queue is full or the peer is known to be away. The caller
-    /// tells raft, so that it stops sending to this peer for a while.
+    /// Dropped, because the queue is full or the peer is known to be down. The caller reports that
+    /// to raft, which pauses sending to this peer.
     Dropped,
 }
 

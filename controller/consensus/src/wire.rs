@@ -17,8 +17,8 @@ pub(crate) fn encode(message: &Message) -> Bytes {
     )
 }
 
-/// Returns `None` for bytes that are no message, and for messages and entries of a kind that this
-/// version of raft does not know: raft would panic on those.
+/// Returns `None` for undecodable bytes, and for messages and entries of a kind that this version
+/// of raft does not know: raft would panic on those.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Message> {
     let mut message = Message::default();
     message.merge_from_bytes(bytes).ok()?;
@@ -64,7 +64,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn what_raft_does_not_know_is_no_message() {
+    fn unknown_message_and_entry_types_are_rejected() {
         let message = Message {
             from: 1,
             ..Message::default()

@@ -1,8 +1,8 @@
-//! Measures how long the check for linearizability takes. The histories are those of a
-//! correct register, with and without lost answers, and the same with one wrong answer
-//! near the end. They come from a seed.
+//! Measures how long the check for linearizability takes. The histories are those of a correct
+//! register, with and without lost answers, and the same with one wrong answer near the end. They
+//! come from a seed.
 //!
-//! `cargo run --release -p nube-history --example judge_rate`
+//! `cargo run --release -p nube-history --example check_rate`
 
 use std::time::Instant;
 
@@ -68,7 +68,7 @@ fn spoil(events: &mut History) {
             (Op::Write(_, value), Some(_)) => Some(*value),
             _ => None,
         })
-        .expect("somebody wrote");
+        .expect("there is a write");
     let late = events.len() - events.len() / 20;
     for event in &mut events[late..] {
         if let (Op::Read(_), Some((_, outcome))) = (&event.op, &mut event.returned) {

@@ -1,22 +1,19 @@
-//! Checks that a request id has one effect at most. The effects come from the log, or
-//! from another list of what really happened, and are compared with what clients were
-//! told.
+//! Checks that a request id has at most one effect. The effects come from the log or another
+//! authoritative record, and are compared with the acknowledgements that clients received.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Something that happened because of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effect {
     pub request: String,
     /// The log index, or another number that no two effects share.
     pub at: u64,
-    /// Id of the object that was made, as the answer gives it.
+    /// Id of the created resource, as in the acknowledgement.
     pub made: String,
 }
 
-/// An answer that told a client that its request was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     pub request: String,
@@ -26,10 +23,8 @@ pub struct Ack {
     pub made: String,
 }
 
-/// Why effects and answers do not match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EffectError {
-    /// One request had two effects.
     #[error("one request took effect twice: {first:?} and {second:?}")]
     Twice { first: Effect, second: Effect },
     /// A request was acknowledged, but it has no effect, or the effect was lost again.
@@ -37,16 +32,11 @@ pub enum EffectError {
     Lost(Ack),
     /// A request was acknowledged with another effect than it had.
     #[error("acknowledged as {told:?}, but it was {was:?}")]
-    Other {
-        /// The answer.
-        told: Ack,
-        /// The effect.
-        was: Effect,
-    },
+    Other { told: Ack, was: Effect },
 }
 
-/// Compares what happened with what clients were told. If an answer was repeated,
-/// `acks` may contain every copy; all of them must be right.
+/// Compares effects with acknowledgements. If an answer was repeated, `acks` may contain every
+/// copy; all of them must be right.
 ///
 /// # Errors
 /// The first request with two effects or, if there is none, the first wrong answer.
@@ -96,7 +86,7 @@ mod test {
     }
 
     #[test]
-    fn one_effect_told_many_times_is_good() {
+    fn one_effect_acknowledged_many_times_is_good() {
         let effects = [effect("r1", 4, "i-1"), effect("r2", 5, "i-2")];
         // The client of r2 never got an answer.
         assert_eq!(
@@ -106,7 +96,7 @@ mod test {
     }
 
     #[test]
-    fn two_effects_are_found_even_if_nobody_was_told() {
+    fn two_effects_are_found_even_without_an_acknowledgement() {
         let effects = [
             effect("r1", 4, "i-1"),
             effect("r2", 5, "i-2"),
@@ -131,7 +121,7 @@ mod test {
     }
 
     #[test]
-    fn a_retry_that_is_told_something_else_is_found() {
+    fn a_retry_with_another_answer_is_found() {
         let effects = [effect("r1", 4, "i-1")];
         for told in [ack("r1", 5, "i-1"), ack("r1", 4, "i-2")] {
             assert!(matches!(

@@ -2,18 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a client asked, when, and what the answer was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event<Op, Outcome> {
-    /// Number of the client. Only people need it.
+    /// Used only in reports.
     pub client: u64,
     pub op: Op,
     /// When the client sent its first attempt.
     pub called_at: u64,
-    /// When the answer arrived, and what it said. `None` if there was no answer, or one
-    /// that leaves open whether the operation happened. Such an operation may take
-    /// effect at any later time, or never. Do not record operations that certainly had
-    /// no effect, such as those refused before they were proposed.
+    /// When the answer arrived, and its outcome. `None` if there was no answer, or one that leaves
+    /// open whether the operation happened. Such an operation may take effect at any later time, or
+    /// never. Do not record operations that certainly had no effect, such as those refused before
+    /// they were proposed.
     pub returned: Option<(u64, Outcome)>,
 }
 
@@ -27,7 +26,7 @@ impl<Op, Outcome> Event<Op, Outcome> {
         }
     }
 
-    /// An operation of which nobody knows whether it happened.
+    /// An operation with an unknown outcome.
     pub fn unknown(client: u64, op: Op, called_at: u64) -> Self {
         Self {
             client,

@@ -1,20 +1,17 @@
-//! Checks what clients of a cloud saw. The simulator and the tests with real processes
-//! record it in the same form, and the checks say whether a correct cloud could have
-//! given these answers.
+//! Consistency checkers for recorded client histories. The simulator and the tests with real
+//! processes record histories in the same form.
 //!
 //! ```text
-//!   recorded ─┬─ Event   ─► linear     one order explains all answers  (A2)
-//!             ├─ Sight   ─► revisions  revisions respect real time     (A2)
-//!             ├─ Stream  ─► watch      ordered, unique, whole, no gap  (A9)
-//!             └─ Effect  ─► effects    one effect per request id       (A3)
+//!   recorded ─┬─ Event       ─► linear     one order explains all answers  (A2)
+//!             ├─ Observation ─► revisions  revisions respect real time     (A2)
+//!             ├─ Stream      ─► watch      ordered, unique, whole, no gap  (A9)
+//!             └─ Effect      ─► effects    one effect per request id       (A3)
 //! ```
 //!
-//! Nothing here has a clock or does I/O, and nothing uses code of the cloud: a check
-//! that shares code with what it checks would share its mistakes. Times are plain
-//! numbers from one clock for all clients, in whatever unit the recorder has (steps of
-//! a simulation, microseconds). Two operations count as concurrent unless one ended
-//! *before* the other began. So a coarse clock can hide an error but never report a
-//! false one.
+//! Nothing here has a clock, does I/O or uses product code: a checker that shared code with the
+//! system would share its bugs. Times are plain numbers from one clock for all clients, in any
+//! unit. Two operations count as concurrent unless one ended *before* the other started, so a
+//! coarse clock can hide an error but never report a false one.
 
 mod effects;
 mod event;

@@ -1,13 +1,12 @@
-//! Linearizability: is there an order of all operations that explains every answer, if
-//! each operation takes effect at some moment between its call and its answer?
+//! Linearizability: is there an order of all operations that explains every answer, if each
+//! operation takes effect at some point between its call and its answer?
 //!
-//! The method is that of Wing and Gong, as improved by Lowe. The history is split by
-//! key and read in order of time. A configuration is a state, together with the pending
-//! operations that have taken effect in it. When an answer comes, only the
-//! configurations remain in which that operation has taken effect. The width of the
-//! search depends on how many operations are pending at once, and not on the length of
-//! the history. If no configuration remains, the answer ends the shortest part of the
-//! history that cannot be explained. `search.rs` does this, and `shrink.rs` then
+//! The method is that of Wing and Gong, as improved by Lowe. The history is split by key and read
+//! in order of time. A configuration is a state, together with the pending operations that have
+//! taken effect in it. When an answer comes, only the configurations remain in which that operation
+//! has taken effect. The width of the search depends on how many operations are pending at once,
+//! and not on the length of the history. If no configuration remains, the answer ends the shortest
+//! part of the history that cannot be explained. `search.rs` does this, and `shrink.rs` then
 //! removes every operation that is not needed to see the error.
 
 mod bits;
@@ -19,26 +18,22 @@ use std::fmt::{self, Debug};
 
 use crate::event::Event;
 
-/// The behaviour of an object that only one client uses.
+/// The sequential specification of an object.
 pub trait Model {
     /// Identifies an object. Histories of different keys are checked separately.
     type Key: Ord + Clone + Debug;
-    /// An operation.
     type Op: Clone + PartialEq + Debug;
-    /// The answer to an operation.
     type Outcome: Clone + PartialEq + Debug;
-    /// The state of one object.
     type State: Clone + Ord + Debug;
 
-    /// The object that `op` uses.
     fn key(&self, op: &Self::Op) -> Self::Key;
 
     /// The state before the first operation.
     fn start(&self, key: &Self::Key) -> Self::State;
 
-    /// The state after `op` gave the answer `outcome` in `state`, or `None` if it
-    /// cannot give that answer there. If `outcome` is `None`, nobody saw the answer,
-    /// and the result is the state that the operation leads to from here.
+    /// The state after `op` gave the answer `outcome` in `state`, or `None` if it cannot give that
+    /// answer there. If `outcome` is `None`, the answer was lost, and the result is the state that
+    /// the operation leads to from here.
     fn step(
         &self,
         state: &Self::State,
@@ -50,11 +45,11 @@ pub trait Model {
     /// reads.
     fn changes(&self, op: &Self::Op, outcome: Option<&Self::Outcome>) -> bool;
 
-    /// Whether the operation `witness`, with the given answer, may prove that `op`
-    /// happened. Changes without an answer and without such a witness are left out,
-    /// which makes histories with many lost answers cheap to check. Returning `true` is
-    /// always safe. Returning `false` for all operations promises: if an order with
-    /// `op` explains all answers, the same order without `op` explains them too.
+    /// Whether the operation `witness`, with the given answer, may prove that `op` happened.
+    /// Changes without an answer and without such a witness are left out, which makes histories
+    /// with many lost answers cheap to check. Returning `true` is always safe. Returning `false`
+    /// for all operations asserts: if an order with `op` explains all answers, the same order
+    /// without `op` explains them too.
     fn witnesses(&self, witness: &Self::Op, answer: Option<&Self::Outcome>, op: &Self::Op) -> bool;
 }
 

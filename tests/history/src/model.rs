@@ -1,5 +1,4 @@
-//! The behaviour of single objects that only one client uses. Histories are compared
-//! with it.
+//! Sequential specifications that histories are checked against.
 
 pub mod cas;
 pub mod counter;

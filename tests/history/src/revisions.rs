@@ -1,7 +1,7 @@
-//! Compares revisions with real time. Every answer of the cloud contains the log index
-//! that it is based on, so linearizability is mostly a comparison of numbers, which
-//! works for histories of any length: an operation that begins after another one was
-//! answered must see at least the same revision.
+//! Compares revisions with real time. Every answer of the cloud contains the log index that it is
+//! based on, so linearizability is mostly a comparison of numbers, which works for histories of any
+//! length: an operation that starts after another one was answered must see at least the same
+//! revision.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     pub client: u64,
-    /// When the request was sent.
     pub called_at: u64,
-    /// When the answer arrived.
     pub returned_at: u64,
     /// For a mutation its own log index, for a read the revision of the state that it
     /// saw.
@@ -32,14 +30,14 @@ pub enum RevisionError {
         earlier: Observation,
         later: Observation,
     },
-    /// An operation began after another one was answered, and saw an older revision.
+    /// An operation started after another one was answered, and saw an older revision.
     #[error("stale: {earlier:?} had ended before {later:?} began")]
     Stale {
         earlier: Observation,
         later: Observation,
     },
-    /// A mutation began after an answer, but its log index is not higher than the
-    /// revision in that answer.
+    /// A mutation started after an answer, but its log index is not higher than the revision in
+    /// that answer.
     #[error("written into the past: {earlier:?} had ended before {later:?} began")]
     WrittenBehind {
         earlier: Observation,
@@ -73,8 +71,7 @@ pub fn check(observations: &[Observation]) -> Result<(), RevisionError> {
     let mut by_return = by_call.clone();
     by_return.sort_by_key(|observation| observation.returned_at);
     let mut ended = by_return.iter().peekable();
-    // The highest revision among all answers that came before the current operation
-    // began.
+    // The highest revision among all answers that came before the current operation started.
     let mut highest: Option<&Observation> = None;
     // A single client does one thing after the other, so for its own answers an equal
     // time counts as earlier.

@@ -1,6 +1,6 @@
-//! Compares what watchers received with the list of all changes. Changes must come in
-//! order, once, completely and without gaps, also after an interruption, unless the
-//! watcher was told that old changes are gone.
+//! Compares what watchers received with the list of all changes. Changes must come in order, once,
+//! completely and without gaps, also after an interruption, unless the watcher was notified of a
+//! compaction.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,11 @@ pub struct Stream {
     /// Number of the watcher. Its streams are checked in the order in which they are
     /// given, and each must continue where the previous one ended.
     pub watcher: u64,
-    /// The revision after which the stream should continue. If the watcher took a list,
-    /// because it was new or after `Compacted`, this is the revision of the list.
+    /// The revision after which the stream should resume. If the watcher listed, because it was new
+    /// or after `Compacted`, this is the revision of the list.
     pub after: u64,
     /// Whether `after` is the revision of such a list.
     pub listed: bool,
-    /// The messages in the order in which they came.
     pub items: Vec<Item>,
 }
 
@@ -36,14 +35,12 @@ pub enum Item {
     Compacted,
 }
 
-/// Why a stream does not match the list of changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// A revision came twice, or after a later one.
     #[error("watcher {watcher}: revision {revision} came after {after} had been covered")]
     Back {
         watcher: u64,
-        /// The revision that came.
         revision: u64,
         /// The last revision that the watcher had received before.
         after: u64,
@@ -54,9 +51,7 @@ pub enum WatchError {
         watcher: u64,
         /// The last revision that the watcher had received before.
         after: u64,
-        /// The revision that came next.
         next: u64,
-        /// The revision that was left out.
         missed: u64,
     },
     /// A revision came with other changes than it had.
@@ -64,9 +59,7 @@ pub enum WatchError {
     Other {
         watcher: u64,
         revision: u64,
-        /// The changes that came.
         came: Vec<String>,
-        /// The changes that the revision really had.
         was: Vec<String>,
     },
     /// The watcher did not continue after the last message that it had received.
@@ -78,8 +71,7 @@ pub enum WatchError {
         /// The last revision that it had received.
         covered: u64,
     },
-    /// The watcher was told that old changes are gone, and continued without taking a
-    /// new list.
+    /// The watcher was notified of a compaction and continued without listing again.
     #[error("watcher {watcher}: went on after COMPACTED without a new list")]
     WentOn { watcher: u64 },
     /// A new list is older than what the watcher had received before.
@@ -93,7 +85,6 @@ pub enum WatchError {
     },
 }
 
-/// How far a watcher has come.
 #[derive(Clone, Copy)]
 struct Progress {
     covered: u64,

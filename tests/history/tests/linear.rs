@@ -286,7 +286,7 @@ fn compare_and_set_with_revisions() {
             ],
         ),
         (
-            "a lost write has a revision nobody was told",
+            "a lost write has a revision that no client saw",
             vec![
                 put(1, 7, 0, 1),
                 lost_put(5, 2),
@@ -464,7 +464,7 @@ fn quotas() {
             vec![take(6, Done, 0, 9), take(6, Done, 0, 9)],
         ),
         (
-            "refused with room",
+            "refused below the limit",
             vec![take(6, Done, 0, 1), take(4, Full, 2, 3)],
         ),
         (

@@ -19,8 +19,7 @@ fn brute<M: Model>(model: &M, state: &M::State, left: &[&Event<M::Op, M::Outcome
         .min()
         .unwrap_or(u64::MAX);
     (0..left.len()).any(|at| {
-        // An operation cannot take effect while one that had ended before it began is
-        // left.
+        // An operation cannot take effect while one that had ended before it started is left.
         if left[at].called_at > first_end {
             return false;
         }
@@ -59,7 +58,7 @@ fn agree<M: Model>(
             verdict.set(verdict.get() + 1);
             Ok(())
         })
-        .expect("both judges agree");
+        .expect("both checkers agree");
     assert!(good.get() > 150 && bad.get() > 150, "{good:?} {bad:?}");
 }
 

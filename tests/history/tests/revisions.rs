@@ -40,7 +40,7 @@ fn good_observations() {
             vec![saw(1, 0, 9, 6), saw(1, 1, 8, 5)],
         ),
         (
-            "many calls of no length at one moment",
+            "many calls of no length at the same time",
             vec![saw(1, 3, 3, 5), saw(1, 3, 3, 5), saw(1, 3, 4, 6)],
         ),
         ("unsorted", vec![saw(2, 2, 3, 5), wrote(1, 0, 1, 5)]),
@@ -51,7 +51,7 @@ fn good_observations() {
 }
 
 #[test]
-fn a_client_that_goes_back_is_found_even_at_one_snapshot() {
+fn a_client_that_goes_back_is_found_even_at_equal_times() {
     for later in [saw(1, 2, 3, 6), saw(1, 9, 10, 6)] {
         let observations = [saw(1, 0, 2, 7), later.clone()];
         assert_eq!(

@@ -51,7 +51,7 @@ fn good_streams() {
         ("all", vec![stream(0, vec![three(), five(), eight()])]),
         ("from the middle", vec![stream(3, vec![five(), eight()])]),
         (
-            "with words of progress",
+            "with progress messages",
             vec![stream(
                 0,
                 vec![
@@ -76,7 +76,7 @@ fn good_streams() {
             ],
         ),
         (
-            "compacted, listed anew",
+            "compacted, listed again",
             vec![
                 stream(0, vec![three()]),
                 stream(3, vec![Item::Compacted]),

@@ -1,25 +1,20 @@
-//! Visits all states of a model, breadth first, so that the first wrong state is
-//! reached by the fewest steps. Existing crates for this bring a web server and a
-//! random number generator, and need states that can be compared. Ours contain parts of
-//! the product that can only be printed.
+//! A breadth-first model checker, which finds the shortest path to a violation. Existing crates
+//! bring a web server and a random number generator, and need comparable states. Ours contain
+//! product types that can only be printed.
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 
-/// A protocol that can be explored.
 pub trait Model {
-    /// Everything that matters at one moment.
     type State: Clone + Hash;
-    /// Something that can happen.
     type Step: Clone + Debug;
 
     fn start(&self) -> Self::State;
-    /// Adds everything that can happen next to `steps`.
+    /// Adds all enabled steps to `steps`.
     fn steps(&self, state: &Self::State, steps: &mut Vec<Self::Step>);
-    /// The state after a step.
     fn take(&self, state: &Self::State, step: &Self::Step) -> Self::State;
-    /// What is wrong in this state, in words; `None` if nothing is.
+    /// Describes the violation in this state, if any.
     fn broken(&self, state: &Self::State) -> Option<String>;
     /// Numbers of the situations that this state is an example of. A test can demand
     /// that each of them is reached.
@@ -29,21 +24,17 @@ pub trait Model {
 /// The exploration ends when it has seen this many states.
 pub const STATES_MAX: usize = 3_000_000;
 
-/// The result of an exploration.
 #[derive(Clone, Debug, Default)]
 pub struct Explored {
-    /// Number of different states.
     pub states: usize,
-    /// Number of steps between them.
     pub steps: usize,
     /// Number of steps to the state that is farthest away.
     pub depth: usize,
-    /// Whether all states were seen. If not, one of them was wrong, or there were too
-    /// many.
+    /// Whether all states were visited. False after a violation or above [`STATES_MAX`].
     pub complete: bool,
     /// The situations that were reached (see [`Model::reached`]).
     pub reached: std::collections::BTreeSet<usize>,
-    /// The shortest way to a wrong state, and what is wrong there.
+    /// The shortest path to a violation, and its description.
     pub broken: Option<(Vec<String>, String)>,
 }
 
@@ -54,7 +45,7 @@ struct Way<S> {
     depth: usize,
 }
 
-/// Visits states until all were seen or one of them is wrong.
+/// Visits states until all were seen or one violates the invariant.
 pub fn explore<M: Model>(model: &M) -> Explored {
     let mut explored = Explored::default();
     let mut seen = HashSet::new();

@@ -1,17 +1,16 @@
-//! The lease protocol: an instance with the policy `replace` on one host, another host
+//! A model of the lease protocol: an instance with the policy `replace` on one host, another host
 //! that takes it over, and two controllers that lead in turn.
 //!
-//! The decisions are made by the code of the product,
-//! `nube_controller::agents::lease::Leases` and `nube_agent::lease::Lease`. The model
-//! provides everything between them: the log, messages that come late, in any order or
-//! never, sessions that break, an agent that dies while its fencer lives on, leaders
-//! that pause and do not know that another one was elected, and clocks that drift as
-//! far as is allowed. No step ever has to happen, so every pause is covered as well.
+//! The decisions are made by the code of the product, `nube_controller::agents::lease::Leases` and
+//! `nube_agent::lease::Lease`. The model provides everything between them: the log, messages that
+//! come late, in any order or never, sessions that break, an agent that crashes while its fencer
+//! keeps running, leaders that pause and do not know that another one was elected, and clocks that
+//! drift as far as is allowed. No step ever has to happen, so every pause is covered as well.
 //!
-//! The other host is the worst possible one: it runs the instance from the log entry on
-//! that gives it the instance. The guest on the first host lives as long as it can,
-//! until the very end of the lease, whatever the agent wants. So the rule to check is
-//! short: once the instance has moved, no guest of it runs on the first host.
+//! The other host is the worst possible one: it runs the instance from the log entry on that gives
+//! it the instance. The guest on the first host runs as long as it can, until the very end of the
+//! lease, whatever the agent wants. So the invariant is short: once the instance has moved, no
+//! guest of it runs on the first host.
 
 mod point;
 mod rules;
@@ -22,7 +21,6 @@ pub use rules::{Bounds, Rules};
 
 use crate::explore;
 
-/// The protocol with some rules and within some bounds.
 #[derive(Clone, Debug)]
 pub struct Model {
     /// The rules as built, or with some of them broken.

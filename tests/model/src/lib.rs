@@ -1,9 +1,8 @@
-//! Explores small protocols in every possible order of events. The simulator runs the
-//! whole cloud in a few thousand random orders; a model runs one protocol in all of
-//! them, within bounds that are written down.
+//! Exhaustive model checks of small protocols. The simulator runs the whole control plane in a few
+//! thousand random orders of events; a model runs one protocol in all orders, within stated bounds.
 //!
-//! `explore` visits the states. `lease` is the protocol by which an instance may start
-//! again on another host. Its decisions are made by the code of the product.
+//! `explore` is the model checker. `lease` models the protocol by which an instance is replaced on
+//! another host, using the product's decision code.
 
 pub mod explore;
 pub mod lease;

@@ -8,9 +8,8 @@ use nube_model::explore::{Explored, explore};
 use nube_model::lease::{Bounds, Model, Rules, WANTED};
 use nube_types::limits::{LEASE_MS, LEASE_WAIT_MS};
 
-/// Clocks that drift apart as far as is allowed: the time in which the fast clock of
-/// the leader passes its wait, and how much of it the slow clock of the host has
-/// counted.
+/// Tick lengths of leader and host at the maximum allowed drift: the leader's fast clock passes its
+/// wait in `per_wait` ticks, while the host's slow clock counts 1 % less.
 fn ticks(per_wait: u64) -> (u64, u64) {
     let leader_tick_ms = LEASE_WAIT_MS.div_ceil(per_wait);
     (leader_tick_ms, leader_tick_ms * 99 / 100)

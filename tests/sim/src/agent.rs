@@ -1,5 +1,5 @@
-//! A simulated agent: the real hub and the real core of the reconciler on a simulated host. The
-//! replaced code around them only keeps files and sends messages.
+//! A simulated agent: the real hub and reconciler core on a simulated host. Only the code for file
+//! and network I/O is replaced.
 
 mod full_disk;
 pub mod host;
@@ -25,7 +25,7 @@ use removal::Fate;
 pub struct Agent {
     pub node: NodeId,
     pub host: Host,
-    /// Number of the agent's process. It grows with each start.
+    /// Incremented by each start of the agent's process.
     pub life: u64,
     /// `None` while the agent is down.
     pub process: Option<Process>,
@@ -37,7 +37,7 @@ pub struct Agent {
     pub(crate) fate: Fate,
 }
 
-/// The memory of an agent's process.
+/// The in-memory state of an agent's process.
 pub struct Process {
     pub(crate) core: Core,
     pub(crate) hub: Hub,
@@ -47,7 +47,7 @@ pub struct Process {
     pub(crate) links: BTreeMap<usize, Link>,
     pub(crate) next_link: usize,
     pub(crate) wake_at_ms: Option<u64>,
-    /// The tokens of fetches that the agent has not given up.
+    /// Tokens of the fetches that the agent has not cancelled.
     pub(crate) fetches: BTreeMap<InstanceId, u64>,
 }
 
@@ -66,8 +66,8 @@ impl Agent {
         }
     }
 
-    /// Whether it is too late to start a leased guest, because its lease has ended since the agent
-    /// decided to start it. `driver/qemu/spawn.rs` of the agent does the same.
+    /// Whether the lease of a leased guest has expired since the agent decided to start it. The
+    /// real agent makes the same check before it spawns a guest.
     #[must_use]
     pub fn comes_too_late(&self, instance: InstanceId, now_ms: u64) -> bool {
         let guest = self.host.guests.get(&instance);
@@ -75,7 +75,8 @@ impl Agent {
         leased && self.boottime_ms(now_ms) >= self.host.deadline_ms
     }
 
-    /// Time on the host's own clock, which goes on while the host is paused, like CLOCK_BOOTTIME.
+    /// Time on the host's own clock, which keeps running while the host is paused, like
+    /// CLOCK_BOOTTIME.
     #[must_use]
     pub fn boottime_ms(&self, now_ms: u64) -> u64 {
         self.clock.monotonic_ms(now_ms)

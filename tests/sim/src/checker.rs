@@ -1,8 +1,8 @@
-//! The checks of the simulator. They see everything, change nothing, and end the run at the first
-//! broken law. Laws are named by their numbers in tests/invariants.md.
+//! The simulator's invariant checks. They observe everything, change nothing, and stop the run at
+//! the first violation. Invariants are numbered as in docs/development/invariants.md.
 //!
-//! `reference` is the one history that all replicas must agree on. The other checks compare it with
-//! what clients, watchers and hosts saw.
+//! `reference` is the history that all replicas must agree on. The other checks compare it with
+//! what clients, watchers and hosts observed.
 
 pub mod calls;
 pub mod reference;
@@ -14,20 +14,17 @@ use crate::marks::Marks;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its number, for example `A1`.
+    /// For example `A1`.
     pub invariant: &'static str,
-    /// What was observed.
     pub text: String,
 }
 
-/// Ends the run because a law is broken. The caller of the run catches the panic and prints the
-/// seed.
+/// Stops the run with a violation. The caller of the run catches the panic and prints the seed.
 pub fn fail(invariant: &'static str, text: impl Into<String>) -> ! {
     let text = text.into();
     std::panic::panic_any(Violation { invariant, text })
 }
 
-/// Ends the run unless `holds` is true.
 pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String) {
     if !holds {
         fail(invariant, text());
@@ -38,7 +35,7 @@ pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String)
 pub struct Checker {
     /// One leader per term (A6).
     pub terms: terms::Terms,
-    /// The one history (A4, A5, A6, C2, C3, D2, D4, H).
+    /// The reference history (A4, A5, A6, C2, C3, D2, D4, H).
     pub reference: reference::Reference,
     /// What clients saw (A1, A2, A3).
     pub calls: calls::Calls,
@@ -46,6 +43,6 @@ pub struct Checker {
     pub registers: registers::Registers,
     /// What watchers saw (A9).
     pub watch: watch::Watchers,
-    /// Counts of events that some good runs must contain.
+    /// Coverage counters.
     pub marks: Marks,
 }

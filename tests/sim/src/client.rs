@@ -1,6 +1,5 @@
-//! Clients of the API. Each makes one call at a time, and repeats it with the same request id at
-//! one controller after the other until it gets an answer, as `cloudctl` does. There are watchers
-//! too.
+//! Simulated API clients. Each makes one call at a time and, like `cloudctl`, retries it with the
+//! same request id on other controllers until it gets an answer.
 
 pub mod ops;
 pub mod watch;
@@ -29,36 +28,30 @@ pub struct Client {
 /// What a client has learned from answers.
 #[derive(Default)]
 pub struct Known {
-    /// Projects that the client may use.
     pub projects: Vec<ProjectId>,
     /// Instances that were launched, with their projects.
     pub instances: Vec<(ProjectId, InstanceId)>,
-    /// Number of names that the client has made up.
+    /// Counter for unique resource names.
     pub names: u64,
 }
 
 struct Pending {
     call: Call,
     began_ms: u64,
-    /// Time of the call for the check of registers (`judge::registers`).
+    /// Call time for `checker::registers`.
     stamp: u64,
     maybe: bool,
 }
 
-/// A call on its way to a controller.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Index of the client.
     pub client: usize,
-    /// Number of the call.
     pub number: u64,
-    /// Number of the attempt.
     pub attempt: u32,
     pub op: Op,
     request: RequestId,
 }
 
-/// The answer of a controller.
 #[derive(Clone, Debug)]
 pub enum Answer {
     /// The mutation was committed. The index is that of its log entry.
@@ -69,11 +62,10 @@ pub enum Answer {
     Refused,
     /// This controller has no leader. Nothing was done.
     Unavailable,
-    /// Nobody knows whether it was done.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// An answer on its way to a client.
 pub struct Reply {
     pub(crate) number: u64,
     pub(crate) attempt: u32,
@@ -110,7 +102,7 @@ impl Client {
 }
 
 impl World {
-    /// A client begins a call, or stops waiting for an answer.
+    /// Starts a client's next call, or times out its current attempt.
     pub(crate) fn client_due(&mut self, at: usize, number: u64) {
         match &self.clients[at].call {
             Some(pending) if pending.call.number == number => self.again(at, true),
@@ -181,7 +173,7 @@ impl World {
         self.after(ms, Event::Client { client: at, number });
     }
 
-    /// An answer arrives. It also counts if the client has started another attempt since.
+    /// Handles an answer, which counts even if the client has started another attempt since.
     pub(crate) fn replied(&mut self, at: usize, reply: Reply) {
         let Some(pending) = &self.clients[at].call else {
             return;
@@ -232,8 +224,8 @@ impl World {
         (at as u64, stamp)
     }
 
-    /// A limit was set, or its project was created or deleted. Without an outcome, nobody knows
-    /// whether it happened.
+    /// Records that a limit was set, or that its project was created or deleted. `None` means that
+    /// the outcome is unknown.
     fn note_limit(&mut self, at: usize, outcome: Option<&Outcome>) {
         let Some(op) = self.clients[at].call.as_ref().map(|p| p.call.op.clone()) else {
             return;

@@ -1,17 +1,16 @@
-//! The clocks of simulated machines. None of them is exact, and they all differ.
+//! Simulated clocks, each with its own drift and offset.
 
 use nube_types::TimestampMs;
 
-/// The wall clock time at which a simulation begins: 2026-01-01 00:00:00 UTC.
+/// The wall clock time at which a simulation starts: 2026-01-01 00:00:00 UTC.
 const BEGIN_MS: i64 = 1_767_225_600_000;
 
-/// How the clocks of one machine differ from true (virtual) time.
+/// How the clocks of one host or controller differ from true (virtual) time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// How much too fast the clock runs, in parts per million; negative if it is slow. The lease
-    /// protocol tolerates one percent between any two machines.
+    /// protocol tolerates one percent between any two clocks.
     pub drift_ppm: i64,
-    /// How far the wall clock is ahead.
     pub wall_offset_ms: i64,
 }
 
@@ -22,7 +21,7 @@ impl Clock {
         self.wall_offset_ms.abs() > 500
     }
 
-    /// Milliseconds since the machine started, on its own clock.
+    /// Milliseconds since the start of the run, with drift.
     #[must_use]
     pub fn monotonic_ms(&self, now_ms: u64) -> u64 {
         let now = i128::from(now_ms);
@@ -30,7 +29,6 @@ impl Clock {
         u64::try_from(drifted).unwrap_or(0)
     }
 
-    /// Time on its wall clock.
     #[must_use]
     pub fn wall(&self, now_ms: u64) -> TimestampMs {
         let mono = i64::try_from(self.monotonic_ms(now_ms)).unwrap_or(i64::MAX);

@@ -1,6 +1,5 @@
-//! A simulated controller: the real consensus core, the real state machine and the real plans of
-//! the leader on a simulated disk. The replaced code around them (driver, log thread, gRPC) only
-//! moves data.
+//! A simulated controller: the real consensus core, state machine and leader logic on a simulated
+//! disk. Only the I/O code around them (driver, log thread, gRPC) is replaced.
 
 pub mod calls;
 pub mod leader;
@@ -27,15 +26,12 @@ pub const TICK_MS: u64 = 50;
 
 /// Work that waits for the disk.
 pub enum Work {
-    /// A batch for the log.
     Persist(Persist),
-    /// Removes old entries from the log.
     Compact(SnapshotMeta, u64),
 }
 
-/// Who waits for a proposal, a read or a change of membership.
+/// The recipient of the result of a proposal, read or membership change.
 pub enum Waiter {
-    /// A call of a client.
     Task(u64),
     /// A mutation from another controller: that controller, its process, and its call.
     Foreign(usize, u64, u64),
@@ -47,7 +43,7 @@ pub enum Waiter {
     Joined(String),
     /// The leader's loop, which proposed to fence this host.
     Fence(NodeId),
-    /// Nobody. If it failed, the next round repeats it.
+    /// No waiter. After a failure the next round retries.
     Nobody,
 }
 
@@ -56,11 +52,11 @@ pub struct Controller {
     pub id: u64,
     /// The address at which agents reach it.
     pub address: String,
-    /// Number of its process. It grows with each start.
+    /// Identifies the current process. It grows with each start.
     pub life: u64,
     /// `None` while the controller is down.
     pub core: Option<Core>,
-    /// The status of the consensus core when the last process ended.
+    /// The status of the consensus core when the last process exited.
     pub(crate) ended_as: Option<Status>,
     /// It never starts again, because it was removed or its disk is lost.
     pub over: bool,
@@ -71,19 +67,18 @@ pub struct Controller {
     pub(crate) queued: VecDeque<Work>,
     pub(crate) disk_busy_until_ms: u64,
     pub state: State,
-    /// The copy of the state in the store. A restart may begin with it.
+    /// The copy of the state in the store. A restart may start from it.
     pub(crate) stored: State,
     pub(crate) hosts: Hosts,
     pub(crate) recorder: Recorder,
     pub(crate) history: History,
     /// The first members; empty for a controller that joins later.
     pub(crate) voters: Vec<u64>,
-    /// The members that a new controller was told of when it joined, as its configuration file
-    /// lists them.
+    /// The members in the configuration file of a controller that joined later.
     pub(crate) told_of: Vec<u64>,
-    /// An operator has asked to remove it, so it may end at any moment.
+    /// An operator has requested its removal, so it may exit at any time.
     pub(crate) leaving: bool,
-    /// The clock of the cell, as this process knows it.
+    /// This process's estimate of cluster time.
     pub(crate) cluster_clock: ClusterClock,
     pub(crate) snapshot_index: u64,
     /// The disk was full at the last snapshot. No other is tried before this index.
@@ -99,7 +94,7 @@ pub struct Controller {
     pub(crate) told: (u64, u64, bool),
     /// When a message from each host came last, and whether the state knew its agent.
     pub(crate) heard_ms: BTreeMap<NodeId, (u64, bool)>,
-    /// When signs of life of the hosts were last proposed to the log.
+    /// When host liveness was last proposed to the log.
     pub(crate) seen_at_ms: u64,
     pub(crate) answers: Vec<(Waiter, u64, Outcome)>,
 }
@@ -145,13 +140,11 @@ impl Controller {
         }
     }
 
-    /// The status of the consensus core; `None` while the controller is down.
     #[must_use]
     pub fn status(&self) -> Option<Status> {
         self.core.as_ref().map(Core::status)
     }
 
-    /// Time on its wall clock.
     #[must_use]
     pub fn wall(&self, now_ms: u64) -> TimestampMs {
         self.clock.wall(now_ms)

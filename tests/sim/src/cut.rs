@@ -1,56 +1,56 @@
-//! What of a play is left out. A play that fails is cut down to a short one that fails alike, so
-//! that whoever looks for the cause reads a few seconds with one or two faults.
+//! Shrinks a failing simulation run to a short one that violates the same invariant, ideally a few
+//! seconds with one or two faults.
 
 use std::fmt;
 
 use crate::run::{Broken, run};
 use crate::scenario::{Faults, Mode, Scenario};
 
-/// Plays that one failure is worth. More: shorter plays are found, later.
+/// Runs spent on shrinking one failure. More: shorter results, found later.
 const RUNS_MAX: u32 = 300;
-/// A smaller cell draws other random numbers from where it differs on, so a failure that needs
-/// some luck may need another try.
+/// Attempts per change. A smaller cluster uses different random numbers from the first difference
+/// on, so an unlikely failure may need another try.
 const ROLLS: u64 = 3;
 
-/// Changes to what a seed draws. As options of a command line it replays the cut play.
+/// Overrides for the scenario of a seed. As command line options they replay a shrunk run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Cut {
-    /// Whether faults end and everything must converge; drawn per seed otherwise
+    /// Whether faults stop and the cluster must converge [default: chosen by the seed]
     #[arg(long)]
     pub mode: Option<Mode>,
-    /// A harsher world: longer, with more hosts and more calls at once, and with snapshots and
-    /// new members all the time
+    /// Use a harsher scenario: longer, with more hosts and concurrent calls, and frequent snapshots
+    /// and membership changes
     #[arg(long)]
     pub harsh: bool,
-    /// Kinds of faults that do not happen, separated by commas
+    /// Kinds of faults to disable, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = Faults::names())]
     pub without: Vec<String>,
-    /// The only faults that happen, by number, separated by commas; 0 is none of them. Lasting
-    /// ones, as lost messages and slow disks, are left out with --without
+    /// Inject only the faults with these numbers, separated by commas; 0 alone means none. To
+    /// disable continuous faults, such as message loss and slow disks, use --without
     #[arg(long, value_name = "N", value_delimiter = ',')]
     pub only_faults: Option<Vec<u64>>,
-    /// Milliseconds with faults
+    /// Duration of the fault phase in simulated milliseconds
     #[arg(long, value_name = "MS")]
     pub trouble_ms: Option<u64>,
-    /// First members of the cell
+    /// Number of initial controllers
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub controllers: Option<u64>,
-    /// Compute hosts
+    /// Number of compute hosts
     #[arg(long, value_name = "N")]
     pub hosts: Option<u64>,
-    /// Clients that call the API
+    /// Number of API clients
     #[arg(long, value_name = "N")]
     pub clients: Option<u64>,
-    /// Clients that watch
+    /// Number of watchers
     #[arg(long, value_name = "N")]
     pub watchers: Option<u64>,
-    /// The same play with other random numbers
+    /// Run the same scenario with different random numbers
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub roll: u64,
 }
 
 impl Cut {
-    /// The options that replay it; none when nothing is changed.
+    /// The command line options that reproduce these overrides.
     #[must_use]
     pub fn options(&self) -> Vec<String> {
         let mut options = Vec::new();
@@ -92,8 +92,8 @@ impl fmt::Display for Cut {
     }
 }
 
-/// Looks for the shortest play that breaks the same law. Gives the failure as it was when nothing
-/// can be cut.
+/// Searches for the shortest run that violates the same invariant. Returns the original failure if
+/// nothing can be removed.
 #[must_use]
 pub fn cut_down(seed: u64, cut: &Cut, broken: Broken) -> (Cut, Broken) {
     let simulate = |scenario| run(scenario, false).err();
@@ -113,7 +113,7 @@ struct Search<F> {
     cut: Cut,
     broken: Broken,
     runs: u32,
-    /// Plays a scenario; gives the law that it broke.
+    /// Runs a scenario and returns its violation, if any.
     simulate: F,
 }
 
@@ -137,7 +137,7 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
         Scenario::draw(self.seed, &self.cut)
     }
 
-    /// Keeps a change when the same law breaks with it.
+    /// Keeps a change if the same invariant still fails with it.
     fn attempt(&mut self, change: impl Fn(&mut Cut)) -> bool {
         for roll in 0..ROLLS {
             if self.runs >= RUNS_MAX {
@@ -147,7 +147,7 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
             let mut cut = self.cut.clone();
             change(&mut cut);
             if roll > 0 && cut.only_faults.is_some() {
-                // The numbers of faults belong to one roll.
+                // Fault numbers are valid for one roll only.
                 return false;
             }
             cut.roll += roll;
@@ -161,7 +161,7 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
         false
     }
 
-    /// Ends the trouble where the law broke; or, when it broke later, in half the time.
+    /// Ends the fault phase at the violation, then halves it while the run still fails.
     fn shorten(&mut self) {
         let trouble_ms = self.scenario().trouble_ms;
         let at_ms = self.broken.at_ms + 1;
@@ -194,7 +194,7 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
         });
     }
 
-    /// Leaves out those of some faults that do not matter: all at once, else half by half.
+    /// Removes the irrelevant faults among `some`: all at once, else by bisection.
     fn leave_out<T>(&mut self, some: &[T], change: &impl Fn(&mut Cut, &[T])) {
         if some.is_empty() || self.attempt(|cut| change(cut, some)) {
             return;
@@ -206,7 +206,7 @@ impl<F: Fn(Scenario) -> Option<Broken>> Search<F> {
         }
     }
 
-    /// One of them, or as few as it takes by halves.
+    /// Reduces a count to one, or else by repeated halving.
     fn fewer(&mut self, count: impl Fn(&Scenario) -> usize, set: impl Fn(&mut Cut, u64)) {
         let now = |search: &Self| count(&search.scenario()) as u64;
         if now(self) > 1 && self.attempt(|cut| set(cut, 1)) {
@@ -233,7 +233,7 @@ mod test {
         cut: Cut,
     }
 
-    /// A play that fails when its 7th and its 12th fault happen, and disks are slow.
+    /// A run that fails when its 7th and its 12th fault happen, and disks are slow.
     fn fails(scenario: Scenario) -> Option<Broken> {
         let happens = |number: &u64| scenario.only.as_ref().is_none_or(|o| o.contains(number));
         let fails = happens(&7) && happens(&12) && scenario.faults.slow_disks;
@@ -268,7 +268,7 @@ mod test {
     }
 
     #[test]
-    fn the_options_of_a_cut_play_lead_to_the_same_play() {
+    fn the_options_of_a_shrunk_run_reproduce_it() {
         let cut = Cut {
             mode: Some(Mode::Unlimited),
             harsh: true,

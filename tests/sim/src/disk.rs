@@ -10,11 +10,10 @@ use nube_consensus::{
 
 use crate::checker::{fail, hold};
 
-/// The storage of a controller, which survives its process.
 pub struct MemberDisk {
     pub bytes: SimulatedDisk,
     open: Option<(DiskStorage, SnapshotStore)>,
-    /// Set when recovery found that memory is lost. The member must never take part again.
+    /// Set when recovery detected data loss. The member must never participate again.
     pub lost: bool,
 }
 
@@ -30,7 +29,7 @@ impl Default for MemberDisk {
 
 impl MemberDisk {
     /// Opens the storage and returns what the log contains. Returns `None` if the disk is full or
-    /// fails, in which case it can be tried again, or if this member has lost its memory (`lost`).
+    /// fails, in which case it can be tried again, or if this member has lost data (`lost`).
     pub fn start(&mut self, member: u64, config: &Config) -> Option<Recovered> {
         let disk = Arc::new(self.bytes.clone());
         match DiskStorage::open_on(disk, config, Vec::new) {
@@ -50,8 +49,8 @@ impl MemberDisk {
         }
     }
 
-    /// Ends the process. With `power` the host ends as well, and the random numbers decide which
-    /// unsynced data is kept, torn or lost.
+    /// Closes the storage. With `power`, also cuts the host's power; the random numbers decide
+    /// which unsynced data is kept, torn or lost.
     pub fn end(&mut self, power: Option<&mut dyn FnMut() -> u64>) {
         self.open = None;
         if let Some(random) = power {
@@ -59,7 +58,6 @@ impl MemberDisk {
         }
     }
 
-    /// Sets the clock that postponed bookkeeping uses.
     pub fn set_now(&self, now_ms: u64) {
         self.bytes.set_now(Duration::from_millis(now_ms));
     }

@@ -1,4 +1,4 @@
-//! Faults: at random intervals one of the kinds that this seed allows happens.
+//! Injects faults at random intervals, of the kinds that the seed's scenario enables.
 
 use nube_agent::sandbox::watch::GuestExit;
 use nube_consensus::Input;
@@ -10,7 +10,6 @@ use crate::pause::Machine;
 use crate::scenario::Faults;
 use crate::world::{Event, World};
 
-/// The kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Partition,
@@ -67,7 +66,7 @@ fn kinds(faults: &Faults) -> Vec<Kind> {
 }
 
 impl World {
-    /// Time for a fault, which may or may not happen.
+    /// Injects the next fault, unless the scenario excludes it.
     pub(crate) fn trouble(&mut self) {
         self.troubles += 1;
         self.drawing_as(Owner::Trouble(self.troubles), Self::draw_trouble);
@@ -82,7 +81,7 @@ impl World {
         }
         let kind = drawn[self.random.random_range(0..drawn.len())];
         let at = self.random.random_range(0..self.controllers.len());
-        // Random numbers are drawn even for faults that are left out of a shortened run, so that
+        // Random numbers are consumed even for faults that are left out of a shortened run, so that
         // the others stay the same.
         let only = self.scenario.only.as_ref();
         let left_out = only.is_some_and(|only| !only.contains(&self.troubles));
@@ -235,7 +234,7 @@ impl World {
                 self.mark("fault: agent loses its journal", number);
                 self.agent_crash(agent);
                 let host = &mut self.agents[agent].host;
-                // The agent epoch is stored in another file. If it were lost too, the cell would
+                // The agent epoch is stored in another file. If it were lost too, the cluster would
                 // refuse the host.
                 (host.leader_term, host.journal) = (0, std::collections::BTreeMap::new());
             }
@@ -292,12 +291,11 @@ impl World {
         }
     }
 
-    /// A host is reachable again.
     pub(crate) fn host_back(&mut self, agent: usize) {
         self.network.isolate(HOST + agent as u64, false);
     }
 
-    /// Ends all faults: every machine runs and reaches every other.
+    /// Ends all faults: every host and controller runs and reaches every other.
     pub fn heal(&mut self) {
         self.calm = true;
         self.repair();
@@ -310,7 +308,7 @@ impl World {
             self.host_back(agent);
             self.end_early_pauses(agent);
             if std::mem::take(&mut self.agents[agent].lies) {
-                // An agent that has lied starts again and reports everything anew.
+                // An agent that has lied restarts and reports everything again.
                 self.agent_kill(agent);
             }
             self.agent_start(agent);

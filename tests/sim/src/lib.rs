@@ -4,7 +4,7 @@
 //!  seed ─► scenario ─► world ─► queue of events ──► controllers (real core, state, plans)
 //!                        │                     ├──► agents (real hub and reconciler) on hosts
 //!                        │                     ├──► clients and watchers
-//!                        └─► fault             └──► judge: every law, after every step
+//!                        └─► fault             └──► checker: invariants, after every step
 //! ```
 //!
 //! The real parts are the consensus core, log and snapshots, the state machine, the plans of leader

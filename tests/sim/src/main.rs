@@ -14,42 +14,42 @@ use nube_sim::{report, seeds};
 /// One seed in this many is run again in another process.
 const AGAIN_EVERY: u64 = 100;
 
-/// Plays the whole control plane under faults, one seed after the other, and judges every step.
+/// Simulates the control plane under faults, seed by seed, and checks invariants at every step.
 #[derive(Parser)]
 #[command(name = "sim")]
 struct Args {
-    /// Plays this seed alone and tells its fingerprint; with --count or --minutes, begins there
+    /// Run only this seed and print its fingerprint; with --count or --minutes, start at this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// How many seeds; with --gate, how many of the commit's own [default: 20, with --gate 300]
+    /// Number of seeds; with --gate, number of commit-derived seeds [default: 20, with --gate 300]
     #[arg(long)]
     count: Option<u64>,
-    /// Goes on for so long, from a number that nobody has played before unless --seed is given
+    /// Run for this many minutes, starting at a seed derived from the clock unless --seed is given
     #[arg(long)]
     minutes: Option<u64>,
-    /// Plays every seed that ever failed (tests/sim/archive.txt), then seeds that belong to the
-    /// checked out commit: always the same for one commit, others for the next
+    /// Run every seed that ever failed (tests/sim/archive.txt), then seeds derived from the hash of
+    /// the checked out commit
     #[arg(long, conflicts_with_all = ["seed", "minutes"])]
     gate: bool,
-    /// Seeds that are played at once
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Goes on after a failure, up to the end
+    /// Continue after a failure
     #[arg(long)]
     keep_going: bool,
-    /// Looks for the shortest play that breaks the same law
+    /// After a failure, search for the shortest run that violates the same invariant
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     shorten: bool,
-    /// Plays each hundredth seed (and a single one) again in another process and compares
-    /// the fingerprints (A4)
+    /// Repeat every hundredth seed (or a single seed) in another process and compare the
+    /// fingerprints (A4)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     twice: bool,
     #[command(flatten)]
     cut: Cut,
-    /// Prints the fingerprint of --seed and nothing else
+    /// Print only the fingerprint of --seed
     #[arg(long, hide = true)]
     fingerprint: bool,
-    /// Prints every event
+    /// Print every event
     #[arg(long)]
     tell: bool,
 }
@@ -58,7 +58,7 @@ type Seeds = Box<dyn Iterator<Item = u64> + Send>;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    // A broken law causes a panic, which is caught and reported at the end.
+    // A violation causes a panic, which is caught and reported at the end.
     std::panic::set_hook(Box::new(|_| {}));
     if args.fingerprint {
         let simulated = run(Scenario::draw(args.seed.unwrap_or(1), &args.cut), false);
@@ -93,7 +93,7 @@ fn manner(args: &Args, begun: Instant) -> Manner {
     Manner {
         threads: args.threads,
         keep_going: args.keep_going,
-        // Whoever replays one seed with --tell wants to read exactly that run.
+        // With --tell, shrinking would bury the requested run in the output of others.
         shorten: args.shorten && !args.tell,
         again_every: if args.twice { again_every } else { 0 },
         tell: args.tell,
@@ -109,7 +109,7 @@ fn choose(args: &Args) -> Result<Seeds, String> {
     let fresh = || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let first = seeds::of_instant(now.unwrap_or_default());
-        println!("begins at seed {first}, which nobody has played before");
+        println!("starting at seed {first}, derived from the clock");
         first
     };
     let first = match (args.seed, args.minutes) {
@@ -127,14 +127,14 @@ fn choose(args: &Args) -> Result<Seeds, String> {
 
 fn gate(count: u64) -> Result<Seeds, String> {
     let Some(commit) = report::head() else {
-        let reason = "--gate draws its seeds from the commit's hash, and `git rev-parse HEAD` gives \
+        let reason = "--gate derives its seeds from the commit, and `git rev-parse HEAD` gives \
                       none; run it in a clone of the repository, or name seeds with --seed";
         return Err(reason.to_owned());
     };
     let archived: Vec<u64> = seeds::archive().map(|known| known.seed).collect();
     let drawn = seeds::of_commit(&commit, count);
     println!(
-        "plays {} seeds that failed once, and {count} that belong to commit {commit}: {} to {}",
+        "running {} archived seeds and {count} derived from commit {commit}: {} to {}",
         archived.len(),
         drawn.start,
         drawn.end - 1

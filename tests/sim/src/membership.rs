@@ -1,5 +1,5 @@
-//! Adds and removes members as operators do. The leader's loop then changes the members of the
-//! consensus (A7).
+//! Adds and removes controllers as an operator does. The leader's loop then changes the raft
+//! membership (A7).
 
 use nube_consensus::Status;
 use nube_controller::replica::peer::directory;
@@ -14,12 +14,10 @@ use crate::world::World;
 
 /// Most controllers in one run, removed ones included.
 const CONTROLLERS_MAX: usize = 9;
-/// A voter that was not heard from for this long counts as silent, as in
-/// `nube_controller::propose`.
+/// A voter without contact for this long counts as silent, as in the real controller.
 const SILENT_MS: u64 = 1_500;
 
 impl World {
-    /// An operator adds or removes a member.
     pub(crate) fn change_members(&mut self) {
         let Some(leader) = self.leader() else { return };
         let state = &self.controllers[leader].state;
@@ -35,8 +33,8 @@ impl World {
         let first = self.scenario.controllers as u64;
         let known = present.iter().filter(|id| **id <= first).count();
         if id <= first && known <= 1 {
-            // The controller was away while all members that it knows were replaced, so it finds
-            // nobody. Its operator has to tell it the new addresses.
+            // Keep one initial member. A controller that was down while all members it knows were
+            // replaced cannot find the cluster until an operator configures the new addresses.
             return;
         }
         self.dismiss(leader, id);
@@ -65,7 +63,7 @@ impl World {
         self.propose_as(leader, waiter, Command::RedeemJoinToken(redeem));
     }
 
-    /// The new controller has its number, and starts with an empty disk.
+    /// Starts a new controller with its assigned member id and an empty disk.
     pub(crate) fn joined(&mut self, at: usize, address: String, outcome: &Outcome) {
         let Outcome::Joined(Joined::Controller { member, .. }) = outcome else {
             return;
@@ -83,9 +81,9 @@ impl World {
         self.start(at);
     }
 
-    /// Whether most voters still have a right clock if one more clock goes wrong or one more voter
-    /// leaves. Replicated time follows the majority of clocks, and without such a majority nothing
-    /// is promised about it (D4).
+    /// Whether most voters still have a correct clock if one more clock goes wrong or one more
+    /// voter leaves. Replicated time follows the majority of clocks, and without such a majority
+    /// nothing is guaranteed about it (D4).
     pub(crate) fn clocks_stay_right(&self, wrong: Option<u64>, gone: Option<u64>) -> bool {
         // Clocks also jump while controllers are down, even all of them.
         let known = |c: &Controller| c.status().or_else(|| c.ended_as.clone());
@@ -130,7 +128,7 @@ impl World {
         self.propose_own(leader, Command::RemoveMember(command));
     }
 
-    /// A member that learns of its removal ends for good.
+    /// A member that learns of its removal exits permanently.
     pub(crate) fn retire_if_removed(&mut self, at: usize) {
         let controller = &self.controllers[at];
         let state = &controller.state;
@@ -143,15 +141,15 @@ impl World {
         }
     }
 
-    /// Members refuse a removed one and tell it why. Returns whether this happened.
+    /// Rejects a removed member, which then exits. Returns whether `from` was rejected.
     pub(crate) fn refused_as_removed(&mut self, at: usize, from: u64) -> bool {
         let state = &self.controllers[at].state;
         if state.members.is_empty() || !member::is_removed(state, from) {
             return false;
         }
         let me = self.controllers[at].id;
-        // While the consensus still counts on the member, it is not refused. A controller that is
-        // down refuses nobody.
+        // A member that is still in the raft membership is not rejected, and a controller that is
+        // down rejects nothing.
         let status = self.controllers[at].status();
         if status.is_none_or(|status| status.is_member(from)) {
             return false;
@@ -201,7 +199,7 @@ mod test {
     }
 
     #[test]
-    fn a_controller_that_is_down_refuses_nobody() {
+    fn a_controller_that_is_down_refuses_no_member() {
         let mut world = World::new(Scenario::draw(1, &Cut::default()), false);
         world.controllers[0].state.members.put(Member {
             id: 9,

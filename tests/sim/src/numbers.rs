@@ -1,5 +1,5 @@
-//! Random numbers. Each machine, call and fault has a sequence of its own. So when one of them is
-//! left out of a run, everything that it did not touch stays as it was.
+//! Random number streams. Each host, controller, call and fault has its own, so removing one from a
+//! run does not change anything that it did not affect.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use rand::rngs::StdRng;
 use crate::pause::{Machine, concerns};
 use crate::world::{Event, World};
 
-/// To whom a sequence of random numbers belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// Everything that has no other owner.
@@ -18,7 +17,6 @@ pub enum Owner {
     Host(usize),
     Client(usize),
     Watcher(usize),
-    /// One call of a client.
     Call(usize, u64),
     Trouble(u64),
 }
@@ -42,7 +40,6 @@ impl Owner {
     }
 }
 
-/// The sequences that a run has begun to use.
 pub struct Numbers {
     seed: u64,
     roll: u64,
@@ -57,7 +54,7 @@ impl Numbers {
         Self { seed, roll, begun }
     }
 
-    /// The sequence of an owner from its beginning.
+    /// The owner's stream from its start.
     #[must_use]
     pub fn first(&self, owner: Owner) -> StdRng {
         let whose = format!("{} {} {owner:?}", self.seed, self.roll);
@@ -66,12 +63,12 @@ impl Numbers {
 }
 
 impl World {
-    /// Handles an event with the random numbers of the machine that it concerns.
+    /// Handles an event with the random stream of its owner.
     pub(crate) fn happen(&mut self, event: Event) {
         self.drawing_as(Owner::of(&event), |world| world.handle(event));
     }
 
-    /// Does something with the random numbers of one owner.
+    /// Runs `act` with the random stream of `owner`.
     pub(crate) fn drawing_as<T>(&mut self, owner: Owner, act: impl FnOnce(&mut Self) -> T) -> T {
         let own = self.numbers.begun.remove(&owner);
         let own = own.unwrap_or_else(|| self.numbers.first(owner));

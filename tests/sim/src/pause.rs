@@ -1,28 +1,27 @@
-//! Paused machines. Events for them wait until they continue. Messages from outside are then
-//! handled first and their own timers last, which is the worst order for code that believes no time
-//! has passed.
+//! Pauses of hosts and controllers. Their events are held until they resume. External messages are
+//! then handled before their own timers, which is the worst order for code that assumes that no
+//! time has passed.
 
 use std::collections::VecDeque;
 
 use crate::world::{Event, World};
 
-/// A machine that can be paused, by its index.
+/// A controller or host, by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Machine {
-    /// The process of a controller.
     Controller(usize),
     /// A host with its guests.
     Host(usize),
 }
 
-/// The events that wait for a machine.
+/// Events held during a pause.
 #[derive(Default)]
 pub struct Waiting {
     outside: VecDeque<Event>,
     timers: VecDeque<Event>,
 }
 
-/// The machine that an event concerns, and whether the event is a timer of that machine.
+/// The host or controller that an event is for, and whether the event is one of its own timers.
 pub(crate) fn concerns(event: &Event) -> Option<(Machine, bool)> {
     let found = match event {
         Event::Tick { at, .. } | Event::LeaderView { at, .. } | Event::CheckMembers { at, .. } => {
@@ -62,7 +61,7 @@ impl World {
         }
     }
 
-    /// Pauses a machine. The pause ends with the faults at the latest.
+    /// The pause ends with the fault phase at the latest.
     pub(crate) fn stand_still(&mut self, machine: Machine, ms: u64) {
         let until_ms = (self.now_ms + ms).min(self.scenario.trouble_ms);
         let known = match machine {
@@ -75,7 +74,7 @@ impl World {
         }
     }
 
-    /// Keeps an event back if its machine is paused; otherwise returns it.
+    /// Holds an event if its target is paused; otherwise returns it.
     pub(crate) fn unless_paused(&mut self, event: Event) -> Option<Event> {
         let Some((machine, timer)) = concerns(&event) else {
             return Some(event);

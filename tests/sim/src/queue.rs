@@ -1,5 +1,5 @@
-//! The queue of future events, ordered by time and then by when they were planned. Two
-//! events of the same instant never change places, so equal seeds give equal runs.
+//! The queue of future events, ordered by time and then by insertion. The order is total, so equal
+//! seeds give equal runs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

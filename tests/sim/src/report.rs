@@ -1,4 +1,4 @@
-//! Prints the results.
+//! Prints the summary, coverage and failures of a set of runs.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::marks::SOMETIMES;
 use crate::scenario::Scenario;
 use crate::simulate::{Failure, Total};
 
-/// Prints everything. Failures come last, where they are noticed.
+/// Failures are printed last, where they are noticed.
 pub fn print(total: &Total, took: Duration) {
     sums(total, took);
     // A seed that failed counts only as a failure.
@@ -55,7 +55,7 @@ fn sums(total: &Total, took: Duration) {
         println!("lowest seed {first}, highest seed {last}");
     }
     println!(
-        "{} seeds played again in another process, fingerprints equal",
+        "{} seeds repeated in another process, fingerprints equal",
         total.again
     );
     let mut converged = total.converged_ms.clone();
@@ -76,7 +76,7 @@ fn explain(failure: &Failure) {
         "\n{} broken by seed {seed}: {}",
         broken.invariant, broken.text
     );
-    println!("  the whole play:     cargo xtask sim --seed {seed}");
+    println!("  the whole run:      cargo xtask sim --seed {seed}");
     println!("  the shortest found: cargo xtask sim --seed {seed}{cut}");
     let scenario = Scenario::draw(*seed, cut);
     let faults: Vec<&str> = scenario.faults.on().collect();
@@ -91,7 +91,10 @@ fn explain(failure: &Failure) {
     for (ms, what, at) in &short.before {
         println!("  {ms:>8} ms  {what} ({at})");
     }
-    println!("  at commit {}: other code plays another game", commit());
+    println!(
+        "  at commit {}: a seed may run differently at other commits",
+        commit()
+    );
 }
 
 fn commit() -> String {

@@ -20,45 +20,41 @@ const QUIET_MS: u64 = 15_000;
 /// Leases are renewed every second, so a host that the leader reaches always has more than this
 /// left.
 const LEASE_LEFT_MS: u64 = 8_000;
-/// Time between two checks while waiting.
+/// Polling interval while waiting for convergence.
 const STEP_MS: u64 = 500;
 
-/// The results of a run that broke no law.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub seed: u64,
-    /// A hash of everything that happened.
+    /// The fingerprint: a hash of all events.
     pub trace: String,
     pub events: u64,
     pub simulated_ms: u64,
-    /// Number of log entries.
     pub entries: u64,
-    /// Number of acknowledged mutations.
     pub writes: u64,
-    /// Number of answered reads.
     pub reads: u64,
     /// Number of mutations without an answer.
     pub unknown: u64,
-    /// How long it took after the last fault until everything was as requested.
+    /// Time from the end of the faults to convergence.
     pub converged_ms: Option<u64>,
     pub marks: Marks,
 }
 
-/// How a run broke a law.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// Number of the law in tests/invariants.md, or `panic` if the product itself panicked.
+    /// Number of the invariant in docs/development/invariants.md, or `panic` if the product
+    /// panicked.
     pub invariant: String,
     pub text: String,
     /// Simulated time of the failure.
     pub at_ms: u64,
     /// Numbers of the faults that had happened.
     pub happened: Vec<u64>,
-    /// The last faults and remarkable events before it: time, name, and machine.
+    /// The last faults and notable events before the failure: time, name and subject.
     pub before: Vec<(u64, &'static str, u64)>,
 }
 
-/// Runs a scenario until its end or until a law is broken.
+/// Runs a scenario to its end or to the first violation.
 pub fn run(scenario: Scenario, tell: bool) -> Result<Summary, Broken> {
     let mut world = World::new(scenario, tell);
     // After a panic only the clock and the notes of the simulation are used.
@@ -81,7 +77,7 @@ fn reason(payload: &(dyn Any + Send)) -> (String, String) {
     }
     let text = payload.downcast_ref::<String>().cloned();
     let text = text.or_else(|| Some((*payload.downcast_ref::<&str>()?).to_owned()));
-    let text = text.unwrap_or_else(|| "without a text".to_owned());
+    let text = text.unwrap_or_else(|| "no panic message".to_owned());
     ("panic".to_owned(), text)
 }
 
@@ -107,10 +103,10 @@ fn simulate(world: &mut World) -> Summary {
     }
 }
 
-/// Without faults everything must come to rest (A10).
+/// Without faults the cluster must converge (A10).
 fn converge(world: &mut World) -> u64 {
     world.heal();
-    // Clients continue for a while, because the cell must not only come to rest but serve again.
+    // Clients continue for a while, because the cluster must also serve requests again.
     world.run_for(5_000);
     world.busy = false;
     let begun_ms = world.now_ms;
@@ -140,7 +136,7 @@ fn converge(world: &mut World) -> u64 {
     for i in world.check.reference.state().instances.iter() {
         world.trace.tell(|| {
             format!(
-                "{} {:?} wished {:?}, {} of {}, {:?}",
+                "{} {:?} desired {:?}, {} of {}, {:?}",
                 i.id, i.state, i.desired, i.applied_generation, i.generation, i.reason
             )
         });
@@ -150,13 +146,13 @@ fn converge(world: &mut World) -> u64 {
         fail(
             "C11",
             format!(
-                "{} although all was as wished",
+                "{} although the cluster had converged",
                 world.newest_effects(&effects)
             ),
         );
     }
     if let Some(lack) = world.unsettled() {
-        fail("C11", format!("{lack}, after it had been as wished"));
+        fail("C11", format!("{lack}, after the cluster had converged"));
     }
     took_ms
 }
@@ -177,8 +173,8 @@ fn check(world: &mut World) {
     );
 }
 
-/// Whether an instance is wished to run, and its host was removed for ever. It begins anew on
-/// another one, or waits for room there.
+/// Whether an instance that should run is on a removed host. It is replaced on another host, or
+/// waits for capacity.
 fn is_left_behind(state: &State, instance: &Instance) -> bool {
     let host = state.nodes.get(&instance.node);
     let moves = instance.on_host_failure == HostFailurePolicy::Replace;
@@ -186,8 +182,8 @@ fn is_left_behind(state: &State, instance: &Instance) -> bool {
     wanted && host.is_some_and(|host| host.trust.gone)
 }
 
-/// A failure is final for the agent that remembers it. One that lost its journal tries the start
-/// once more when it hears of the wish.
+/// A failed start is final while the agent remembers it. An agent that lost its journal retries
+/// once when it receives the desired state.
 fn has_forgotten_failure(agent: &Agent, instance: &Instance) -> bool {
     let failed =
         (instance.desired, instance.state) == (DesiredState::Running, InstanceState::Failed);
@@ -207,8 +203,7 @@ fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
     })
 }
 
-/// What happens on a removed host is nobody's wish: its agent may finish there what it was told
-/// before.
+/// Steps on a removed host do not count: its agent may still finish earlier work.
 fn effects(agent: &Agent) -> u64 {
     match agent.is_removed() {
         true => 0,
@@ -217,16 +212,16 @@ fn effects(agent: &Agent) -> u64 {
 }
 
 impl World {
-    /// What is not as it should be at the end; `None` if everything is.
+    /// Describes what has not converged yet, if anything.
     fn unsettled(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
-            return Some("nobody leads".to_owned());
+            return Some("there is no leader".to_owned());
         };
         let status = self.controllers[leader].status()?;
         let commit = status.commit;
         for known in member::present(&self.controllers[leader].state) {
             let voter = |m: &nube_consensus::Member| m.id == known.id && m.voter;
-            // If the answer to a join was lost, a member has a number but no machine.
+            // If the answer to a join was lost, a member has an id but no process.
             if self.place_of(known.id).is_some() && !status.members.iter().any(voter) {
                 return Some(format!("member {} has no vote yet", known.id));
             }
@@ -279,7 +274,7 @@ impl World {
         (0..self.agents.len()).find_map(|agent| self.differs(state, agent))
     }
 
-    /// Whether a host is about to lose its leased guests, because nobody renews its lease.
+    /// Whether a host is about to lose its leased guests, because its lease is not being renewed.
     fn lease_ends(&self, agent: &Agent) -> Option<String> {
         let leased = |guest: &Guest| guest.spec.leased && guest.run.is_some();
         let here_ms = agent.boottime_ms(self.now_ms);
@@ -288,7 +283,7 @@ impl World {
         ends.then(|| format!("the lease of {} ends in {left_ms} ms", agent.node))
     }
 
-    /// Compares what is on a host with the state of the cell (C5, C8, C9).
+    /// Compares what is on a host with the state of the cluster (C5, C8, C9).
     fn differs(&self, state: &State, agent: usize) -> Option<String> {
         let known = &self.agents[agent];
         let runs = state.instances_on(known.node);
@@ -309,7 +304,7 @@ impl World {
             }
             if runs != (instance.state == InstanceState::Running) {
                 let word = instance.state.word();
-                return Some(format!("{id} is {word}, and on host {agent} runs: {runs}"));
+                return Some(format!("{id} is {word}; running on host {agent}: {runs}"));
             }
             let paused = known.host.paused.contains(id);
             if paused != instance.is_paused() || instance.is_metered(state) != (runs && !paused) {
@@ -321,7 +316,7 @@ impl World {
     }
 
     /// The newest step of each host that has carried out more than `before`, and the state of its
-    /// instance in the cell.
+    /// instance in the cluster.
     fn newest_effects(&self, before: &[u64]) -> String {
         let state = self.check.reference.state();
         let hosts = self.agents.iter().zip(before);
@@ -329,7 +324,7 @@ impl World {
             .filter_map(|(agent, before)| agent.host.last.filter(|_| effects(agent) > *before));
         let told = newest.map(|(id, verb)| match state.instances.get(&id) {
             Some(i) => format!(
-                "{verb:?} of {id} ({:?}, wished {:?}, {} of {})",
+                "{verb:?} of {id} ({:?}, desired {:?}, {} of {})",
                 i.state, i.desired, i.applied_generation, i.generation
             ),
             None => format!("{verb:?} of {id} (forgotten)"),

@@ -1,5 +1,6 @@
-//! The scenario of a seed: the size of the cell, how long faults happen, and which kinds of faults.
-//! A run gets only some kinds (swarm testing), because it then goes deeper into each of them.
+//! The scenario of a seed: the size of the cluster, how long faults happen, and which kinds of
+//! faults. A run gets only some kinds (swarm testing), because it then exercises more of each of
+//! them.
 
 use std::fmt;
 
@@ -13,7 +14,7 @@ use crate::cut::Cut;
 pub enum Mode {
     /// Faults end, and everything must recover. Checks safety and liveness.
     Repairable,
-    /// Faults go on until the end. Checks only safety.
+    /// Faults continue until the end. Checks only safety.
     Unlimited,
 }
 
@@ -41,7 +42,7 @@ pub struct Faults {
     pub one_way: bool,
     /// Controllers crash and start again.
     pub crashes: bool,
-    /// Controllers are paused, and continue as if no time had passed.
+    /// Controllers are paused, and resume as if no time had passed.
     pub pauses: bool,
     /// Wall clocks jump.
     pub clock_jumps: bool,
@@ -51,7 +52,7 @@ pub struct Faults {
     /// Members are removed, and new ones join.
     pub membership: bool,
     pub slow_disks: bool,
-    /// A sync fails, and the process ends.
+    /// A sync fails, and the process aborts.
     pub failing_disks: bool,
     /// Disks are full for a while.
     pub full_disks: bool,
@@ -66,7 +67,7 @@ pub struct Faults {
     pub host_pauses: bool,
     /// Hosts are cut off from the network.
     pub host_cuts: bool,
-    /// Hosts are lost for ever, and removed.
+    /// Hosts are lost permanently and removed.
     pub host_removals: bool,
     /// Steps on hosts fail.
     pub failing_verbs: bool,
@@ -101,28 +102,24 @@ fn is_on<T: Default + PartialEq>(value: &T) -> bool {
     *value != T::default()
 }
 
-/// The scenario of one run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub seed: u64,
-    /// Which random numbers belong to the seed. Not 0 only if the run was shortened.
+    /// Selects the random streams of the seed. Non-zero only in a shrunk run.
     pub roll: u64,
-    /// What must be true at the end.
     pub mode: Mode,
-    /// Number of controllers at the beginning.
+    /// Initial number of controllers.
     pub controllers: usize,
     /// Number of hosts.
     pub agents: usize,
-    /// Number of clients that call the API.
     pub clients: usize,
     pub watchers: usize,
-    /// How long faults happen.
+    /// Duration of the fault phase.
     pub trouble_ms: u64,
     /// Applied entries between two snapshots.
     pub snapshot_every: u64,
     /// Log entries that are kept below a snapshot.
     pub keep_entries: u64,
-    /// Size of a log segment.
     pub segment_bytes: u64,
     /// When the leader learns that every controller supports the newest cluster version.
     pub upgraded_at_ms: u64,
@@ -134,7 +131,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Draws the scenario of a seed, and leaves out what `cut` says.
+    /// Generates the scenario of a seed and applies the overrides in `cut`.
     #[must_use]
     pub fn draw(seed: u64, cut: &Cut) -> Self {
         // The scenario has random numbers of its own, so that a new kind of fault changes only the
@@ -210,7 +207,6 @@ impl Scenario {
 }
 
 impl Faults {
-    /// The names of all kinds.
     pub fn names() -> Vec<&'static str> {
         SWITCHES.iter().map(|(name, ..)| *name).collect()
     }

@@ -1,5 +1,4 @@
-//! Chooses seeds: those that failed once, those that belong to a commit, and numbers that were
-//! never used before.
+//! Chooses seeds: archived failures, seeds derived from a commit, and fresh seeds from the clock.
 //!
 //! The ranges do not overlap: seeds of commits are below [`CLOCK_BEGINS`], and those from the clock
 //! above it.
@@ -7,9 +6,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// Seeds that once broke a law, one per line: `seed law cause`.
+/// Seeds that once violated an invariant, one per line: `seed invariant cause`.
 const ARCHIVE: &str = include_str!("../archive.txt");
-/// A thousand numbers for each second, more than anybody can run.
+/// More seeds than can be run in a second.
 const PER_SECOND: u64 = 1_000;
 /// The number for 2020-01-01. Seeds from the clock start here.
 const CLOCK_BEGINS: u64 = 1_577_836_800 * PER_SECOND;
@@ -28,7 +27,7 @@ pub struct Archived {
 pub fn archive() -> impl Iterator<Item = Archived> {
     let lines = ARCHIVE.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| {
-        let malformed = || panic!("tests/sim/archive.txt: `{line}` is not `seed law cause`");
+        let malformed = || panic!("tests/sim/archive.txt: `{line}` is not `seed invariant cause`");
         read(line).unwrap_or_else(malformed)
     })
 }
@@ -52,7 +51,7 @@ pub fn of_commit(hash: &str, count: u64) -> Range<u64> {
     first..first + count
 }
 
-/// The first number for the current moment. `since_epoch` is the time of the wall clock.
+/// The first seed for a wall clock time.
 #[must_use]
 pub fn of_instant(since_epoch: Duration) -> u64 {
     since_epoch.as_secs().max(CLOCK_BEGINS / PER_SECOND) * PER_SECOND

@@ -1,4 +1,4 @@
-//! Runs many seeds, several at the same time, and adds up their results.
+//! Runs many seeds in parallel and aggregates their results.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,19 +10,16 @@ use crate::marks::Marks;
 use crate::run::{Broken, Summary, run};
 use crate::scenario::Scenario;
 
-/// How seeds are run.
 #[derive(Clone, Debug)]
 pub struct Manner {
     pub threads: usize,
-    /// Continue after a failure.
     pub keep_going: bool,
-    /// Look for the shortest run that breaks the same law.
+    /// Search for the shortest run that violates the same invariant.
     pub shorten: bool,
     /// One seed in this many is run again in another process; 0 for none.
     pub again_every: u64,
     /// Print every event.
     pub tell: bool,
-    /// What is left out of each run.
     pub cut: Cut,
     /// No seed is started after this time.
     pub until: Option<Instant>,
@@ -32,11 +29,10 @@ pub struct Failure {
     pub seed: u64,
     /// The failure of the whole run.
     pub broken: Broken,
-    /// The shortest run that breaks the same law, and its failure.
+    /// The shortest run that violates the same invariant, and its failure.
     pub shortest: (Cut, Broken),
 }
 
-/// The results of all runs together.
 #[derive(Default)]
 pub struct Total {
     pub seeds: u64,
@@ -47,16 +43,12 @@ pub struct Total {
     pub again: u64,
     pub simulated_ms: u64,
     pub events: u64,
-    /// Number of log entries.
     pub entries: u64,
-    /// Number of acknowledged mutations.
     pub writes: u64,
-    /// Number of answered reads.
     pub reads: u64,
     /// Number of mutations without an answer.
     pub unknown: u64,
-    /// For each run whose faults ended: how long it took until everything was as
-    /// requested.
+    /// For each repairable run, the time from the end of the faults to convergence.
     pub converged_ms: Vec<u64>,
     pub marks: Marks,
     pub failures: Vec<Failure>,

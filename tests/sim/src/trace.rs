@@ -1,12 +1,11 @@
-//! A hash of everything that happened. Equal seeds must give equal hashes, also in another process
-//! (A4). On request it also prints the events.
+//! The fingerprint of a run: a hash of all events. Equal seeds must give equal hashes, even in
+//! another process (A4). Optionally prints the events.
 
 use std::collections::VecDeque;
 
-/// Number of faults and remarkable events that are remembered.
+/// Number of faults and notable events kept for a failure report.
 const NEWEST_MAX: usize = 6;
 
-/// The events so far.
 pub struct Trace {
     hasher: blake3::Hasher,
     events: u64,
@@ -26,7 +25,6 @@ impl Trace {
         }
     }
 
-    /// Remembers a fault or remarkable event, to show what came before a failure.
     pub fn remember(&mut self, now_ms: u64, what: &'static str, a: u64) {
         if self.newest.len() == NEWEST_MAX {
             self.newest.pop_front();
@@ -34,7 +32,7 @@ impl Trace {
         self.newest.push_back((now_ms, what, a));
     }
 
-    /// The last remembered events in order: time, name, and machine.
+    /// The last remembered events in order: time, name and subject.
     pub fn newest(&self) -> impl Iterator<Item = (u64, &'static str, u64)> + '_ {
         self.newest.iter().copied()
     }

@@ -1,5 +1,5 @@
-//! The simulated world: virtual time, and everything that happens in it, one event after the other.
-//! `controller`, `agent` and `client` say what machines do, and `fault` what happens to them.
+//! The simulated world: virtual time and the event loop. `controller`, `agent` and `client`
+//! implement the actors, and `fault` injects faults.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ use crate::queue::Queue;
 use crate::scenario::Scenario;
 use crate::trace::Trace;
 
-/// An event. `at` is the index of a controller. `life` is the number of the process that the event
-/// is meant for; a later process ignores it.
+/// `at` is the index of a controller. `life` identifies the process that the event is for; a later
+/// process ignores it.
 pub enum Event {
     Tick {
         at: usize,
@@ -94,19 +94,17 @@ pub enum Event {
         client: usize,
         reply: Box<Reply>,
     },
-    /// A client begins a call, or stops waiting for the answer to call `number`.
+    /// A client starts a call, or times out call `number`.
     Client {
         client: usize,
         number: u64,
     },
-    /// A watcher asks for changes.
     Watch {
         watcher: usize,
     },
     AgentStart {
         agent: usize,
     },
-    /// The regular check of an agent.
     AgentTick {
         agent: usize,
         life: u64,
@@ -173,26 +171,24 @@ pub enum Event {
     Space {
         at: usize,
     },
-    /// A paused machine continues.
     Awake {
         machine: Machine,
     },
-    /// Time for a fault, which may or may not happen.
+    /// Time for the next fault.
     Trouble,
     /// All cuts of the network end.
     Repair,
 }
 
-/// The whole simulation.
 pub struct World {
     pub scenario: Scenario,
     /// True time.
     pub now_ms: u64,
     /// Whether the faults have ended.
     pub calm: bool,
-    /// Whether clients still begin calls.
+    /// Whether clients still start calls.
     pub busy: bool,
-    /// The random numbers of the machine that the current event concerns.
+    /// The random stream of the current event's owner.
     pub(crate) random: StdRng,
     pub(crate) numbers: Numbers,
     pub(crate) queue: Queue<Event>,
@@ -202,7 +198,7 @@ pub struct World {
     /// The controller at which each watcher asked last.
     pub(crate) watched_at: BTreeMap<usize, usize>,
     pub(crate) network: Network,
-    /// The events that wait for paused machines.
+    /// Events held for paused hosts and controllers.
     pub(crate) waiting: BTreeMap<Machine, Waiting>,
     /// Numbers of tickets and calls so far. None is used twice.
     pub(crate) tickets: u64,
@@ -220,7 +216,6 @@ pub struct World {
 }
 
 impl World {
-    /// A cell at its beginning.
     #[must_use]
     pub fn new(scenario: Scenario, tell: bool) -> Self {
         let numbers = Numbers::new(scenario.seed, scenario.roll);
@@ -265,7 +260,7 @@ impl World {
             });
         }
         for watcher in 0..world.scenario.watchers {
-            // Every second one is a tenant's.
+            // Every second watcher is limited to one project, like a tenant.
             if watcher % 2 == 1 {
                 world.check.watch.follow(watcher, PROJECT);
             }
@@ -287,7 +282,6 @@ impl World {
         self.now_ms = until_ms;
     }
 
-    /// Plans an event.
     pub(crate) fn after(&mut self, ms: u64, event: Event) {
         self.queue.push(self.now_ms + ms, event);
     }
@@ -296,7 +290,7 @@ impl World {
         self.trace.note(self.now_ms, what, a, b);
     }
 
-    /// Counts a fault or remarkable event, and remembers it.
+    /// Counts a fault or notable event and adds it to the trace. `name` is part of the fingerprint.
     pub(crate) fn mark(&mut self, name: &'static str, a: u64) {
         self.check.marks.hit(name);
         self.note(name, a, 0);
@@ -305,7 +299,7 @@ impl World {
 
     /// Returns true `permille` times in a thousand.
     pub(crate) fn chance(&mut self, permille: u32) -> bool {
-        // A number is drawn even if the chance is zero, so that a fault that is left out does not
+        // A number is consumed even if the chance is zero, so that disabling a fault does not
         // change the others.
         self.random.random_range(0..1_000) < permille
     }
@@ -369,7 +363,6 @@ impl World {
         }
     }
 
-    /// Sends a raft message through the network.
     pub(crate) fn send(&mut self, at: usize, message: Outgoing) {
         let from = self.controllers[at].id;
         let Some(to) = self.place_of(message.to) else {

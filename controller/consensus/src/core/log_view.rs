@@ -25,7 +25,7 @@ pub(super) struct LogView {
     snapshot: SnapshotMeta,
     hard_state: HardState,
     bytes: u64,
-    /// Set when raft asked for a snapshot and the newest one did not serve.
+    /// Set when raft asked for a snapshot and the newest one was unsuitable.
     newer_wanted: Cell<bool>,
 }
 
@@ -34,13 +34,13 @@ impl LogView {
         let mut entries: VecDeque<LogEntry> = recovered.entries.into();
         let snapshot = recovered.snapshot;
         let before = match entries.front().map(|first| first.index) {
-            // If the log is empty or begins right after the snapshot, the snapshot says what came
-            // before.
+            // If the log is empty or starts right after the snapshot, the snapshot gives the
+            // preceding index and term.
             None => (snapshot.index, snapshot.term),
             Some(first) if first == snapshot.index + 1 => (snapshot.index, snapshot.term),
             Some(1) => (0, 0),
-            // The entry before the first one is gone, and with it its term. So the first one takes
-            // its place.
+            // The term of the entry before the first one is gone, so the first one becomes
+            // `before`.
             Some(_) => entries
                 .pop_front()
                 .map_or((0, 0), |first| (first.index, first.term)),
@@ -86,7 +86,7 @@ impl LogView {
         self.hard_state = hard_state;
     }
 
-    /// Appends entries. If the first of them is inside the log, the log is cut there.
+    /// Appends entries. If the first one is inside the log, the log is truncated there.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
@@ -115,8 +115,8 @@ impl LogView {
         self.snapshot = meta.clone();
     }
 
-    /// Takes note of a newer snapshot of this member's state and drops the entries up to `to`,
-    /// which must not lie above it.
+    /// Records a newer snapshot of this member's state and drops the entries up to `to`, which must
+    /// not lie above it.
     pub(super) fn compact(&mut self, meta: &SnapshotMeta, to: u64) {
         assert!(
             to <= meta.index && meta.index <= self.last(),

@@ -1,10 +1,10 @@
-//! Changes of membership: which ones are refused before they are proposed, and what follows when
-//! they are applied (invariant A7). Addresses are the business of the transport.
+//! Validates membership changes before they are proposed, and applies committed ones (invariant
+//! A7). The transport handles addresses.
 //!
 //! One change happens at a time, and each is a single step. If a second one were proposed, raft
 //! would silently replace it by an empty entry, so it is refused here instead. New members come in
 //! as learners. A learner becomes a voter only when it has caught up, and never while that could
-//! cost the quorum: a fourth voter raises the quorum to three, and if one of the old three is away,
+//! cost the quorum: a fourth voter raises the quorum to three, and if one of the old three is down,
 //! one more failure stops the cluster.
 
 use raft::StateRole;
@@ -75,7 +75,7 @@ impl Core {
         let members = &self.membership;
         let refuse = |reason: String| Err(MembershipError::Refused(reason));
         match change {
-            MembershipChange::AddLearner(0) => refuse("0 is no member id".to_owned()),
+            MembershipChange::AddLearner(0) => refuse("0 is not a valid member id".to_owned()),
             MembershipChange::AddLearner(_) if members.contains(id) => {
                 refuse(format!("{id} is a member already"))
             }
@@ -99,7 +99,7 @@ impl Core {
         let matched = raft.prs().get(id).map_or(0, |progress| progress.matched);
         // In a short log the lag of an empty learner is small too. But it cannot acknowledge a
         // single entry before it has a snapshot, which may take long or fail, for example on a full
-        // disk. Two such voters would stop a cell of two.
+        // disk. Two such voters would stop a cluster of two.
         if matched + 1 < raft.raft_log.first_index() {
             return Err(MembershipError::Refused(format!(
                 "{id} has not caught up: it waits for a snapshot"
@@ -144,13 +144,13 @@ impl Core {
         Ok(())
     }
 
-    /// Whether a member is this one or was heard from within an election timeout.
+    /// Whether `id` is this member or sent a message within an election timeout.
     fn answers(&self, id: u64) -> bool {
         let silent = self.peers.silent_for(id, self.now);
         id == self.config.id || silent.is_some_and(|t| t <= self.config.election_ticks_max)
     }
 
-    /// The voter that leadership should go to: it answers, and it lacks the fewest entries.
+    /// The responsive voter with the longest log.
     #[must_use]
     pub fn best_successor(&self) -> Option<u64> {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map_or(0, |p| p.matched);
@@ -160,8 +160,8 @@ impl Core {
             .max_by_key(matched)
     }
 
-    /// Applies a committed membership entry. raft may refuse a change that makes no sense. Every
-    /// member then refuses it, because all of them judge by the same membership.
+    /// Applies a committed membership entry. If raft rejects the change, it does so on every
+    /// member, because all of them check it against the same membership.
     pub(super) fn apply_change(&mut self, entry: &Entry) {
         let Some(change) = wire::decode_change(&entry.data) else {
             panic!(
@@ -190,8 +190,8 @@ impl Core {
         }
     }
 
-    /// Remembers what the leader of the newest term says to be committed. Leaders say it only when
-    /// their own disk knows it (`Core::commits_a_change`).
+    /// Records the commit index sent by the leader of the newest term. A leader reports the commit
+    /// of a membership change only once that is durable on its own disk (`Core::commits_a_change`).
     pub(super) fn note_commit(&mut self, message: &Message) {
         let committed = match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => message.commit,
@@ -203,19 +203,20 @@ impl Core {
         }
     }
 
-    /// Whether this member was removed and is not needed any more, because a leader that stays
-    /// knows that the removal is committed. A member that led when its own removal was committed
-    /// may be the only one to know. If it ended then, the others would wait for its vote: of two
-    /// members, the remaining one for ever. It stays until the others have removed it too, and
-    /// refuse it. The same is true of a member that has restarted, because it no longer knows from
-    /// whom it heard of its removal.
+    /// Whether this member was removed and may exit, because a remaining leader knows that the
+    /// removal is committed.
+    ///
+    /// A member that was leader when its own removal committed may be the only one that knows. If
+    /// it exited, the others would wait for its vote, in a cluster of two forever. So it stays
+    /// until the others have applied the removal and reject it. The same holds after a restart,
+    /// because the member no longer knows who reported its removal.
     pub(super) fn is_let_go(&self) -> bool {
         let outside = self.membership_index > 0 && !self.membership.contains(self.config.id);
         outside && self.told_commit >= self.membership_index
     }
 
-    /// Everything up to `index` is committed. If the pending change should have been there and was
-    /// not, the entry of another leader took its place.
+    /// Everything up to `index` is committed. A change that is still pending at or below it was
+    /// overwritten by another leader.
     pub(super) fn settle_change(&mut self, index: u64) {
         if let Some(pending) = self.change.take_if(|pending| pending.index <= index) {
             self.out
@@ -246,7 +247,7 @@ mod test {
     use crate::error::ProposeError;
     use crate::storage::Recovered;
 
-    /// The only voter of a cell, right after its election.
+    /// The only voter of a cluster, right after its election.
     fn leader() -> Core {
         let mut config = Config::new(1, [1; 16], "unused");
         config.initial_voters = vec![1];
@@ -272,7 +273,7 @@ mod test {
         core
     }
 
-    /// Does at once what the core asks for. Returns how changes of membership ended.
+    /// Performs the core's output immediately. Returns the results of membership changes.
     fn settle(core: &mut Core) -> Vec<Result<(), MembershipError>> {
         let mut changes = Vec::new();
         loop {
@@ -378,7 +379,7 @@ mod test {
     }
 
     #[test]
-    fn a_follower_that_hears_of_its_removal_may_end() {
+    fn a_follower_that_learns_of_its_removal_may_exit() {
         let mut core = leaving();
         assert!(!core.status().let_go);
         message(&mut core, 2, 2, MessageType::MsgHeartbeat, 2);

@@ -1,5 +1,5 @@
-//! What the core remembers of the other members, in ticks: when each was last heard from, and which
-//! snapshots are being sent.
+//! Tracks the last contact with each other member and the snapshot transfers in progress. Times are
+//! in ticks.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Peers {
         self.transfers.insert(to, (index, now));
     }
 
-    /// Ends the transfer to a member. The answer is false if there was none.
+    /// Returns false if no transfer to this member was in progress.
     pub(super) fn transfer_ended(&mut self, to: u64) -> bool {
         self.transfers.remove(&to).is_some()
     }

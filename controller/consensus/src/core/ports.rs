@@ -7,12 +7,11 @@ use crate::error::{MembershipError, ProposeError, ReadError};
 use crate::status::Role;
 use crate::storage::PersistBatch;
 
-/// Identifies a waiting caller. Whoever uses the core chooses the numbers; a number must not be
-/// used again before its answer has come.
+/// Identifies a waiting caller. The user of the core chooses the numbers and must not reuse one
+/// before its result has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Something that happened outside of the core.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// `tick_ms` have passed.
@@ -39,7 +38,7 @@ pub enum Input {
     Persisted(u64),
     /// The state machine has applied everything up to this index.
     Applied(u64),
-    /// A snapshot of this member's state is verified on disk, so the log may be cut.
+    /// A snapshot of this member's state is verified on disk, so the log may be compacted.
     SnapshotReady(SnapshotMeta),
     /// Messages to this peer were lost.
     Unreachable(u64),
@@ -58,7 +57,6 @@ pub enum Input {
     },
 }
 
-/// A message to another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
     pub to: u64,
@@ -69,12 +67,12 @@ pub struct Outgoing {
     pub snapshot: Option<SnapshotMeta>,
 }
 
-/// A batch for the log, and the messages that may leave only when the batch **and all earlier
+/// A batch for the log, and the messages that may be sent only when the batch **and all earlier
 /// ones** are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Persist {
     pub batch: PersistBatch,
-    /// Votes and acknowledgements that promise what the batch contains.
+    /// Votes and acknowledgements that depend on the batch.
     pub messages: Vec<Outgoing>,
 }
 
@@ -82,9 +80,8 @@ pub struct Persist {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub index: u64,
-    /// Term of the leader that wrote it.
     pub term: u64,
-    /// The bytes of the proposer; never empty.
+    /// Never empty.
     pub data: Vec<u8>,
     /// The caller that waits for it, if it was proposed through this core.
     pub ticket: Option<Ticket>,
@@ -95,7 +92,6 @@ pub struct Committed {
 pub struct RoleChange {
     pub role: Role,
     pub term: u64,
-    /// Leader of the term, if it is known.
     pub leader: Option<u64>,
 }
 
@@ -107,21 +103,19 @@ pub struct Output {
     pub messages: Vec<Outgoing>,
     /// Batches for the log, to be written strictly in this order.
     pub persist: Vec<Persist>,
-    /// A verified and durable snapshot that the state machine must take before it applies
+    /// A verified and durable snapshot that the state machine must restore before it applies
     /// `committed`.
     pub restore: Option<SnapshotMeta>,
     /// Entries to apply, in this order.
     pub committed: Vec<Committed>,
-    /// If set, the state machine stands at this index after `restore` and `committed`. The caller
+    /// If set, the state machine is at this index after `restore` and `committed`. The caller
     /// reports it with `Input::Applied`.
     pub applied_to: Option<u64>,
     /// Confirmed reads. Each may be served once the state machine has applied its index.
     pub reads: Vec<(Ticket, u64)>,
-    /// Proposals that were not committed, or whose fate is unknown.
+    /// Proposals that were not committed, or whose outcome is unknown.
     pub failed_proposals: Vec<(Ticket, ProposeError)>,
-    /// Reads that no quorum confirmed in time.
     pub failed_reads: Vec<(Ticket, ReadError)>,
-    /// Results of membership changes.
     pub changes: Vec<(Ticket, Result<(), MembershipError>)>,
     /// The new membership, if a change was applied.
     pub membership: Option<Membership>,
@@ -129,12 +123,11 @@ pub struct Output {
     pub snapshot_wanted: bool,
     /// Record this snapshot in the log, then drop the entries up to the index.
     pub compact: Option<(SnapshotMeta, u64)>,
-    /// Set if role, term or leader changed.
     pub role: Option<RoleChange>,
     /// Set if the leader holds acknowledgements of this member up to this index and the log ends
     /// below it: the disk lost entries without an error. Ignore the rest of this output, pass the
     /// index to `LogStorage::quarantine_member`, and never start this member again (invariant B4).
     pub lost: Option<u64>,
-    /// The core has more to hand out. Call `drain` again after the ticks and messages that are due.
+    /// The core has more output. Call `drain` again after the ticks and messages that are due.
     pub more: bool,
 }

@@ -1,10 +1,10 @@
-//! Which waiting proposer belongs to which position (term and index) of the log.
+//! Maps log positions (term and index) to waiting proposers.
 //!
-//! A proposal is at one position and nowhere else, because nobody forwards or repeats it. When its
-//! index is applied, the term there decides: the same term means that it is our entry, another term
-//! means that ours was overwritten. Its fate is open only between the loss of leadership and that
-//! moment. The proposer is kept waiting for a while, because the next leader usually settles it
-//! within a round trip, and is then told that the outcome is unknown.
+//! A proposal has exactly one position, because it is never forwarded or repeated. When its index
+//! is applied, the same term means that the entry is ours, and another term that ours was
+//! overwritten. The outcome is undecided only between a loss of leadership and that point. The next
+//! leader usually decides it within a round trip, so the proposer waits a while before it gets
+//! `UnknownOutcome`.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use super::ports::Ticket;
 struct Waiting {
     term: u64,
     ticket: Ticket,
-    /// Tick at which the proposer is told that the outcome is unknown. `None` while this member
-    /// leads in the proposal's term.
+    /// Tick at which the proposer gets `UnknownOutcome`. `None` while this member leads in the
+    /// proposal's term.
     gives_up_at: Option<u64>,
 }
 
@@ -65,7 +65,7 @@ impl Proposals {
         below.into_values().map(|waiting| waiting.ticket).collect()
     }
 
-    /// Leadership is lost: from now on the fate of every placed proposal is open.
+    /// Leadership is lost: starts the timeout of every proposal in the log.
     pub(super) fn orphan(&mut self, gives_up_at: u64) {
         for waiting in self.placed.values_mut() {
             waiting.gives_up_at.get_or_insert(gives_up_at);
@@ -73,7 +73,7 @@ impl Proposals {
         }
     }
 
-    /// The proposers who waited too long for their fate to be settled.
+    /// Removes and returns the proposers whose timeout has passed.
     pub(super) fn expire(&mut self, now: u64) -> Vec<Ticket> {
         if !self.any_orphan {
             return Vec::new();

@@ -1,5 +1,4 @@
-//! Handles one Ready of raft, with one function per step: send, append, advance, commit, reads.
-//! raft has decided everything by then. Only `drain` calls this.
+//! Handles raft's `Ready` in steps: send, append, advance, commit, confirm reads.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ReadState, Ready};
@@ -38,10 +37,10 @@ impl Core {
         }
     }
 
-    /// Whether this Ready is the first to say that a change of membership is committed. The other
-    /// members hear of it only when the disk of this one knows it. A removed member ends when it
-    /// hears so, and a leader that crashed and forgot the commit would need its vote: of two
-    /// members, the remaining one would wait for the other for ever.
+    /// Whether this Ready is the first to commit a membership change. Other members learn of the
+    /// commit only once it is durable here. A removed member exits when it learns of it, and a
+    /// leader that crashed and lost the commit would still need its vote: in a cluster of two,
+    /// forever.
     fn commits_a_change(&self, ready: &Ready) -> bool {
         let change = self.raw.raft.pending_conf_index;
         let before = self.raw.store().hard_state().commit;
@@ -69,8 +68,8 @@ impl Core {
         }
     }
 
-    /// Gives new entries to the log view, where raft reads them at once, and to the disk. Messages
-    /// that promise what is being written leave after the write, all others now.
+    /// Passes new entries to the log view, where raft reads them at once, and to the disk. Messages
+    /// that depend on the write are sent after it, all others now.
     fn append(&mut self, ready: &mut Ready, mut messages: Vec<Outgoing>) {
         let mut batch = PersistBatch {
             number: ready.number(),
@@ -164,7 +163,7 @@ impl Core {
         }
     }
 
-    /// A received snapshot is durable, and the state machine must take it before anything else.
+    /// A received snapshot is durable. The state machine must restore it before anything else.
     pub(super) fn restore(&mut self, meta: SnapshotMeta) {
         for ticket in self.proposals.jump_to(meta.index) {
             self.out

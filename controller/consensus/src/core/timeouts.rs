@@ -1,9 +1,9 @@
-//! Election timeouts drawn from our own seed.
+//! Election timeouts generated from a seed.
 //!
-//! raft-rs draws its timeouts from the generator of the thread, so equal seeds would not give equal
-//! runs, which the simulator needs (invariant A4). Therefore its value is overwritten after every
-//! call. A new one is drawn when the term or the role changed or a campaign began. Comparing raft's
-//! value with ours would not do: its own draw could equal ours by chance.
+//! raft-rs uses the thread's random generator, so equal seeds would not give the equal runs that
+//! the simulator needs (invariant A4). Its value is therefore overwritten after every call. A new
+//! timeout is generated when the term or role changes or a campaign starts. Comparing raft's value
+//! with ours would not detect that, because the two can be equal by chance.
 
 use crate::status::Role;
 
@@ -24,9 +24,9 @@ impl Random {
     }
 }
 
-/// After a failed first campaign the second one begins `RETRY_TICKS_MIN` ticks later or up to
-/// `RETRY_TICKS_SPREAD - 1` ticks after that. Smaller: it may begin before the votes of the first
-/// are in. Larger: a longer failover.
+/// After a failed first campaign the second one starts `RETRY_TICKS_MIN` ticks later, plus up to
+/// `RETRY_TICKS_SPREAD - 1`. Smaller: it may start before the first one's votes are in. Larger: a
+/// longer failover.
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_SPREAD: u64 = 6;
 
@@ -40,7 +40,6 @@ pub(super) struct Timeouts {
     campaigns: u32,
 }
 
-/// What a timeout depends on.
 #[derive(Clone, Copy)]
 pub(super) struct Seen {
     pub(super) term: u64,
@@ -58,9 +57,9 @@ pub(super) struct Pinned {
 }
 
 impl Timeouts {
-    /// Timeouts lie in `ticks_min + 1 ..= ticks_max`. For `ticks_min` ticks the other voters stand
-    /// by the old leader. A candidate with exactly that timeout could be a fraction of a tick too
-    /// early; all would ignore it, and it would lose a whole timeout.
+    /// Timeouts lie in `ticks_min + 1 ..= ticks_max`. For `ticks_min` ticks the other voters reject
+    /// votes in favour of the old leader. A candidate with exactly that timeout could be a fraction
+    /// of a tick too early; all would ignore it, and it would lose a whole timeout.
     pub(super) fn new(random: Random, ticks_min: usize, ticks_max: usize) -> Self {
         let drawn_for = (0, Role::Follower);
         let mut timeouts = Self {
@@ -95,10 +94,9 @@ impl Timeouts {
         }
         self.drawn_for = (seen.term, seen.role);
         self.draw();
-        // When a first campaign fails, almost always another member campaigned too and the votes
-        // were split. No old leader stands in the way then, so the second attempt comes soon, after
-        // a new random time. The third one waits a full timeout again: on a network where answers
-        // take longer than that, members would otherwise outbid each other for ever.
+        // A first campaign almost always fails by a split vote. No old leader blocks the election
+        // then, so the second attempt follows after a short random delay. The third waits a full
+        // timeout again: on a slower network, members would otherwise preempt each other forever.
         let soon = self.campaigns == 1 && !seen.leader_known;
         let elapsed = soon.then(|| {
             let wait = RETRY_TICKS_MIN + self.random.next() % RETRY_TICKS_SPREAD;
@@ -125,7 +123,7 @@ mod test {
     }
 
     #[test]
-    fn a4_equal_seeds_draw_equal_timeouts_inside_the_range() {
+    fn a4_equal_seeds_give_equal_timeouts_inside_the_range() {
         let mut a = Timeouts::new(Random::new(7), 8, 16);
         let mut b = Timeouts::new(Random::new(7), 8, 16);
         for term in 1..1000 {
@@ -133,7 +131,7 @@ mod test {
             let (x, y) = (a.pin(now), b.pin(now));
             assert_eq!(x, y);
             assert!((9..=16).contains(&x.timeout) && x.elapsed.is_none());
-            assert_eq!(a.pin(now), x, "no new draw without a change");
+            assert_eq!(a.pin(now), x, "no new timeout without a change");
             b.pin(now);
         }
     }
@@ -146,7 +144,7 @@ mod test {
         let passed = first.elapsed.expect("soon");
         assert!((2..=7).contains(&(first.timeout - passed)), "{first:?}");
         let second = timeouts.pin(seen(2, Role::Candidate, false, true));
-        assert_eq!(second.elapsed, None, "then with patience");
+        assert_eq!(second.elapsed, None, "then a full timeout");
         timeouts.pin(seen(3, Role::Follower, true, false));
         let again = timeouts.pin(seen(3, Role::Candidate, false, true));
         assert!(again.elapsed.is_some(), "a leader was known in between");

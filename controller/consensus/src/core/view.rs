@@ -1,5 +1,4 @@
-//! Questions about a core that do not change it. `driver` answers status calls and labels snapshots
-//! with them.
+//! Read-only queries of the core, for status calls and snapshot metadata.
 
 use raft::StateRole;
 use raft::Storage as _;
@@ -9,7 +8,6 @@ use crate::entry::{Membership, SnapshotMeta};
 use crate::status::{Member, Status};
 
 impl Core {
-    /// The leader of the current term, if this member knows it.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         known(self.raw.raft.leader_id)
@@ -21,13 +19,11 @@ impl Core {
         self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
     }
 
-    /// The newest term that this member knows.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
     }
 
-    /// The highest index that is applied here.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.raw.raft.raft_log.applied
@@ -39,7 +35,7 @@ impl Core {
         &self.membership
     }
 
-    /// Position and membership of a snapshot of a state that stands at `applied`. Legal right after
+    /// Position and membership for a snapshot of the state at `applied`. Valid only right after
     /// applying everything that the core handed out.
     #[must_use]
     pub fn snapshot_meta_at(&self, applied: u64) -> Option<SnapshotMeta> {
@@ -51,7 +47,6 @@ impl Core {
         })
     }
 
-    /// The term in which this member leads; `None` if it does not.
     #[must_use]
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;

@@ -1,5 +1,5 @@
-//! Moves the state machine forward: applies entries, publishes the result, answers callers, and
-//! restores snapshots. raft hears of it through `Input::Applied`.
+//! Applies committed entries to the state machine, publishes the result, answers callers and
+//! restores snapshots.
 
 use std::path::Path;
 
@@ -39,8 +39,8 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    /// Replaces the state by a verified and durable snapshot of the leader. If the state machine
-    /// cannot take it, this version cannot go on with this cluster, and the process ends.
+    /// Restores a verified, durable snapshot from the leader. If the state machine rejects it, this
+    /// version is incompatible with the cluster and the process aborts.
     pub(super) fn restore(&mut self, meta: &SnapshotMeta) {
         let path = self.snapshots.believed_path(meta);
         if let Err(error) = restore_from(&self.snapshots, &path, &mut self.state_machine) {

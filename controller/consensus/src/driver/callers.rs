@@ -1,4 +1,4 @@
-//! Callers that wait for an answer: the ticket of each and the channel to answer on.
+//! Maps tickets to the reply channels of waiting callers.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -69,7 +69,6 @@ impl<R> Callers<R> {
         admitted
     }
 
-    /// Gives tickets to reads until too many are open, and refuses the others at once.
     pub(super) fn admit_reads(&mut self, reads: Vec<ReadReply>) -> Vec<Ticket> {
         let mut admitted = Vec::with_capacity(reads.len());
         for reply in reads {
@@ -118,7 +117,6 @@ impl<R> Callers<R> {
         }
     }
 
-    /// Answers confirmed reads whose index the state has reached.
     pub(super) fn serve_reads(&mut self, applied: u64) {
         while let Some(first) = self.confirmed.first_entry()
             && *first.key() <= applied

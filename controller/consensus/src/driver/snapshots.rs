@@ -1,6 +1,5 @@
-//! Snapshots of this member's state: when one is due, the thread that writes it, and the callers
-//! that wait for it. The file format is in `storage::snapshot`; the core cuts the log once it knows
-//! of the new snapshot.
+//! Schedules snapshots of this member's state and writes them on a separate thread. The file format
+//! is in `storage::snapshot`. The core compacts the log once a snapshot is written.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -63,7 +62,7 @@ impl SnapshotJob {
                 || (self.bytes >= self.every_bytes && applied > self.newest))
     }
 
-    /// Waits for a snapshot that is being written, so that the member can stop in order.
+    /// Waits for a snapshot in progress, for a clean shutdown.
     pub(super) fn wait(&mut self) {
         if let Some(thread) = self.running.take() {
             // If the thread had panicked, the process would have ended already.
@@ -113,7 +112,7 @@ impl<S: StateMachine> Driver<S> {
         match spawned {
             Ok(thread) => self.job.running = Some(thread),
             Err(error) => {
-                tracing::warn!(%error, "no thread for a snapshot");
+                tracing::warn!(%error, "cannot start the snapshot thread");
                 self.job.not_before = self.applied + RETRY_AFTER_ENTRIES;
                 self.job.waiting.clear();
             }

@@ -1,4 +1,4 @@
-//! The driver on a disk that is full or has lost data.
+//! Tests of the driver on a disk that is full or has lost data.
 
 use std::collections::BTreeMap;
 
@@ -91,7 +91,7 @@ fn b4_a_member_whose_state_is_ahead_of_its_log_never_starts_again() {
         let wire = Arc::new(Wire(1, Wires::default()));
         start_with(config.clone(), state, wire, Space::default()).err()
     };
-    // The copy of the state is lost after the first start. The log alone looks whole.
+    // The cached state is lost after the first start. The log alone looks complete.
     for state in [Counter(50), Counter::default()] {
         let refused = start_with_state(state);
         assert!(

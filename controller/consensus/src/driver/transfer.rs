@@ -1,5 +1,4 @@
-//! Callers that wait until another member has taken over leadership, and how long they wait. The
-//! transfer itself is raft's.
+//! Tracks callers that wait for a leadership transfer. raft performs the transfer.
 
 use tokio::sync::oneshot::Sender;
 
@@ -12,7 +11,7 @@ use crate::status::Role;
 type Reply = Sender<Result<u64, MembershipError>>;
 
 /// Ticks until a transfer counts as failed. raft gives up after one election timeout; the rest is
-/// for hearing from the new leader.
+/// time for the new leader's first message.
 const TICKS_MAX: u64 = 40;
 
 #[derive(Default)]
@@ -47,9 +46,8 @@ impl Transfers {
 }
 
 impl<S: StateMachine> Driver<S> {
-    /// Hands leadership to another member when the log waits for disk space. A leader in that state
-    /// can apply nothing, but it still sends heartbeats, so nobody would take over by itself
-    /// although a healthy majority could go on.
+    /// Transfers leadership while the log waits for disk space. Such a leader can apply nothing but
+    /// still sends heartbeats, so the healthy majority would never elect another one.
     pub(super) fn lead_elsewhere(&mut self) {
         if self.core.leader_ready()
             && self.transfers.now.is_multiple_of(TICKS_MAX)

@@ -1,9 +1,9 @@
-//! The storage of a member on a disk: how log, superblock and snapshots work together when a
-//! directory is created, recovered and written to. Each of the three has its format in its own
-//! file. [`crate::start`] opens it, and the log thread owns it afterwards.
+//! A member's on-disk storage: creates, recovers and writes the log, the superblock and the
+//! snapshots in a crash-safe order. [`crate::start`] opens it, and the log thread owns it
+//! afterwards.
 //!
 //! A new member's files are created in this order: superblock (not formed) ─► snapshot of the empty
-//! state ─► log ─► superblock (formed). After a crash in between, the next start begins again.
+//! state ─► log ─► superblock (formed). After a crash in between, the next start repeats all steps.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::config::Config;
 use crate::entry::{HardState, Membership, SnapshotMeta};
 use crate::error::Error;
 
-/// Index and term of the snapshot with which every first member of a cluster begins. It is not 0: a
+/// Index and term of the snapshot with which every first member of a cluster starts. It is not 0: a
 /// member that joins with an empty log then lacks the first entry and gets the snapshot. That
 /// snapshot also has the first membership, which no log entry contains.
 pub(crate) const GENESIS: u64 = 1;
 
-/// Where the log of a first member begins.
+/// The position at which the log of an initial member starts.
 pub(crate) struct First {
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -35,7 +35,6 @@ pub struct DiskStorage {
     superblock: Superblock,
     snapshots: SnapshotStore,
     hard_state: HardState,
-    /// Holds the lock of the directory.
     _lock: Box<dyn DiskLock>,
 }
 
@@ -50,7 +49,7 @@ impl DiskStorage {
     }
 
     /// Like [`DiskStorage::open`] on any disk, without a thread or a real clock. Simulators call
-    /// it; [`super::SimulatedDisk`] says how to go on.
+    /// it; [`super::SimulatedDisk`] describes the next steps.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         config: &Config,
@@ -173,9 +172,8 @@ impl DiskStorage {
         })
     }
 
-    /// Gives this start its own number and makes it durable in log and superblock before any
-    /// message leaves. The record in the log also separates new records from torn bytes behind its
-    /// end.
+    /// Increments the incarnation and makes it durable in log and superblock before any message is
+    /// sent. The log record also separates new records from torn bytes after the old tail.
     fn begin_incarnation(&mut self) -> Result<u64, Error> {
         let incarnation = self.superblock.content().incarnation + 1;
         self.wal.begin_incarnation(incarnation)?;
@@ -230,7 +228,7 @@ impl LogStorage for DiskStorage {
     fn compact(&mut self, snapshot: &SnapshotMeta, to: u64) -> Result<(), Error> {
         self.wal.mark_snapshot(snapshot)?;
         self.sync()?;
-        // A restart needed an older snapshot until here, and begins with this one from now on.
+        // From here on, a restart no longer needs an older snapshot.
         self.snapshots.prune(snapshot)?;
         // The mark in the superblock must have left the segments that are removed now. Otherwise
         // their absence would look like a loss.
@@ -271,7 +269,7 @@ fn unformed(owner: Owner) -> Content {
 }
 
 /// A missing superblock is normal in a directory that never held a member. In any other it means
-/// that the member lost its memory.
+/// that the member lost data.
 fn refuse_without_superblock(
     files: &Files,
     wal_dir: &Path,
@@ -349,7 +347,7 @@ fn form(
 }
 
 /// Compares term and vote in the log and in the superblock. The log is synced first, so after a
-/// crash it may be ahead. If it is behind, it lost a promise.
+/// crash it may be ahead. If it is behind, it lost a term or vote that other members may rely on.
 fn check_promises(content: &Content, state: &LogState) -> Result<(), Error> {
     let log = state.hard_state;
     let forgot_vote = log.term == content.term && content.vote != 0 && log.vote != content.vote;
@@ -372,9 +370,9 @@ fn check_promises(content: &Content, state: &LogState) -> Result<(), Error> {
     Ok(())
 }
 
-/// The snapshot that the log names must be there and intact. Newer files were written, but the
-/// member stopped before the log named them. Nobody will ask for them, so they are removed, but
-/// only after the named one has proven sound: until then they may be all that is left to rescue.
+/// The snapshot that the log references must exist and be intact. Newer files were written just
+/// before the member stopped and are unreferenced. They are removed only after the referenced one
+/// is verified: until then they may be the only data left to recover from.
 fn check_snapshot(
     files: &Files,
     snapshots: &SnapshotStore,

@@ -1,5 +1,5 @@
-//! The few file operations that durability rests on: the traits [`Disk`] and [`DiskFile`] say what
-//! each operation promises, [`OsDisk`] implements them with the operating system, and [`Files`]
+//! The few file operations that durability rests on: the traits [`Disk`] and [`DiskFile`] define
+//! each operation's guarantees, [`OsDisk`] implements them with the operating system, and [`Files`]
 //! adds readable errors. [`super::SimulatedDisk`] is the other implementation, so that simulations
 //! run this same log, byte for byte.
 
@@ -44,7 +44,6 @@ pub trait Disk: Send + Sync + Debug + 'static {
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
-    /// Size of a file in bytes.
     fn len_bytes(&self, path: &Path) -> io::Result<u64>;
 
     fn exists(&self, path: &Path) -> bool;
@@ -63,7 +62,7 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Takes the exclusive lock `path`. The error is `WouldBlock` if another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 
-    /// Time since some fixed moment.
+    /// Monotonic time since an arbitrary origin.
     fn now(&self) -> Duration;
 
     /// Whether the log may use threads and may sleep until a full disk has space again. If not, the
@@ -71,7 +70,6 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn is_real(&self) -> bool;
 }
 
-/// The operating system's files.
 #[derive(Clone, Copy, Debug)]
 pub struct OsDisk {
     opened: Instant,
@@ -173,8 +171,7 @@ impl Disk for OsDisk {
     }
 }
 
-/// Turns an error of the operating system into one of ours. A full disk or quota has its own
-/// variant.
+/// Converts an I/O error. A full disk or quota has its own variant.
 pub(crate) fn failed(step: &'static str, path: &Path, source: io::Error) -> Error {
     match source.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::NoSpace {
@@ -213,7 +210,7 @@ pub(crate) fn sync_all(file: &dyn DiskFile, path: &Path) -> Result<(), Error> {
     file.sync_all().map_err(|e| failed("fsync", path, e))
 }
 
-/// A disk whose errors say what was tried on which file.
+/// A disk whose errors name the operation and the file.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     disk: Arc<dyn Disk>,

@@ -19,13 +19,13 @@
 //!    then step `Input::Persisted` and send the messages. After
 //!    [`Error::NoSpace`](crate::Error::NoSpace) from `append`, `sync` or `compact`, make the same
 //!    call again later, and no other call before it. After any other error drop the storage and
-//!    open it again. `Output::lost` ends the member for good, after `quarantine_member`, and so does
-//!    an error of `Core::new` with `Error::identity_is_lost`.
+//!    open it again. `Output::lost` stops the member permanently, after `quarantine_member`, and so
+//!    does an error of `Core::new` with `Error::identity_is_lost`.
 //! 3. For a snapshot, call `SnapshotStore::write`, then step `Input::SnapshotReady`. The core
 //!    answers with `Output::compact`: call `compact`. To send it to another member, call `bytes` on
 //!    this side and `receive` on the other.
 //! 4. If the process dies, drop the storage. If the host dies, also call
-//!    [`SimulatedDisk::power_cut`]. Then begin again with 1. A member stays out for good if its
+//!    [`SimulatedDisk::power_cut`]. Then start again at 1. A member stays out permanently if its
 //!    `open` returns `Error::Damaged` or any other error with `Error::identity_is_lost`.
 
 use std::collections::BTreeSet;
@@ -48,14 +48,13 @@ use names::Names;
 /// A disk writes a sector as a whole or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
-/// What the disk did to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// A bit of synced data flipped.
     Rot,
     /// A sync acknowledged a sector it never wrote.
     LostWrite,
-    /// A sync wrote a sector to another place.
+    /// A sync wrote a sector to the wrong location.
     MisdirectedWrite,
     /// A sync failed, and its data was dropped.
     FailedSync,
@@ -65,7 +64,7 @@ pub enum FaultKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: FaultKind,
-    /// The file that now holds other bytes than its writer was told.
+    /// The file whose contents now differ from what its writer synced.
     pub path: PathBuf,
     /// The damaged bytes of the file.
     pub range: Range<u64>,
@@ -84,7 +83,7 @@ struct Inner {
     locks: BTreeSet<PathBuf>,
     now: Duration,
     budget_bytes: Option<u64>,
-    /// Grows with each power cut. Handles from before it are dead.
+    /// Incremented by each power cut, which invalidates older handles.
     life: u64,
     fail_syncs: u32,
     /// The next sync that writes anything does not write one of its sectors.
@@ -174,7 +173,7 @@ impl SimulatedDisk {
         self.inner().lose = Some(random);
     }
 
-    /// Makes the next sync that writes put one sector in another place and report success.
+    /// Makes the next sync that writes put one sector at the wrong location and report success.
     pub fn misdirect_write(&self, random: u64) {
         self.inner().misdirect = Some(random);
     }
@@ -202,7 +201,7 @@ impl SimulatedDisk {
         self.inner().atlas.clone()
     }
 
-    /// The ranges in which the platter now holds other bytes than syncs promised.
+    /// The ranges in which the platter differs from what was synced.
     #[must_use]
     pub fn damage(&self) -> Vec<(PathBuf, Range<u64>)> {
         let inner = self.inner();
@@ -214,8 +213,8 @@ impl SimulatedDisk {
         damage
     }
 
-    /// The damaged ranges that reads returned since the last call. Whoever read them must have
-    /// noticed: refused them, or used another copy.
+    /// The damaged ranges that reads returned since the last call. The reader must have detected
+    /// them, and rejected them or used another copy.
     #[must_use]
     pub fn take_damage_read(&self) -> Vec<(PathBuf, Range<u64>)> {
         std::mem::take(&mut self.inner().read)
@@ -282,7 +281,7 @@ impl Inner {
         if self.fail_syncs > 0 {
             self.fail_syncs -= 1;
             self.files[id].drop_changes();
-            // A sync without changes can fail as well, and the atlas must know of it.
+            // A sync without changes can fail too, and that fault must be recorded.
             let lost = if changed.is_empty() { vec![0] } else { changed };
             for sector in lost {
                 self.note(FaultKind::FailedSync, id, sector);

@@ -9,10 +9,10 @@
 //!         | crc32 of all before
 //! names = tmp-*.snap (being written, garbage after a crash)
 //!         incoming-<index>-<term>.snap (whole and verified, but raft has not accepted it)
-//!         snap-<index>-<term>.snap (believed)
+//!         snap-<index>-<term>.snap (trusted)
 //! ```
-//! Every later format keeps magic, format and header length in their places, and a crc32 at the end
-//! of the header, so that a member can tell a newer file from a damaged one.
+//! Every later format keeps magic, format and header length at their offsets, and a crc32 at the
+//! end of the header, so that a member can tell a newer file from a damaged one.
 //!
 //! A received file keeps the prefix `incoming-` until raft accepts it. Its position may lie above
 //! this member's log, and recovery must not mistake it for this member's own history.
@@ -93,7 +93,7 @@ impl SnapshotStore {
     }
 
     /// Writes a snapshot of this member's state to a temporary file, syncs it, renames it, syncs
-    /// the directory, and reads it back. Afterwards the log may be cut up to `meta.index`.
+    /// the directory, and reads it back. Afterwards the log may be compacted up to `meta.index`.
     pub fn write(&self, meta: &SnapshotMeta, body: &[u8]) -> Result<SnapshotFile, Error> {
         let temporary = self.temporary_path();
         let written = self.write_temporary(&temporary, meta, body);
@@ -154,13 +154,12 @@ impl SnapshotStore {
         self.dir.join(format!("tmp-{number}.snap"))
     }
 
-    /// Reads a whole file and checks every byte of it.
     pub fn verify(&self, path: &Path) -> Result<SnapshotFile, Error> {
         let (file, _) = self.load(path)?;
         Ok(file)
     }
 
-    /// Reads a whole file, checks every byte of it, and returns its body as well.
+    /// Reads and verifies a whole file, and also returns its body.
     pub fn load(&self, path: &Path) -> Result<(SnapshotFile, Vec<u8>), Error> {
         let mut bytes = self.files.read(path)?;
         let header = decode_header(path, &bytes)?;
@@ -204,7 +203,7 @@ impl SnapshotStore {
             .and_then(|()| self.verify(&path))
             .and_then(|found| match found.meta == *expected {
                 true => self.accept(&path),
-                false => Err(files::damaged(&path, "stands for another position")),
+                false => Err(files::damaged(&path, "has another log position")),
             });
         if taken.is_err() {
             // If the removal fails, the next start does it.
@@ -246,7 +245,7 @@ impl SnapshotStore {
     /// older than the one before `named`, and received ones that are not newer than `named`.
     ///
     /// A snapshot that was written after `named` is left alone. The log names it later, when
-    /// everything queued before is written; a member that ends earlier starts from `named`.
+    /// everything queued before is written; a member that stops earlier starts from `named`.
     pub(crate) fn prune(&self, named: &SnapshotMeta) -> Result<(), Error> {
         let believed = self.list()?;
         let path = self.believed_path(named);
@@ -293,7 +292,7 @@ fn encode_header(cluster_id: &[u8; 16], meta: &SnapshotMeta, body: &[u8]) -> Vec
 
 /// Reads a header from the first bytes of a file or of a transfer.
 pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> {
-    let short = || files::damaged(path, "header is cut");
+    let short = || files::damaged(path, "header is truncated");
     let fixed = bytes.get(..FIXED_BYTES).ok_or_else(short)?;
     if &fixed[..8] != MAGIC {
         return Err(files::damaged(path, "not a snapshot"));
@@ -309,8 +308,8 @@ pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> 
     if crc32fast::hash(covered).to_le_bytes() != crc {
         return Err(files::damaged(path, "header does not match its checksum"));
     }
-    // The format is believed only after the checksum. Otherwise a flipped bit in it would look like
-    // the file of a newer version, and the member would count as sound.
+    // The format field is trusted only after the checksum. Otherwise a flipped bit in it would look
+    // like a file from a newer version, and the member would count as undamaged.
     if u32_at(8) != FORMAT {
         return Err(Error::UnknownFormat {
             path: path.to_owned(),
@@ -360,7 +359,7 @@ pub(crate) fn sample(body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// For `crate::probe`: reads a header as it is, and again with a checksum that fits.
+/// For `crate::probe`: reads a header as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
     let mut fitting = bytes.to_vec();
     let claimed = bytes.get(12..16).and_then(|length| length.try_into().ok());
@@ -395,7 +394,7 @@ mod test {
     }
 
     #[test]
-    fn a_snapshot_reads_back_and_pruning_keeps_the_named_one_its_elder_and_all_newer_ones() {
+    fn a_snapshot_reads_back_and_pruning_keeps_the_named_one_its_predecessor_and_all_newer_ones() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let store = SnapshotStore::open(dir.path(), [1; 16]).expect("open");
         for index in [5, 10, 15, 20, 25] {

@@ -1,10 +1,10 @@
-//! The superblock: a small file beside the log that says who the member is, what it promised, and
-//! how far its log reached. It holds two copies with checksums, which are written in turn.
+//! The superblock: a small file next to the log with the member's identity, its term and vote, and
+//! the synced end of the log. It holds two checksummed copies, which are written alternately.
 //!
-//! The log alone cannot tell a torn end from a lost one. This file can, because it is written
+//! The log alone cannot tell a torn tail from a lost one. This file can, because it is written
 //! separately: it names a position that was synced (the mark) and the checksum of the record there.
 //! Writing it costs an `fdatasync` of its own, so it is written
-//! - always before a message leaves that relies on a new term or vote, which is rare;
+//! - always before sending a message that relies on a new term or vote, which is rare;
 //! - otherwise once per [`MARK_INTERVAL`] at most, with whatever the log thread does then, and when
 //!   it has nothing to do.
 //!
@@ -24,14 +24,13 @@ use crate::error::Error;
 const MAGIC: &[u8; 8] = b"NUBESUPR";
 const FORMAT: u32 = 1;
 const COPY_BYTES: usize = 120;
-/// Each copy has a page of its own, so a torn write spoils only one of them.
+/// Each copy has a page of its own, so a torn write damages only one of them.
 const COPY_EVERY: u64 = 4096;
 
 /// While the log is busy, the mark is at most this old. Smaller: more syncs in addition to those of
 /// the log. Larger: a longer end of the log could vanish unnoticed.
 pub(crate) const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What each copy holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) owner: Owner,
@@ -245,7 +244,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, Content)> {
     Some((u64_at(32)?, content))
 }
 
-/// For `crate::probe`: reads a copy as it is, and again with a checksum that fits.
+/// For `crate::probe`: reads a copy as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
     const COVERED: usize = 104;
     let mut fitting = bytes.to_vec();

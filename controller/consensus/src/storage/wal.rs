@@ -1,6 +1,6 @@
 //! The write-ahead log: recycled segment files that were filled with zeros, and one `fdatasync` for
-//! everything that is queued. This file has the writer. The log thread uses it and ends the process
-//! on any error of [`Wal::sync`].
+//! everything that is queued. This file has the writer. The log thread uses it and aborts the
+//! process on any error of [`Wal::sync`].
 //!
 //! ```text
 //! append* ─► buffer ─► flush (pwrite) ─► sync: SyncPoint record, pwrite, fdatasync ─► Mark
@@ -44,7 +44,6 @@ pub(crate) struct Space {
     pub(crate) pretend_full: Arc<AtomicBool>,
 }
 
-/// A new segment that is open for writing.
 type Begun = (Box<dyn DiskFile>, replay::SegmentFile);
 
 pub(crate) struct Wal {
@@ -160,12 +159,11 @@ impl Wal {
         Ok(files.exists(dir) && !segment::list(files, dir)?.is_empty())
     }
 
-    /// Records a start of the member.
     pub(crate) fn begin_incarnation(&mut self, incarnation: u64) -> Result<(), Error> {
         self.put(&Body::Incarnation(incarnation))
     }
 
-    /// Appends entries. If the first index is inside the log, the log is cut there.
+    /// Appends entries. If the first index is inside the log, the log is truncated there.
     pub(crate) fn append(&mut self, entries: &[LogEntry]) -> Result<(), Error> {
         let Some(first) = entries.first() else {
             return Ok(());
@@ -248,7 +246,7 @@ impl Wal {
             }
         }
         // Segments are removed from the oldest on, so that after a crash in between the log just
-        // begins later.
+        // starts later.
         if retired {
             self.files.sync_dir(&self.dir)
         } else {
@@ -332,8 +330,8 @@ impl Wal {
         begin_segment(&self.files, &self.dir, &mut self.spares, header)
     }
 
-    /// Begins a segment, and waits while the disk is full (invariant B3). The batch that needed the
-    /// space is not acknowledged, the driver refuses proposals, and reads go on.
+    /// Starts a segment, and waits while the disk is full (invariant B3). The batch that needed the
+    /// space is not acknowledged, the driver refuses proposals, and reads continue.
     fn begin_segment_when_there_is_space(&mut self, header: &Header) -> Result<Begun, Error> {
         loop {
             match self.try_begin_segment(header) {

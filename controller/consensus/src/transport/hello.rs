@@ -1,6 +1,6 @@
-//! The greeting between two members: who speaks, to whom, in which cluster, and after how many
-//! starts. The transport's client sends it once per stream. Before this check, the transport
-//! compares `from` with the certificate of the peer.
+//! The handshake between two members: sender, receiver, cluster and incarnation. The transport's
+//! client sends it once per stream. Before checking it, the transport compares `from` with the
+//! peer's certificate.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,9 +10,7 @@ const ENCODED_BYTES: usize = 4 + 16 + 8 + 8 + 8;
 /// The first message of a stream between members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
-    /// The cluster that both must belong to.
     pub cluster_id: [u8; 16],
-    /// Member id of the sender.
     pub from: u64,
     /// Member id that the sender expects at the other end.
     pub to: u64,
@@ -23,33 +21,20 @@ pub struct PeerHello {
 /// Why a stream is refused (invariant B5).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefused {
-    /// The bytes are not a greeting in a known format.
-    #[error("malformed greeting")]
+    #[error("malformed handshake")]
     Malformed,
     #[error("the peer belongs to another cluster")]
     WrongCluster,
-    /// The sender expects another member here.
-    #[error("the peer means member {meant}, this is {own}")]
-    WrongMember {
-        /// Member id that the sender expects.
-        meant: u64,
-        /// Member id of this end.
-        own: u64,
-    },
-    /// A newer start of the sender was heard before. This one is a restored backup or a forgotten
+    #[error("the peer expects member {meant}, but this is member {own}")]
+    WrongMember { meant: u64, own: u64 },
+    /// A newer incarnation of the sender was seen before. This one is a restored backup or a stale
     /// process.
     #[error("incarnation {found} of member {from} is older than {known}")]
-    OldIncarnation {
-        from: u64,
-        /// The sender's incarnation.
-        found: u64,
-        /// The newest incarnation that was heard.
-        known: u64,
-    },
+    OldIncarnation { from: u64, found: u64, known: u64 },
 }
 
 impl PeerHello {
-    /// Encodes the greeting with a fixed length, for the first frame or a header of the stream.
+    /// Encodes the handshake with a fixed length, for the first frame or a header of the stream.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(ENCODED_BYTES);

@@ -1,5 +1,5 @@
 //! The receiving end of a snapshot transfer: collects the chunks in a temporary file and verifies
-//! it before raft hears of it. [`crate::Handle::receive_snapshot`] makes it, and the transport
+//! it before passing it to raft. [`crate::Handle::receive_snapshot`] creates it, and the transport
 //! feeds it.
 
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub enum ReceiveError {
     /// The preamble is not a snapshot message from that peer to this member.
     #[error("malformed snapshot preamble")]
     Malformed,
-    /// There were more bytes than announced, or the snapshot stands for another position.
+    /// There were more bytes than announced, or the snapshot has another log position.
     #[error("snapshot does not fit its preamble")]
     Mismatch,
     /// The file did not pass its checks or could not be written.

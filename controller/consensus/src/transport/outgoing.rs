@@ -1,5 +1,5 @@
-//! The sending end of a snapshot transfer: reads a verified snapshot file in chunks, and makes sure
-//! that raft hears how the transfer ended. `driver` makes it, and the transport consumes it.
+//! The sending end of a snapshot transfer: reads a verified snapshot file in chunks, and always
+//! reports the outcome to raft. `driver` creates it, and the transport consumes it.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,7 +15,7 @@ use crate::storage::SnapshotFile;
 /// the same connection wait longer. Smaller: more calls.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
-/// Tells the driver how the transfer ended; true means delivered.
+/// Reports the outcome to the driver; true means delivered.
 pub(crate) type Reporter = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// A snapshot for one member. Read it to the end, then call [`OutgoingSnapshot::finish`].
@@ -36,7 +36,6 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// The position that the snapshot stands for.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.file.meta

@@ -59,7 +59,7 @@ async fn child_writes_until_killed() {
 }
 
 #[test]
-fn a1_a_member_killed_at_any_snapshot_has_all_it_acknowledged() {
+fn a1_a_member_killed_at_any_time_has_all_it_acknowledged() {
     let dir = tempfile::tempdir().expect("dir");
     let mut acknowledged: Vec<(u64, Vec<u8>)> = Vec::new();
     for round in 0..ROUNDS {
@@ -92,7 +92,7 @@ fn a1_a_member_killed_at_any_snapshot_has_all_it_acknowledged() {
     }
 }
 
-/// Returns `None` for a line that the kill cut off, too.
+/// Also returns `None` for a line that the kill truncated.
 fn acknowledgement(line: &str) -> Option<(u64, Vec<u8>)> {
     let mut words = line.split(' ');
     if words.next() != Some("ack") {

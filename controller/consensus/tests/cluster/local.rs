@@ -1,5 +1,4 @@
-//! A cluster in one process, with journals as state machines and handles connected to each other,
-//! and the operations that the stories use.
+//! An in-process cluster with journals as state machines and an in-memory network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -81,7 +80,6 @@ impl StateMachine for Journal {
     }
 }
 
-/// A transport that drops everything.
 pub struct NoNetwork;
 
 impl NoNetwork {
@@ -106,7 +104,6 @@ struct Wires {
     cut_off: BTreeSet<u64>,
 }
 
-/// One member's end of the network.
 struct Local {
     id: u64,
     wires: Arc<Mutex<Wires>>,

@@ -1,5 +1,5 @@
-//! Stories of a small cluster with real drivers and log directories and a network in
-//! memory, one test each. `local.rs` has the cluster.
+//! Tests of a small cluster with real drivers, real log directories and an in-memory network
+//! (`local.rs`).
 
 mod killed;
 mod local;
@@ -119,8 +119,8 @@ async fn a10_a_stopped_leader_is_replaced_and_its_proposals_end() {
     let old = cluster.leader().await;
     cluster.write(old, 100).await;
     cluster.cut_off(old);
-    // Nobody acknowledges this write. It must end as unknown when leadership is lost,
-    // and not wait for ever.
+    // No quorum acknowledges this write. It must fail with an unknown outcome when leadership is
+    // lost, not hang.
     let handle = cluster.handle(old);
     let lost = handle.propose(Bytes::from_static(b"lost")).await;
     assert_eq!(lost.expect_err("no quorum"), ProposeError::UnknownOutcome);

@@ -1,4 +1,4 @@
-//! Clusters that continue from the state of another one, as after a restored backup.
+//! Clusters that start from the state of another cluster, as after restoring a backup.
 
 use bytes::Bytes;
 use nube_consensus::{Config, Error, StateMachine, replay, seed, start};

@@ -1,4 +1,4 @@
-//! Records what clients saw and members applied, and checks what must hold whatever happened.
+//! Records what clients observed and members applied, and checks the invariants.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ impl Checks {
         });
     }
 
-    /// The proposer was told that nothing was done.
+    /// The proposer got an error that guarantees no effect.
     pub fn refused(&mut self, data: Vec<u8>) {
         self.refused.push(data);
     }

@@ -1,7 +1,6 @@
-//! Simulates whole clusters of cores on one thread, in virtual time, from one seed. The tests here
-//! state what must hold, `world.rs` simulates the environment, and `checks.rs` judges. A failing
-//! seed is printed; run it again with `NUBE_SEED=<n> cargo test -p nube-consensus --test
-//! simulation`.
+//! Simulates whole clusters of cores on one thread, in virtual time, from one seed. `world.rs`
+//! simulates the environment and `checks.rs` checks the invariants. A failing seed is printed; run
+//! it again with `NUBE_SEED=<n> cargo test -p nube-consensus --test simulation`.
 
 mod checks;
 mod store;
@@ -66,14 +65,14 @@ fn a1_a2_a6_hold_under_loss_reordering_duplication_partitions_crashes_and_pauses
         snapshots += world.snapshots_installed;
     }
     eprintln!("{acked} writes, {reads} reads, {crashes} crashes, {snapshots} snapshots installed");
-    eprintln!("{failed} lives ended by a failed sync, {full} waits for space");
+    eprintln!("{failed} crashes after a failed sync, {full} waits for space");
     assert!(acked > 0 && reads > 0);
 }
 
-/// One of three voters has a disk that flips bits, loses writes and misplaces them. Either its
-/// recovery says so or nothing was harmed, and the other two keep every promise.
+/// One of three voters has a disk with bit rot, lost writes and misdirected writes. Either its
+/// recovery detects the damage or no data was affected. All invariants hold on the other two.
 #[test]
-fn b1_b4_a_voter_with_a_lying_disk_harms_nobody() {
+fn b1_b4_a_voter_with_a_lying_disk_harms_no_other_member() {
     let (mut acked, mut lost, mut struck) = (0, 0, 0);
     for seed in seeds(40) {
         let faults = Faults {
@@ -89,10 +88,9 @@ fn b1_b4_a_voter_with_a_lying_disk_harms_nobody() {
     assert!(acked > 0);
 }
 
-/// The whole directory of a follower is replaced by an older copy. That copy is intact, so only the
-/// leader can tell.
+/// A follower's directory is replaced by an older, intact copy, which only the leader can detect.
 #[test]
-fn b4_b5_a_member_that_went_back_in_time_is_told_so_and_never_takes_part_again() {
+fn b4_b5_a_member_that_went_back_in_time_is_quarantined() {
     for seed in seeds(20) {
         let _named = Named(seed);
         let mut world = World::new(seed, Faults::none());
@@ -112,7 +110,7 @@ fn b4_b5_a_member_that_went_back_in_time_is_told_so_and_never_takes_part_again()
 }
 
 #[test]
-fn a7_membership_changes_under_faults_keep_every_promise() {
+fn a7_membership_changes_under_faults_keep_every_invariant() {
     let mut changes = 0;
     for seed in seeds(25) {
         changes += run(
@@ -128,10 +126,10 @@ fn a7_membership_changes_under_faults_keep_every_promise() {
     assert!(changes > 0);
 }
 
-/// A cluster shrinks to its leader, which dies the moment the last other member has learned of its
-/// removal and ended. Nobody is left whose vote could tell the leader that it is alone.
+/// A cluster shrinks to its leader, which crashes as soon as the last other member has learned of
+/// its removal and exited. After the restart the leader must win an election alone.
 #[test]
-fn a7_a_cluster_of_two_that_lets_one_go_outlives_the_death_of_the_other() {
+fn a7_a_cluster_of_two_that_removes_one_survives_a_crash_of_the_other() {
     for seed in seeds(40) {
         let _named = Named(seed);
         let mut world = World::new(seed, Faults::none());

@@ -1,5 +1,4 @@
-//! The storage of one simulated member: the real log on a simulated disk, and how it is
-//! opened, ended and damaged.
+//! The storage of one simulated member: the real log on a simulated disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,8 +59,7 @@ pub struct Store {
     /// Whether the disk was replaced by an older copy.
     pub turned_back: bool,
     open: Option<(DiskStorage, SnapshotStore)>,
-    /// Set when recovery found that memory is lost. The member must never take part
-    /// again.
+    /// Set when recovery detected data loss. The member must never participate again.
     pub lost: Option<String>,
 }
 
@@ -75,8 +73,7 @@ impl Store {
         }
     }
 
-    /// Returns `None` if the disk is full or fails, or if this member has lost its
-    /// memory.
+    /// Returns `None` if the disk is full or fails, or if this member has lost data.
     pub fn start(&mut self, config: &Config) -> Option<Recovered> {
         let disk = Arc::new(self.disk.clone());
         let genesis = Register {
@@ -99,7 +96,7 @@ impl Store {
         }
     }
 
-    /// Ends the process of the member, and with `power` the host as well.
+    /// Kills the member's process. With `power`, also cuts the host's power.
     pub fn end(&mut self, power: Option<&mut dyn FnMut() -> u64>) {
         self.open = None;
         if let Some(random) = power {

@@ -1,5 +1,5 @@
-//! The environment of the simulated cores: virtual time, a lossy network, disks that forget, and
-//! members that crash and pause. One seeded generator drives all of it.
+//! The environment of the simulated cores: virtual time, a lossy network, faulty disks, and members
+//! that crash and pause. One seeded generator drives all of it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -76,7 +76,7 @@ struct Node {
     store: Store,
     queue: VecDeque<Work>,
     disk_busy_until: u64,
-    /// No snapshot of its own below this index, because the disk was full at the last attempt.
+    /// The disk was full at the last attempt: take no snapshot below this index.
     not_before: u64,
     paused_until: u64,
     register: Register,
@@ -206,7 +206,7 @@ impl World {
             .map(|status| (status.id, status.term))
     }
 
-    /// Ends all faults: every member runs and hears every other.
+    /// Ends all faults: every member runs and can reach every other.
     pub fn heal(&mut self) {
         self.quiet = true;
         self.repair();
@@ -261,8 +261,8 @@ impl World {
         self.start(at);
     }
 
-    /// Removes a member, which ends for good as soon as it learns of it, as a controller does. If
-    /// the leader has no more messages for it, it learns of it from its peers a little later.
+    /// Removes a member. Like a controller, it exits permanently once it learns of the removal,
+    /// from the leader or slightly later from its peers.
     pub fn dismiss(&mut self, id: u64) {
         let (leader, _) = self.leader().expect("a leader");
         let (leader, at) = (self.index_of(leader), self.index_of(id));
@@ -443,8 +443,9 @@ impl World {
         match Core::new(&config, recovered, applied, seed) {
             Ok(core) => node.core = Some(core),
             Err(error) => {
-                // The log lost its end unnoticed, and the copy of the state shows it. The next start
-                // checks that the disk was damaged. If it fails right now, it is asked again.
+                // The log lost its tail undetected, and the cached state reveals it. The next start
+                // checks that the disk was damaged. If the quarantine write fails, that start
+                // repeats it.
                 assert!(error.identity_is_lost(), "{error}");
                 let noted = node.store.log().quarantine_member(applied);
                 node.store.end(None);
@@ -538,7 +539,7 @@ impl World {
         }
     }
 
-    /// A member whose disk failed ends at once (invariant B2) and is started again later.
+    /// A member whose disk failed aborts (invariant B2) and is restarted later.
     fn fail(&mut self, at: usize, error: &Error) {
         assert!(
             !self.nodes[at].store.disk.atlas().is_empty(),
@@ -649,8 +650,7 @@ impl World {
             self.note("quarantined", at as u64, index);
             let noted = self.nodes[at].store.log().quarantine_member(index);
             self.kill_for_a_while(at);
-            // If the disk fails at this moment, the next heartbeat after the next start reports the
-            // loss again.
+            // If this write fails, the first heartbeat after the restart reports the loss again.
             return drop(noted);
         }
         for message in output.messages {

@@ -1,12 +1,11 @@
-//! Searches the history of one key for an order that explains it (see the module
-//! above).
+//! Searches the history of one key for a valid linearization. The parent module describes the
+//! method.
 //!
 //! Three rules keep the number of configurations small without missing an order:
-//! - An operation that only reads takes effect as soon as its answer fits. Waiting
-//!   would not help.
-//! - A configuration is dropped if another one has the same state and used fewer of the
-//!   operations without an answer. Those need not happen at all, so it is never worse
-//!   to have more of them left.
+//! - An operation that only reads takes effect as soon as its answer fits. Waiting would not help.
+//! - A configuration is dropped if another one has the same state and used fewer of the operations
+//!   without an answer. Those need not happen at all, so it is never worse to have more of them
+//!   left.
 //! - Among equal operations without an answer, the one called first takes effect first.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -1,13 +1,12 @@
-//! Shortens an impossible history to a few lines that a person can follow. It removes
-//! only operations whose absence cannot make a correct history impossible: reads, and
-//! changes that none of the remaining operations proves. The last answer stays.
+//! Shrinks a non-linearizable history to a few readable lines. It removes only operations whose
+//! absence cannot make a correct history impossible: reads, and changes that none of the remaining
+//! operations proves. The last answer stays.
 
 use super::search::{self, Dead};
 use super::{Model, Violation};
 use crate::event::Event;
 
-/// Searches while shortening. More: a failing test takes longer. Fewer: the reader has
-/// to skip more lines.
+/// Searches spent on shrinking. More: a failing test takes longer. Fewer: a longer report.
 const SEARCHES_MAX: usize = 400;
 
 type Recorded<M> = Event<<M as Model>::Op, <M as Model>::Outcome>;

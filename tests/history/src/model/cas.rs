@@ -22,7 +22,6 @@ impl<K, V> Cas<K, V> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op<K, V> {
-    /// Reads the record.
     Read(K),
     /// Replaces the record, whatever its revision. `None` deletes it.
     Write(K, Option<V>),
@@ -40,7 +39,7 @@ pub enum Outcome<V> {
     Conflict,
 }
 
-/// What the answers so far say about a revision.
+/// What the answers so far reveal about a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Revision {
     /// An answer contained it.
@@ -125,8 +124,8 @@ where
     }
 
     fn changes(&self, op: &Self::Op, outcome: Option<&Self::Outcome>) -> bool {
-        // A read may tell a revision that no answer contained before. That changes what
-        // is known, so the read must not be left out.
+        // A read may reveal a revision that no answer contained before. That changes what is known,
+        // so the read must not be left out.
         match outcome {
             Some(Outcome::Conflict) => false,
             Some(_) => true,

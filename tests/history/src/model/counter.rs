@@ -35,11 +35,9 @@ pub enum Op<K> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The counter was changed.
     Done,
     /// The addition would have exceeded the limit.
     Full,
-    /// Answer to a read.
     Used(u64),
 }
 

@@ -28,9 +28,7 @@ pub enum Op<K, V> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome<V> {
-    /// Answer to a read.
     Value(Option<V>),
-    /// Answer to a write.
     Done,
 }
 

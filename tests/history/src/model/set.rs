@@ -31,12 +31,10 @@ pub enum Outcome {
     /// Answer to an addition or a removal: whether it changed anything. The refusals
     /// `name taken` and `not found` count as `false`.
     Changed(bool),
-    /// Answer to a question.
     Is(bool),
 }
 
-/// Whether the element was in the set right before this operation, as far as its answer
-/// tells.
+/// Whether the element was in the set right before this operation, as far as its answer shows.
 fn was_in<E>(op: &Op<E>, answer: Option<&Outcome>) -> Option<bool> {
     match (op, answer?) {
         (Op::Add(_), Outcome::Changed(changed)) => Some(!changed),

@@ -1,4 +1,4 @@
-//! The state of the model, and what each step changes in it.
+//! The state of the lease model and its transitions.
 
 use std::fmt::{self, Debug, Write};
 use std::hash::{Hash, Hasher};
@@ -11,12 +11,12 @@ use nube_types::limits::{LEASE_MS, LEASE_STOP_MARGIN_MS, LEASE_WAIT_MS};
 use super::Model;
 use super::steps::Step;
 
-/// All clocks begin with this value, so that a leader can have waited before.
+/// All clocks start at this value, so that a leader can have waited before.
 const BEGIN_MS: u64 = 100_000;
 /// The host that has the instance at first.
 const HOST: NodeId = NodeId(1);
 
-/// A part of the product. Two of them count as equal if they print the same text.
+/// A product type, hashed by its `Debug` output.
 #[derive(Clone, Debug, Default)]
 pub struct Piece<T>(pub T);
 
@@ -51,7 +51,6 @@ pub struct Committed {
     pub moved: bool,
 }
 
-/// A log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
     /// The host is silent.
@@ -94,7 +93,6 @@ pub enum Down {
     },
     /// A lease, as the answer to a heartbeat.
     Grant {
-        /// Number of the heartbeat.
         beat: u8,
         /// The fence epoch of the host, as far as the leader knew.
         fence_epoch: u64,
@@ -103,7 +101,7 @@ pub enum Down {
 
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Controller {
-    /// The term in which it believes to lead.
+    /// The term in which it acts as leader, even if it was deposed.
     pub leads: Option<u8>,
     /// The view that it knows, if that is not the newest one.
     pub stale: Option<Committed>,
@@ -122,7 +120,7 @@ pub struct Controller {
 /// The agent of the first host.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Agent {
-    /// The controller that it obeys.
+    /// The controller that it follows.
     pub obeys: Option<usize>,
     /// The newest list: its revision, its fence epoch, and whether the instance should
     /// run.
@@ -133,27 +131,23 @@ pub struct Agent {
 /// The instance's guest on the first host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Guest {
-    /// The end of the lease that the fencer was told last.
+    /// The lease deadline that the fencer received last.
     pub stop_at_ms: u64,
 }
 
-/// Everything that matters at one moment.
 #[derive(Clone, Debug, Hash)]
 pub struct Point {
-    /// Number of ticks that have passed.
     pub tick: u8,
     /// Term of the newest leader.
     pub term: u8,
-    /// The newest leader.
     pub leader: usize,
-    /// The state of the cluster according to the log.
     pub committed: Committed,
     /// Entries of the newest leader that are not committed yet.
     pub flight: Vec<Command>,
     pub controllers: [Controller; 2],
     /// `None` while it is dead.
     pub agent: Option<Agent>,
-    /// The highest term that the agent has obeyed. It is on the disk of the host.
+    /// The highest term that the agent has accepted. Stored on the host's disk.
     pub obeyed_term: u8,
     /// Number of heartbeats so far.
     pub beats: u8,
@@ -161,15 +155,13 @@ pub struct Point {
     pub deaths: u8,
     /// How many streams have broken.
     pub broken: u8,
-    /// The instance's guest on the first host.
     pub guest: Option<Guest>,
     /// Whether the first host ever ran the instance.
     pub ran: bool,
 }
 
 impl Point {
-    /// The first state: a leader that is ready, and an agent that was told to run the
-    /// instance.
+    /// The initial state: a ready leader, and an agent whose list contains the instance.
     pub(super) fn start(model: &Model) -> Self {
         let mut point = Self {
             tick: 0,
@@ -198,19 +190,16 @@ impl Point {
         point
     }
 
-    /// Time on the clock of the host.
     #[must_use]
     pub fn host_ms(&self, model: &Model) -> u64 {
         BEGIN_MS + u64::from(self.tick) * model.bounds.host_tick_ms
     }
 
-    /// Time on the clocks of the controllers.
     #[must_use]
     pub fn leader_ms(&self, model: &Model) -> u64 {
         BEGIN_MS + u64::from(self.tick) * model.bounds.leader_tick_ms
     }
 
-    /// The view that a controller has.
     pub(super) fn view(&self, at: usize) -> Committed {
         self.controllers[at].stale.unwrap_or(self.committed)
     }
@@ -290,7 +279,7 @@ impl Point {
     fn hears(&mut self, model: &Model, at: usize) {
         let now_ms = self.host_ms(model);
         let message = self.controllers[at].down.remove(0);
-        let agent = self.agent.as_mut().expect("it hears");
+        let agent = self.agent.as_mut().expect("the agent runs");
         match message {
             Down::List { term, .. } if term < self.obeyed_term => {}
             Down::List {
@@ -320,11 +309,11 @@ impl Point {
         self.act(model);
     }
 
-    /// Starts the guest as soon as list and lease allow it, and tells the fencer about
-    /// the lease. If they forbid it, the agent does nothing, as if it were too slow,
-    /// and only the fencer ends the guest.
+    /// Starts the guest as soon as list and lease allow it, and passes the lease deadline to the
+    /// fencer. If they forbid it, the agent does nothing, as if it were too slow, and only the
+    /// fencer kills the guest.
     fn act(&mut self, model: &Model) {
-        let agent = self.agent.as_ref().expect("it heard something");
+        let agent = self.agent.as_ref().expect("the agent runs");
         let run = agent.list.is_some_and(|(.., run)| run);
         let held = agent.lease.0.held().filter(|_| self.may_run(model));
         let Some(held) = held.filter(|_| run || self.guest.is_some()) else {

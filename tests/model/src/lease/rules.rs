@@ -4,14 +4,12 @@
 /// Each field is one rule. `Rules::default()` is the protocol as it is built.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// The host counts its lease from the moment at which it sent the heartbeat, not
-    /// from the moment at which the answer came.
+    /// The host counts its lease from sending the heartbeat, not from receiving the grant.
     pub counts_from_sending: bool,
-    /// A new leader waits as if it had granted a lease at the moment at which it became
-    /// ready.
+    /// A new leader waits as if it had granted a lease when it became ready.
     pub new_leader_waits: bool,
-    /// Before it grants a lease, a leader confirms that it still leads. The
-    /// confirmation must begin after the heartbeat has arrived.
+    /// Before it grants a lease, a leader confirms that it still leads. The confirmation must start
+    /// after the heartbeat has arrived.
     pub confirms: bool,
     /// By how much the wait of the leader is too short.
     pub wait_cut_ms: u64,
@@ -27,7 +25,7 @@ pub struct Rules {
     pub none_while_silent: bool,
     /// A leader grants nothing based on a view whose list it has not sent yet.
     pub list_goes_first: bool,
-    /// The fencer ends the guest when the lease ends, whatever happened to the agent.
+    /// The fencer kills the guest when the lease expires, even if the agent is dead.
     pub fencer: bool,
 }
 
@@ -48,26 +46,21 @@ impl Default for Rules {
     }
 }
 
-/// The bounds of the exploration. Time passes in ticks, in each of which the clocks of
-/// the controllers and of the host advance by different amounts.
+/// Upper bounds of the exploration. In each tick, the clocks of the controllers and of the host
+/// advance by different amounts.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// How far the clocks of the controllers advance in a tick.
     pub leader_tick_ms: u64,
-    /// How far the clock of the host advances in a tick.
     pub host_tick_ms: u64,
-    /// Most ticks.
     pub ticks: u8,
-    /// Most leaders, one after the other.
     pub terms: u8,
-    /// Most heartbeats to leaders that the agent obeys.
+    /// Heartbeats to leaders that the agent follows.
     pub beats: u8,
-    /// Most log entries.
+    /// Log entries.
     pub entries: u8,
-    /// Most fences.
     pub fences: u64,
-    /// Most streams that break.
+    /// Broken streams.
     pub breaks: u8,
-    /// How often the agent may die.
+    /// Agent crashes.
     pub deaths: u8,
 }

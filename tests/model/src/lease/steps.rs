@@ -1,4 +1,4 @@
-//! The steps that can happen next.
+//! Enumerates the enabled steps of the lease model.
 
 use super::Model;
 use super::point::{Command, Point};
@@ -8,12 +8,11 @@ const DOWN_MAX: usize = 2;
 /// Most log entries that are under way at the same time.
 const FLIGHT_MAX: usize = 2;
 
-/// Something that happens. The numbers are those of controllers.
+/// A transition. A leading `usize` is the index of a controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Time passes.
     Tick,
-    /// The agent sends a heartbeat to the leader that it obeys.
+    /// The agent sends a heartbeat to the leader that it follows.
     Beat,
     Dies,
     /// A new agent starts, and finds the guest if there is one.
@@ -35,8 +34,7 @@ pub enum Step {
     Proposes(Command),
     /// The oldest log entry under way is committed.
     Commits,
-    /// This controller is elected. The number says how many of the entries under way
-    /// are in its log.
+    /// This controller is elected. The number is how many of the entries under way are in its log.
     Elects(usize, usize),
 }
 

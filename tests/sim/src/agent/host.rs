@@ -1,5 +1,5 @@
-//! A simulated host: what really exists on it, whatever controllers and agent believe. Steps take
-//! time, can fail, and can be half done when the agent dies.
+//! A simulated host: its actual state, independent of what controllers and agent have recorded.
+//! Steps take time, can fail, and can be half done when the agent crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +22,13 @@ pub struct Host {
     /// Whether a VM was paused before the cluster version could record that.
     pub paused_early: bool,
     pub journal: BTreeMap<InstanceId, Record>,
-    /// From the journal: the highest term that the agent has obeyed.
+    /// From the journal: the highest term that the agent has accepted.
     pub leader_term: u64,
     /// From the journal: addresses of the controllers.
     pub controllers: Vec<String>,
     /// From the journal: how often the agent has started.
     pub agent_epoch: u64,
-    /// When the fencer ends leased guests, on the clock of the host.
+    /// When the fencer kills leased guests, on the host's clock.
     pub deadline_ms: u64,
     /// How many steps have changed something.
     pub effects: u64,
@@ -40,11 +40,9 @@ pub struct Host {
 /// Disk and port of an instance, and its process if there is one.
 pub struct Guest {
     pub spec: GuestSpec,
-    /// The running process.
     pub run: Option<Run>,
 }
 
-/// The result of a step.
 pub struct Effect {
     pub done: Done,
     /// The run that the step ended.
@@ -81,7 +79,6 @@ impl Host {
         self.guests.values().map(recovered).collect()
     }
 
-    /// Carries out a step.
     pub fn perform(
         &mut self,
         instance: InstanceId,
@@ -118,7 +115,7 @@ impl Host {
 
     fn prepare(&mut self, desired: &DesiredInstance) -> Effect {
         let Desire::Running(spec) = &desired.desire else {
-            return Effect::failed("the wish changed before its step began");
+            return Effect::failed("the spec changed before its step began");
         };
         let run = self
             .guests
@@ -147,7 +144,6 @@ impl Host {
         Effect { done, ended: None }
     }
 
-    /// A run ends, for whatever reason.
     pub fn end(&mut self, instance: InstanceId, exit: GuestExit) -> Option<GuestEnded> {
         let run = self.guests.get_mut(&instance)?.run.take()?;
         self.paused.remove(&instance);
@@ -167,7 +163,6 @@ impl Host {
         self.boot += 1;
     }
 
-    /// The instances whose process runs.
     pub fn running(&self) -> impl Iterator<Item = InstanceId> + '_ {
         let runs = |(id, guest): (&InstanceId, &Guest)| guest.run.as_ref().map(|_| *id);
         self.guests.iter().filter_map(runs)

@@ -1,4 +1,4 @@
-//! Agents that report false things (D7, E3).
+//! Agents that send false reports (D7, E3).
 
 use nube_proto::agent::v1::{AgentMessage, agent_message};
 use nube_proto::v1::InstanceState;
@@ -10,13 +10,13 @@ use crate::scenario::Mode;
 use crate::world::World;
 
 impl World {
-    /// A lying agent reports false things about its own instances and about others.
+    /// Falsifies a report about the agent's own instances or about others.
     pub(crate) fn maybe_lie(&mut self, agent: usize, mut message: AgentMessage) -> AgentMessage {
         if !self.agents[agent].lies || !self.random.random_bool(0.3) {
             return message;
         }
-        // Nobody knows more about an agent's own instances than the agent itself. After such lies
-        // nothing can be demanded of the final state.
+        // Controllers cannot verify what an agent reports about its own instances, so after such
+        // lies the final state cannot be checked.
         let own = self.scenario.mode == Mode::Unlimited;
         let state = self.check.reference.state();
         let others: Vec<InstanceId> = match own {
@@ -44,8 +44,7 @@ impl World {
     }
 }
 
-/// The instances about which the cell does not ask this node: they are not placed there, and left
-/// nothing there that has to be cleared away.
+/// The instances that are not placed on this node and have no eviction pending there.
 fn elsewhere(state: &State, node: NodeId) -> impl Iterator<Item = InstanceId> + '_ {
     let owed = move |id| state.evictions_on(node).any(|e| e.instance == id);
     let others = state.instances.iter().filter(move |i| i.node != node);
@@ -61,7 +60,7 @@ mod test {
     use crate::scenario::{Faults, Scenario};
 
     #[test]
-    fn where_the_cluster_must_come_to_rest_no_agent_lies_about_its_own_instances() {
+    fn where_the_cluster_must_converge_no_agent_lies_about_its_own_instances() {
         let gentle = Cut {
             mode: Some(Mode::Repairable),
             without: Faults::names().into_iter().map(str::to_owned).collect(),

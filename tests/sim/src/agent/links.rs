@@ -1,5 +1,5 @@
-//! Sessions between agents and controllers: streams that keep the order of messages, and break when
-//! the network does. Each end notices that by itself, later.
+//! Sessions between agents and controllers: ordered streams that break with the network. Each end
+//! detects a break independently, after a delay.
 
 use nube_agent::session::hub::HubInput;
 use nube_controller::agents::protocol::{AgentSession, Input};
@@ -12,17 +12,14 @@ use crate::world::{Event, World};
 
 /// The connection of an agent to one controller, which may be up or down.
 pub struct Link {
-    /// Address of the controller.
     pub controller: String,
-    /// Number of the open session.
     pub session: Option<u64>,
 }
 
 /// A session at the controller's end.
 pub struct Session {
-    /// Index of the agent.
     pub agent: usize,
-    /// The agent's process: number of its start.
+    /// Which start of the agent's process opened the session.
     pub life: u64,
     /// Number of the link in that process.
     pub link: usize,
@@ -74,7 +71,6 @@ impl World {
         }
     }
 
-    /// An agent tries to open a session.
     pub(crate) fn connect(&mut self, agent: usize, life: u64, link: usize) {
         let known = &self.agents[agent];
         let Some(process) = known.process.as_ref().filter(|_| known.life == life) else {
@@ -144,7 +140,6 @@ impl World {
         }
     }
 
-    /// The agent sends a message.
     pub(crate) fn up(&mut self, agent: usize, link: usize, message: AgentMessage) {
         let Some((at, number)) = self.session_of(agent, link) else {
             return;
@@ -157,7 +152,7 @@ impl World {
         let ms = self.random.random_range(1..5);
         let due = self.now_ms + ms;
         let Some(session) = self.controllers[at].sessions.get_mut(&number) else {
-            // The controller has forgotten the session, and tells the agent.
+            // The controller has dropped the session and resets the stream.
             return self.after(ms, Event::LinkLost { agent, number });
         };
         if session.broken {
@@ -175,7 +170,6 @@ impl World {
         );
     }
 
-    /// A controller sends a message.
     pub(crate) fn down(&mut self, at: usize, number: u64, message: ControllerMessage) {
         let from = self.controllers[at].id;
         let Some(session) = self.controllers[at].sessions.get(&number) else {
@@ -246,8 +240,8 @@ impl World {
         }
     }
 
-    /// The agent learns that a session has ended. If the news is late, the link may have a new
-    /// session by then, which is kept.
+    /// Handles the end of a session at the agent. If the event is late, the link may already have a
+    /// new session, which is kept.
     pub(crate) fn link_lost(&mut self, agent: usize, number: u64) {
         let Some(process) = &self.agents[agent].process else {
             return;

@@ -1,5 +1,5 @@
-//! The process of an agent in virtual time. This code replaces what `run`, `reconciler` and
-//! `session` do around their cores.
+//! An agent's process in virtual time. Replaces the I/O code around the real hub and reconciler
+//! core.
 
 use nube_agent::reconciler::core::{Core, Input, Output};
 use nube_agent::reconciler::instance::{DesiredInstance, Done, Verb};
@@ -17,7 +17,6 @@ use crate::network::HOST;
 use crate::numbers::Owner;
 use crate::world::{Event, World};
 
-/// A step that a host is carrying out.
 pub struct Step {
     instance: InstanceId,
     token: u64,
@@ -26,7 +25,6 @@ pub struct Step {
 }
 
 impl World {
-    /// Creates all hosts and starts their agents.
     pub(crate) fn form_hosts(&mut self) {
         for number in 0..self.scenario.agents {
             self.agents.push(super::Agent::new(number as u64 + 1));
@@ -43,7 +41,7 @@ impl World {
         }
     }
 
-    /// Starts an agent's process with what its host has on disk.
+    /// Starts an agent's process from what its host has on disk.
     pub(crate) fn agent_start(&mut self, agent: usize) {
         let first = (1..=self.scenario.controllers).map(|id| format!("controller-{id}:7400"));
         let seeds: Vec<String> = first.collect();
@@ -78,7 +76,7 @@ impl World {
         self.after(1, Event::AgentTick { agent, life });
     }
 
-    /// Ends an agent's process. Steps that it was carrying out are done, half done or not done.
+    /// Kills an agent's process. Steps in progress end up done, half done or not done.
     pub(crate) fn agent_kill(&mut self, agent: usize) {
         let known = &mut self.agents[agent];
         if known.process.take().is_none() {
@@ -120,7 +118,6 @@ impl World {
         self.core(agent, Input::Wake);
     }
 
-    /// A message from a controller arrives.
     pub(crate) fn down_arrived(
         &mut self,
         (agent, life, link, number): (usize, u64, usize, u64),
@@ -139,7 +136,7 @@ impl World {
         }
     }
 
-    /// Gives the hub an input, and carries out its answers.
+    /// Passes an input to the hub and performs its outputs.
     pub(crate) fn hub(&mut self, agent: usize, input: HubInput<'_>) {
         let now_ms = self.agents[agent].boottime_ms(self.now_ms);
         let Some(process) = &mut self.agents[agent].process else {
@@ -171,7 +168,7 @@ impl World {
         }
     }
 
-    /// Gives the reconciler an input, and carries out its answers.
+    /// Passes an input to the reconciler and performs its outputs.
     pub(crate) fn core(&mut self, agent: usize, input: Input) {
         let mut inputs = std::collections::VecDeque::from([input]);
         let mut shown = false;
@@ -288,7 +285,7 @@ impl World {
             return;
         }
         if !alive && matches!(verb, Verb::Start | Verb::Prepare) {
-            // A newer process of the agent may have other plans for this instance by now.
+            // A newer agent process may have another desired state for this instance by now.
             return;
         }
         if verb == Verb::Start && alive && self.agents[agent].comes_too_late(instance, self.now_ms)
@@ -320,8 +317,8 @@ impl World {
         }
     }
 
-    /// Whether the agent still wants the result of a fetch. One that it gave up has no effect on the
-    /// host and no answer.
+    /// Whether the agent still wants the result of a fetch. A cancelled fetch has no effect and no
+    /// result.
     fn still_fetches(&self, agent: usize, instance: InstanceId, token: u64) -> bool {
         let process = self.agents[agent].process.as_ref();
         process.and_then(|process| process.fetches.get(&instance)) == Some(&token)
@@ -357,7 +354,6 @@ impl World {
         self.after(ms, Event::GuestEnds { agent, ended });
     }
 
-    /// A guest ends by itself.
     pub(crate) fn guest_ends(&mut self, agent: usize, ended: GuestEnded) {
         self.ends_due -= 1;
         let host = &mut self.agents[agent].host;
@@ -371,8 +367,8 @@ impl World {
         }
     }
 
-    /// The lease of a host has ended. The fencer ends all guests that may be replaced elsewhere,
-    /// whether the agent is alive or not.
+    /// When the host's lease has expired, kills all leased guests, whether or not the agent is
+    /// alive.
     pub(crate) fn fencer(&mut self, agent: usize) {
         let known = &mut self.agents[agent];
         let here = known.boottime_ms(self.now_ms);
@@ -400,8 +396,8 @@ impl World {
         self.core(agent, Input::GuestEnded(ended));
     }
 
-    /// Checks on the hosts themselves that an instance runs on one host only and an address is used
-    /// once (C1 and C3).
+    /// Checks on the hosts that an instance runs on one host only and that an address is used once
+    /// (C1, C3).
     fn look_at_hosts(&mut self, agent: usize, instance: InstanceId) {
         let host = &self.agents[agent].host;
         let Some(guest) = host.guests.get(&instance).filter(|g| g.run.is_some()) else {
@@ -418,7 +414,7 @@ impl World {
                 hold("C1", *id != instance, || {
                     format!("{instance} runs on hosts {agent} and {other}")
                 });
-                // The other hosts take nothing from a removed one, so its addresses are free.
+                // Other hosts accept no traffic from a removed host, so its addresses are free.
                 if known.is_removed() || self.agents[agent].is_removed() {
                     continue;
                 }
@@ -440,7 +436,7 @@ mod test {
     use crate::cut::Cut;
     use crate::scenario::Scenario;
 
-    /// How many steps a host has carried out after its agent began one fetch.
+    /// The number of steps that a host performed after its agent started one fetch.
     fn effects_of_a_fetch(given_up: bool) -> u64 {
         let mut world = World::new(Scenario::draw(1, &Cut::default()), false);
         world.calm = true;
@@ -468,7 +464,7 @@ mod test {
     }
 
     #[test]
-    fn a_fetch_that_was_given_up_changes_nothing_on_its_host() {
+    fn a_cancelled_fetch_changes_nothing_on_its_host() {
         assert_eq!(effects_of_a_fetch(false), 1);
         assert_eq!(effects_of_a_fetch(true), 0);
     }

@@ -1,5 +1,5 @@
-//! Hosts that an operator removes for ever. Most of them are destroyed. Some go on running, because
-//! they are somebody else's now, and the cell must not listen to them any more.
+//! Permanent removal of hosts by an operator. Most removed hosts are destroyed. Some keep running
+//! under an attacker's control, and the cluster must reject them.
 
 use nube_state::trust::{self, RemoveNode};
 use nube_state::{Command, State};
@@ -8,18 +8,17 @@ use rand::Rng;
 use super::Agent;
 use crate::world::{Event, World};
 
-/// Time between two attempts of the operator.
+/// Retry interval of the operator.
 const AGAIN_MS: u64 = 1_000;
-/// Hosts that are never removed, so that instances have a place.
+/// This many hosts are never removed, so that instances can be placed.
 const HOSTS_MIN: usize = 2;
 
-/// What became of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Stays,
-    /// It was removed, and still runs.
+    /// Removed, but still running.
     Stolen,
-    /// It was removed, and never runs again.
+    /// Removed, and never runs again.
     Destroyed,
 }
 
@@ -31,7 +30,7 @@ impl Agent {
 }
 
 impl World {
-    /// A host is lost for its operator, who begins to remove it.
+    /// Declares a host lost and starts removing it.
     pub(crate) fn lose_host(&mut self, agent: usize) {
         let left = self.agents.iter().filter(|a| !a.is_removed()).count();
         if self.agents[agent].is_removed() || left <= HOSTS_MIN {
@@ -48,7 +47,7 @@ impl World {
         self.remove_host(agent);
     }
 
-    /// The operator asks until the host is removed.
+    /// Retries until the host is removed.
     pub(crate) fn remove_host(&mut self, agent: usize) {
         let node = self.agents[agent].node;
         let host = self.check.reference.state().nodes.get(&node);
@@ -62,8 +61,8 @@ impl World {
         }
     }
 
-    /// Whether a controller listens to this host, like `nube_controller::agents::service`. Simulated
-    /// hosts have no certificates, so their installation has no number.
+    /// Whether a controller accepts this host's sessions, as the real agent service decides it.
+    /// Simulated hosts have no certificates, so their installation number is 0.
     pub(crate) fn listens(&self, state: &State, agent: usize) -> bool {
         trust::is_current(state, self.agents[agent].node, 0)
     }

@@ -1,13 +1,12 @@
 //! Checks what clients saw. Every acknowledged mutation is in the history (A1). No operation saw an
-//! older state than one that had ended before it began; because the log orders everything, this is
-//! all that linearizability demands (A2). A repeated request gets its first answer (A3).
+//! older state than one that had completed before it started; because the log orders everything,
+//! this is all that linearizability demands (A2). A repeated request gets its first answer (A3).
 
 use nube_state::{Outcome, Request};
 
 use super::hold;
 use super::reference::Reference;
 
-/// A call that was answered.
 struct Done {
     began_ms: u64,
     ended_ms: u64,
@@ -16,14 +15,12 @@ struct Done {
     write: bool,
 }
 
-/// A mutation that was answered.
 struct Write {
     request: Request,
     outcome: Outcome,
     done: Done,
 }
 
-/// The answers that clients got.
 #[derive(Default)]
 pub struct Calls {
     writes: Vec<Write>,
@@ -34,7 +31,6 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// A mutation succeeded.
     pub fn wrote(&mut self, (began_ms, ended_ms): (u64, u64), request: Request, outcome: Outcome) {
         let done = Done {
             began_ms,
@@ -49,7 +45,6 @@ impl Calls {
         });
     }
 
-    /// A read saw the state at a revision.
     pub fn read(&mut self, (began_ms, ended_ms): (u64, u64), revision: u64) {
         self.reads.push(Done {
             began_ms,
@@ -59,24 +54,22 @@ impl Calls {
         });
     }
 
-    /// The last answer to a mutation said that nothing was done.
+    /// Records a mutation whose final answer guaranteed no effect.
     pub fn refused(&mut self, request: Request) {
         self.refused.push(request);
     }
 
-    /// Number of acknowledged mutations.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
         self.writes.len()
     }
 
-    /// Number of answered reads.
     #[must_use]
     pub fn reads(&self) -> usize {
         self.reads.len()
     }
 
-    /// Checks everything at the end of a run.
+    /// Call at the end of a run.
     pub fn check(&mut self, reference: &Reference) {
         for write in &mut self.writes {
             let Some(index) = reference.effect(&write.request) else {

@@ -1,6 +1,6 @@
-//! The one history: the log as the first replica applied it, replayed on a separate state. Every
-//! replica must apply the same entries after every restart (A6) and get the same answers and states
-//! (A4). A snapshot must contain exactly the state (A5). And the state must satisfy its own
+//! The reference history: the log as the first replica applied it, replayed on a separate state.
+//! Every replica must apply the same entries after every restart (A6) and get the same answers and
+//! states (A4). A snapshot must contain exactly the state (A5). And the state must satisfy its own
 //! invariants at every index (C2, C3, D2, H, as numbered in `nube_state`).
 
 use std::collections::BTreeMap;
@@ -18,9 +18,10 @@ use prost::Message;
 use super::{fail, hold};
 use crate::clock::Clock;
 
-/// The clocks of a majority are right to 100 ms and run at most 0.4 % too fast for two minutes.
-/// Clocks that are wrong by less than the tolerated difference may add that. And a clock that was
-/// put right is believed a little longer, while another goes wrong as far: half of that time.
+/// A majority of clocks is accurate to 100 ms and runs at most 0.4 % fast for two minutes. Clocks
+/// that are off by less than the tolerated difference may add that. And the old sample of a
+/// corrected clock stays trusted for a while, during which another clock may go wrong by the same
+/// amount: that adds half of `FRESH_MS`.
 const AHEAD_MS_MAX: i64 = 1_500 + FRESH_MS.cast_signed() / 2;
 
 /// Number of entries between two checks that a snapshot can be read back. A state that cannot be
@@ -41,14 +42,14 @@ struct Entry {
 pub struct Seen {
     /// Kind and id.
     record: String,
-    /// Whose it is; empty: the cell's.
+    /// Empty for cluster-wide records.
     pub project: String,
     removed: bool,
 }
 
 /// The changes of an entry that watchers must receive: the last change of each record, except for
-/// records that only the control plane needs. This repeats the rules of `nube_controller::watch` on
-/// purpose.
+/// records that only the control plane needs. This repeats the rules of
+/// `nube_controller::replica::watch` on purpose.
 fn visible(state: &State, index: u64, changes: &[Change]) -> Vec<Seen> {
     let last: BTreeMap<_, _> = changes.iter().map(|change| (&change.key, change)).collect();
     let read = last.into_values().filter_map(watched::read);
@@ -70,7 +71,6 @@ pub fn told(shown: &Shown) -> Option<Seen> {
     })
 }
 
-/// The history, and the state that it leads to.
 #[derive(Default)]
 pub struct Reference {
     state: State,
@@ -85,7 +85,6 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// The newest state.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
@@ -97,13 +96,11 @@ impl Reference {
         self.effects.get(&(request.project, request.id)).copied()
     }
 
-    /// Number of applied entries.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.log.len()
     }
 
-    /// The answer of the state machine to the entry at an index.
     #[must_use]
     pub fn outcome(&self, index: u64) -> Option<&Outcome> {
         self.log.get(&index).map(|entry| &entry.outcome)
@@ -115,7 +112,6 @@ impl Reference {
         Some((*at, entry))
     }
 
-    /// Called when a replica has applied an entry.
     pub fn applied(
         &mut self,
         now_ms: u64,
@@ -216,8 +212,8 @@ impl Reference {
         }
     }
 
-    /// Whatever was launched is within the quota of its project (C2). The quota may be lowered
-    /// later, even below what exists.
+    /// A launch stays within its project's quota (C2). The quota may be lowered later, even below
+    /// current usage.
     fn check_quota(&self, index: u64, command: &Command, outcome: &Outcome) {
         let (Command::LaunchInstances(launch), Outcome::Instances(_)) = (command, outcome) else {
             return;
@@ -235,7 +231,8 @@ impl Reference {
         }
     }
 
-    /// The newest operator certificate that can have been issued, and the one that was spared.
+    /// The newest operator certificate that can have been issued, and the one that the last
+    /// revocation excluded.
     fn certificates(&self) -> [u64; 2] {
         let spared = self
             .state
@@ -266,7 +263,6 @@ impl Reference {
         });
     }
 
-    /// Checks the invariants of the newest state.
     pub fn check_invariants(&self) {
         self.check(&invariant::broken(&self.state));
     }
@@ -301,7 +297,6 @@ impl Reference {
         i64::try_from(ours).unwrap_or(i64::MAX) - i64::try_from(truth).unwrap_or(i64::MAX)
     }
 
-    /// Called when a replica has written a snapshot of the state at an index.
     pub fn snapshot(&mut self, member: u64, index: u64, body: &[u8]) {
         let hash = blake3::hash(body);
         let first = *self.snapshots.entry(index).or_insert(hash);
@@ -317,7 +312,7 @@ impl Reference {
         self.restored(member, &read);
     }
 
-    /// Called when a replica has loaded a state instead of applying entries.
+    /// Checks a state that a replica has loaded instead of applying entries.
     pub fn restored(&self, member: u64, state: &State) {
         let Some((at, known)) = self.floor(state.index) else {
             return;

@@ -1,6 +1,6 @@
 //! Checks linearizability a second time, in another way (A2). The limit for a project's instances
-//! is a register, and `nube_history` looks for an order that explains every answer. It knows
-//! nothing of logs and revisions, so it would notice an error that those hide.
+//! is a register, and `nube_history` searches for an order that explains every answer. It knows
+//! nothing of logs and revisions, so it can detect an error that those hide.
 
 use nube_history::model::register::{Op, Outcome, Register};
 use nube_history::{Event, check};
@@ -8,7 +8,6 @@ use nube_types::ProjectId;
 
 use super::fail;
 
-/// The reads and changes of limits that clients made.
 #[derive(Default)]
 pub struct Registers {
     events: Vec<Event<Op<ProjectId, u64>, Outcome<u64>>>,
@@ -16,14 +15,14 @@ pub struct Registers {
 }
 
 impl Registers {
-    /// The next point in time. No two are equal.
+    /// A unique logical timestamp.
     pub fn stamp(&mut self) -> u64 {
         self.stamp += 1;
         self.stamp
     }
 
-    /// A client set a limit, or deleted the project (`None`). `done` says whether that was
-    /// acknowledged.
+    /// Records that a client set a limit or deleted the project (`None`). `done` is true if that
+    /// was acknowledged.
     pub fn wrote(
         &mut self,
         (client, called): (u64, u64),
@@ -39,7 +38,6 @@ impl Registers {
         });
     }
 
-    /// A client read a limit.
     pub fn read(&mut self, (client, called): (u64, u64), project: ProjectId, limit: Option<u64>) {
         let now = self.stamp();
         let outcome = Outcome::Value(limit);
@@ -47,7 +45,7 @@ impl Registers {
         self.events.push(event);
     }
 
-    /// Checks everything at the end of a run.
+    /// Call at the end of a run.
     pub fn check(&self) {
         if let Err(violation) = check::linear(&Register::new(), &self.events) {
             fail(

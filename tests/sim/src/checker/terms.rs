@@ -1,5 +1,4 @@
-//! Checks that a term has one leader at most, whatever happened to disks and messages
-//! (A6).
+//! Checks that a term has at most one leader (A6).
 
 use std::collections::BTreeMap;
 
@@ -7,12 +6,10 @@ use nube_consensus::Role;
 
 use super::hold;
 
-/// The leader of each term.
 #[derive(Default)]
 pub struct Terms(BTreeMap<u64, u64>);
 
 impl Terms {
-    /// Called when a member reports its role.
     pub fn role(&mut self, id: u64, role: Role, term: u64) {
         if role == Role::Leader {
             let leader = *self.0.entry(term).or_insert(id);

@@ -1,6 +1,5 @@
-//! Checks that a watcher receives every visible change once, in order, and complete for
-//! each revision, even when it changes controllers; or that it is told that old changes
-//! are gone (A9).
+//! Checks that a watcher receives every visible change exactly once, in order and in whole
+//! revisions, even across controllers, unless it is notified of a compaction (A9).
 
 use std::collections::BTreeMap;
 
@@ -9,14 +8,13 @@ use nube_types::ProjectId;
 use super::hold;
 use super::reference::{Reference, Seen};
 
-/// What one watcher received.
 #[derive(Default)]
 struct Watcher {
     /// The only project that it follows; `None`: everything.
     of: Option<ProjectId>,
     /// The watcher has all changes up to this revision.
     position: u64,
-    /// The changes by revision, since the watcher last took a list.
+    /// Changes by revision, since the watcher last listed.
     revisions: BTreeMap<u64, Vec<Seen>>,
     /// The revision of that list.
     from: u64,
@@ -26,7 +24,7 @@ struct Watcher {
 pub struct Watchers(BTreeMap<usize, Watcher>);
 
 impl Watchers {
-    /// The watcher takes a new list at this revision.
+    /// The watcher lists again at this revision.
     pub fn begin(&mut self, watcher: usize, reference: &Reference, revision: u64) {
         self.check_one(watcher, reference);
         let afresh = Watcher {
@@ -38,12 +36,11 @@ impl Watchers {
         self.0.insert(watcher, afresh);
     }
 
-    /// The watcher receives the changes of a revision.
     pub fn told(&mut self, watcher: usize, revision: u64, mut changes: Vec<Seen>) {
         let known = self.0.entry(watcher).or_default();
         hold("A9", revision > known.position, || {
             format!(
-                "watcher {watcher} is told {revision} after {}",
+                "watcher {watcher} received {revision} after {}",
                 known.position
             )
         });
@@ -60,12 +57,11 @@ impl Watchers {
         known.position = known.position.max(head);
     }
 
-    /// The watcher sees no other project from now on.
+    /// Restricts the watcher to one project.
     pub fn follow(&mut self, watcher: usize, project: ProjectId) {
         self.0.entry(watcher).or_default().of = Some(project);
     }
 
-    /// The only project that the watcher follows.
     #[must_use]
     pub fn project(&self, watcher: usize) -> Option<ProjectId> {
         self.0.get(&watcher)?.of
@@ -100,7 +96,7 @@ impl Watchers {
         });
     }
 
-    /// Checks everything at the end of a run.
+    /// Call at the end of a run.
     pub fn check(&self, reference: &Reference) {
         for watcher in self.0.keys() {
             self.check_one(*watcher, reference);

@@ -1,5 +1,5 @@
-//! The operations of clients, and how a controller makes a command of them. Sizes, quota and host
-//! are found as in the API, with the same code where that can be called alone.
+//! Client operations and their translation into commands. Sizes, quota and placement are resolved
+//! as in the API, with the same code where it can be called on its own.
 
 use nube_controller::placement;
 use nube_controller::placement::fleet::Hosts;
@@ -37,12 +37,11 @@ pub enum Op {
     DeleteProject {
         project: ProjectId,
     },
-    /// Sets the limit for instances.
+    /// Sets the instance limit.
     SetQuota {
         project: ProjectId,
         instances: u64,
     },
-    /// Reads that limit.
     GetQuota {
         project: ProjectId,
     },
@@ -50,7 +49,6 @@ pub enum Op {
         project: ProjectId,
         name: String,
     },
-    /// Registers an image. Each project needs one.
     RegisterImage {
         project: ProjectId,
         name: String,
@@ -62,14 +60,13 @@ pub enum Op {
         pack: bool,
         replace: bool,
     },
-    /// Starts, stops, reboots or deletes an instance.
     Change {
         project: ProjectId,
         instance: InstanceId,
         action: PowerAction,
         force: bool,
     },
-    /// Asks for another type, and perhaps for a larger disk.
+    /// Changes the type, and optionally grows the disk.
     Resize {
         project: ProjectId,
         instance: InstanceId,
@@ -80,7 +77,6 @@ pub enum Op {
     RevokeCertificates {
         with_certificate: bool,
     },
-    /// Reads all instances of a project.
     List {
         project: ProjectId,
     },
@@ -94,16 +90,13 @@ pub enum Value {
     Instances(ProjectId, Vec<InstanceId>),
 }
 
-/// What a controller makes of a mutation.
 pub enum Made {
-    /// A command to propose.
     Command(Box<Command>),
-    /// The API refuses the request. The text is the name under which that is counted.
+    /// The API refuses the request. The text names the coverage counter.
     Refused(&'static str),
 }
 
 impl Known {
-    /// Remembers what a mutation changed.
     pub fn made(&mut self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
             (Op::Launch { project, .. }, Outcome::Instances(ids)) => {
@@ -115,7 +108,6 @@ impl Known {
         }
     }
 
-    /// Remembers what a read returned.
     pub fn learn(&mut self, value: &Value) {
         if let Value::Instances(project, ids) = value {
             self.instances
@@ -150,7 +142,7 @@ impl Op {
         }
     }
 
-    /// A hash of the parameters, as `nube_controller::api::mutation` computes it.
+    /// A hash of the parameters, like the one that the API computes for idempotency.
     #[must_use]
     pub fn parameters(&self) -> [u8; 16] {
         let mut hash = [0; 16];
@@ -378,7 +370,6 @@ fn launch(
     Made::Command(Box::new(command))
 }
 
-/// Chooses the next operation of a client.
 pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker) -> Op {
     let known = &mut client.known;
     known.names += 1;

@@ -1,6 +1,6 @@
-//! Watchers. Each follows the changes of the cell, or of one project, at one controller after the
-//! other, and continues after the last revision that it received completely. The watch history of the controllers is the
-//! real one.
+//! Simulated watchers. Each follows the changes of the cluster or of one project, moves between
+//! controllers, and resumes after its last complete revision. The controllers use the real watch
+//! history.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::checker::reference::told;
 use crate::world::{Event, World};
 
 impl World {
-    /// A watcher asks for changes, mostly at the same controller as before.
+    /// Polls for changes, usually on the same controller as before.
     pub(crate) fn watch(&mut self, watcher: usize) {
         let pause = self.random.random_range(50..400);
         self.after(pause, Event::Watch { watcher });
@@ -27,9 +27,7 @@ impl World {
         }
         let of = self.check.watch.project(watcher);
         let Ok(news) = past.after(position, of) else {
-            self.check
-                .marks
-                .hit("a watcher was told that the past is compacted");
+            self.check.marks.hit("a watcher hit a compacted revision");
             let state = &controller.state;
             let (reference, index) = (&self.check.reference, state.index);
             return self.check.watch.begin(watcher, reference, index);
@@ -46,7 +44,7 @@ impl World {
         let before = self.watched_at.insert(watcher, home);
         if moved {
             if before.is_some_and(|before| before != home) {
-                let mark = "a watcher went on at another controller";
+                let mark = "a watcher resumed on another controller";
                 self.check.marks.hit(mark);
             }
             self.note("watched", watcher as u64, past.head);

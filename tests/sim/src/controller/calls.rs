@@ -1,6 +1,6 @@
-//! API calls on a simulated controller: a linearizable read, the checks, one proposal and the
-//! answer, or the way to the leader if another controller leads. It works like
-//! `nube_controller::propose` and the API handlers, but with one step per event.
+//! API calls on a simulated controller: a linearizable read, validation, one proposal (forwarded to
+//! the leader if needed) and the answer. Mirrors the controller's proposal path and API handlers,
+//! one step per event.
 
 use nube_consensus::ProposeError;
 use nube_state::{Command, Envelope, Outcome, Refusal, Request, codec, request, version};
@@ -11,9 +11,9 @@ use crate::client::ops::Made;
 use crate::client::{Answer, Call, Reply};
 use crate::world::{Event, World};
 
-/// How long a call waits for its outcome, as in `nube_controller::propose`.
+/// How long a call waits for its outcome, as in the real controller.
 const DEADLINE_MS: u64 = 10_000;
-/// Pause between two attempts, as in `nube_controller::propose`.
+/// Pause between attempts, as in the real controller.
 const PAUSE_MS: u64 = 30;
 /// Attempts of a launch that competes with others, as in the API.
 const LAUNCH_ATTEMPTS: u32 = 20;
@@ -27,11 +27,10 @@ enum Stage {
     Proposing,
     /// The next attempt.
     Pausing,
-    /// That this controller applies what the leader has committed.
+    /// For this controller to apply what the leader has committed.
     ReadingBack(u64, Outcome),
 }
 
-/// A call that this controller is working on.
 pub struct Task {
     call: Call,
     stage: Stage,
@@ -55,7 +54,6 @@ pub struct Forwarded {
 }
 
 impl World {
-    /// A call arrives at a controller.
     pub(crate) fn called(&mut self, at: usize, call: Call) {
         if self.controllers[at].core.is_none() {
             return self.reply(&call, Answer::Unavailable);
@@ -81,7 +79,7 @@ impl World {
         self.read(at, Waiter::Task(id));
     }
 
-    /// Whether this controller believes to lead although another one does.
+    /// Whether this controller still acts as leader although a newer one exists.
     fn is_deposed(&self, at: usize) -> bool {
         let status = self.controllers[at].status();
         let believes = status.is_some_and(|status| status.is_leader());
@@ -105,7 +103,6 @@ impl World {
         }
     }
 
-    /// A read was confirmed, or failed.
     pub(crate) fn task_read(&mut self, at: usize, id: u64, confirmed: bool) {
         let Some(task) = self.controllers[at].tasks.get(&id) else {
             return;
@@ -121,7 +118,7 @@ impl World {
         }
     }
 
-    /// The view is ready: answers a read, or makes a command of a mutation.
+    /// With a linearizable view, answers a read or turns a mutation into a command.
     fn resolve(&mut self, at: usize, id: u64) {
         let controller = &mut self.controllers[at];
         let Some(task) = controller.tasks.get_mut(&id) else {
@@ -183,7 +180,7 @@ impl World {
         let Some(to) = leader else {
             return self.pause(at, id);
         };
-        self.check.marks.hit("a call was carried to the leader");
+        self.check.marks.hit("a call was forwarded to the leader");
         let (from_id, to_id) = (self.controllers[at].id, self.controllers[to].id);
         let life = self.controllers[at].life;
         if !self.network.is_open(from_id, to_id) {
@@ -206,7 +203,6 @@ impl World {
         self.after(PAUSE_MS, Event::Task { at, life, task: id });
     }
 
-    /// A pause has ended, or a call has waited too long.
     pub(crate) fn task_due(&mut self, at: usize, life: u64, id: u64) {
         if self.controllers[at].life != life {
             return;
@@ -221,7 +217,7 @@ impl World {
         }
     }
 
-    /// A mutation arrives at the leader, or at a controller that led before.
+    /// Handles a forwarded mutation. The receiver may no longer be the leader.
     pub(crate) fn forward_arrived(&mut self, at: usize, forward: Forward) {
         let to = (forward.from, forward.life, forward.task);
         let leads = self.controllers[at].status().is_some_and(|s| s.is_leader());
@@ -250,7 +246,6 @@ impl World {
         self.after(2, Event::Forwarded { at: to, answer });
     }
 
-    /// The answer of the leader arrives at the controller that was called.
     pub(crate) fn forward_answered(&mut self, at: usize, answer: Forwarded) {
         let controller = &mut self.controllers[at];
         if controller.life != answer.life {
@@ -271,7 +266,6 @@ impl World {
         }
     }
 
-    /// The command of a call was committed and applied.
     pub(crate) fn task_committed(&mut self, at: usize, id: u64, index: u64, outcome: Outcome) {
         let Some(task) = self.controllers[at].tasks.get_mut(&id) else {
             return;
@@ -287,7 +281,6 @@ impl World {
         self.finish(at, id, Answer::Done(index, outcome));
     }
 
-    /// The proposal of a call failed, or its outcome is unknown.
     pub(crate) fn task_failed(&mut self, at: usize, id: u64, error: &ProposeError) {
         let last = matches!(
             error,

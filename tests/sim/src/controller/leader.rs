@@ -1,5 +1,5 @@
-//! What the leader does regularly, with the real plans: it stamps time, watches hosts and changes
-//! members.
+//! The leader's periodic work, using the real planning code: advancing time, monitoring hosts and
+//! changing membership.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::Waiter;
 use super::life::CHECK_MEMBERS_MS;
 use crate::world::{Event, World};
 
-/// The project that exists in every new cell.
+/// The project that exists in every new cluster.
 pub const PROJECT: ProjectId = ProjectId(1);
 
 impl World {
@@ -29,7 +29,7 @@ impl World {
         controller.cluster_clock.now(mono_ms)
     }
 
-    /// Asks every voter in reach for its wall clock, like `nube_controller::clock::sample`.
+    /// Samples the wall clock of every reachable voter, as the real controller does.
     fn sample_clocks(&mut self, at: usize) {
         let Some(status) = self.controllers[at].status() else {
             return;
@@ -171,7 +171,7 @@ impl World {
                 Command::ReplaceInstance(_) => {
                     self.check
                         .marks
-                        .hit("an instance of a lost host began anew");
+                        .hit("an instance of a lost host was replaced");
                     self.propose_own(at, command);
                 }
                 _ => self.propose_own(at, command),

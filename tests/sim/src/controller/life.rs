@@ -1,4 +1,4 @@
-//! Starts and ends controllers.
+//! Starts, kills and restarts simulated controllers.
 
 use nube_consensus::{Config, Core, Error, SnapshotMeta};
 use nube_controller::agents::lease::Leases;
@@ -28,7 +28,6 @@ fn config(controller: &Controller, scenario: &Scenario) -> Config {
 }
 
 impl World {
-    /// Creates the first members.
     pub(crate) fn form(&mut self) {
         let ids: Vec<u64> = (1..=self.scenario.controllers as u64).collect();
         for id in &ids {
@@ -54,7 +53,7 @@ impl World {
         }
     }
 
-    /// Starts a controller's process with what is on its disk.
+    /// Starts a controller's process from what is on its disk.
     pub(crate) fn start(&mut self, at: usize) {
         if self.controllers[at].over {
             return;
@@ -81,12 +80,12 @@ impl World {
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
         controller.cluster_clock = ClusterClock::new(mono_ms, controller.state.time);
         let (id, life) = (controller.id, controller.life);
-        // The snapshot may stand at one of raft's own entries, above the last entry that the state
+        // The snapshot may be at one of raft's own entries, above the last entry that the state
         // knows.
         let index = controller.state.index.max(snapshot.index);
         match Core::new(&config, recovered, index, seed) {
             Ok(core) => self.controllers[at].core = Some(core),
-            // The log lost its end unnoticed, and the store still knows what was applied.
+            // The log lost its tail undetected, but the store shows what was applied.
             Err(error) if error.identity_is_lost() => {
                 self.quarantine_member(at, index);
                 return self.controllers[at].disk.end(None);
@@ -111,8 +110,8 @@ impl World {
         self.settle(at);
     }
 
-    /// The disk is full or has failed, so the controller tries again later. If it has lost its
-    /// memory, it never starts again (B4).
+    /// Retries later if the disk is full or has failed. A member that lost data never starts again
+    /// (B4).
     fn stays_down(&mut self, at: usize) {
         let id = self.controllers[at].id;
         if self.controllers[at].disk.lost {
@@ -144,7 +143,7 @@ impl World {
         self.after(300, Event::Restart { at });
     }
 
-    /// The disk of a controller failed, so its process ends at once (B2).
+    /// Aborts a controller whose disk failed (B2).
     pub(crate) fn disk_failed(&mut self, at: usize, error: &Error) {
         let disk = &self.controllers[at].disk.bytes;
         hold("B2", !disk.atlas().is_empty(), || {
@@ -165,7 +164,7 @@ impl World {
         }
     }
 
-    /// Ends a controller's process. Unsynced data is lost, and callers get no answer.
+    /// Kills a controller's process. Unsynced data may be lost, and callers get no answer.
     pub(crate) fn kill(&mut self, at: usize) {
         let controller = &mut self.controllers[at];
         let Some(core) = controller.core.take() else {

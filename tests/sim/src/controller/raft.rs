@@ -45,8 +45,7 @@ impl World {
         controller.disk.log().map_or(Ok(()), |log| log.idle())
     }
 
-    /// A message from a peer arrives. A paused member gets it when it wakes up, before
-    /// its first tick.
+    /// Delivers a peer message. A paused member gets it when it resumes, before its first tick.
     pub(crate) fn peer(&mut self, event: Event) {
         let (Event::Peer { at, .. } | Event::PeerSnapshot { at, .. }) = event else {
             return;
@@ -160,7 +159,7 @@ impl World {
             self.write(at, Work::Persist(persist));
         }
         if let Some((meta, to)) = output.compact {
-            self.check.marks.hit("the log was cut");
+            self.check.marks.hit("the log was compacted");
             self.write(at, Work::Compact(meta, to));
         }
         if let Some(meta) = output.restore {
@@ -248,7 +247,7 @@ impl World {
             .observe(mono_ms, controller.state.time);
     }
 
-    /// Sends answers once the state has reached the entries that they are about.
+    /// Sends answers once the state has reached their index.
     fn answer(&mut self, at: usize) {
         for (waiter, index, outcome) in std::mem::take(&mut self.controllers[at].answers) {
             self.committed(at, waiter, index, outcome);

@@ -1,5 +1,4 @@
-//! Sessions of hosts on a simulated controller. They use the real `AgentSession`, which gets
-//! its inputs as in `nube_controller::agents::session`.
+//! Agent sessions on a simulated controller, driving the real `AgentSession`.
 
 use nube_controller::agents::protocol::{ControllerView, Input, Output, Proposed};
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
@@ -26,7 +25,6 @@ impl World {
         }
     }
 
-    /// A message from an agent arrives.
     pub(crate) fn up_arrived(&mut self, at: usize, number: u64, message: Box<AgentMessage>) {
         self.agent_session(at, number, Input::Up(message));
     }
@@ -35,8 +33,7 @@ impl World {
         self.agent_session(at, number, Input::Proposed(Proposed::Applied(outcome)));
     }
 
-    /// The question whether this member still leads, which a lease needs, was answered
-    /// or failed.
+    /// Handles the result of the leadership confirmation that a lease grant needs.
     pub(crate) fn confirm(&mut self, at: usize, number: u64, confirmed: bool) {
         let now_ms = self.controllers[at].clock.monotonic_ms(self.now_ms);
         let mut leases = std::mem::take(&mut self.controllers[at].leases);
@@ -45,25 +42,25 @@ impl World {
             leases: &mut leases,
             now_ms,
         };
-        let outputs = self.hear(at, number, input);
+        let outputs = self.handle_session_input(at, number, input);
         self.controllers[at].leases = leases;
-        self.say(at, number, outputs);
+        self.perform_outputs(at, number, outputs);
     }
 
-    /// Gives a session an input, and carries out its answers.
+    /// Passes an input to a session and performs its outputs.
     pub(crate) fn agent_session(&mut self, at: usize, number: u64, input: Input<'_>) {
         let controller = &self.controllers[at];
         let session = controller.sessions.get(&number);
         let agent = session.map(|session| session.agent);
         if let Some(agent) = agent.filter(|agent| !self.listens(&controller.state, *agent)) {
-            self.check.marks.hit("a removed host was sent away");
+            self.check.marks.hit("a removed host was rejected");
             return self.end_session(at, number, agent);
         }
-        let outputs = self.hear(at, number, input);
-        self.say(at, number, outputs);
+        let outputs = self.handle_session_input(at, number, input);
+        self.perform_outputs(at, number, outputs);
     }
 
-    fn hear(&mut self, at: usize, number: u64, input: Input<'_>) -> Vec<Output> {
+    fn handle_session_input(&mut self, at: usize, number: u64, input: Input<'_>) -> Vec<Output> {
         let controller = &mut self.controllers[at];
         let Some(core) = &controller.core else {
             return Vec::new();
@@ -79,7 +76,7 @@ impl World {
         session.agent_session.handle(controller_view, input)
     }
 
-    fn say(&mut self, at: usize, number: u64, outputs: Vec<Output>) {
+    fn perform_outputs(&mut self, at: usize, number: u64, outputs: Vec<Output>) {
         for output in outputs {
             let Some(session) = self.controllers[at].sessions.get(&number) else {
                 return;

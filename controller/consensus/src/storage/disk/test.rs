@@ -1,4 +1,4 @@
-//! How the parts of a data directory check each other.
+//! Tests of the consistency checks between log, superblock and snapshots.
 
 use super::*;
 use crate::entry::{EntryKind, LogEntry};

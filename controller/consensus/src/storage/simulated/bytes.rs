@@ -1,4 +1,4 @@
-//! One simulated file: what its writer sees, what is on the platter, and what syncs promised.
+//! One simulated file: its page cache, its bytes on the platter, and what syncs acknowledged.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -6,8 +6,8 @@ use std::ops::Range;
 use super::SECTOR_BYTES;
 
 /// Reads and writes use `cache`; `platter` survives a power cut. `meant` and `promised` are what
-/// the two would hold if no sync had lied and no bit had flipped. They are separate copies because
-/// a sector that is changed in one half carries the damage of its other half along.
+/// the two would hold without injected faults. They are separate copies because a sector that is
+/// changed in one half carries the damage of its other half along.
 #[derive(Debug, Default)]
 pub(super) struct Bytes {
     cache: Vec<u8>,
@@ -71,7 +71,8 @@ impl Bytes {
         self.cache[span(sector, self.cache.len())].to_vec()
     }
 
-    /// Puts the changed sectors except those in `spared` on the platter, and promises all of them.
+    /// Puts the changed sectors except those in `spared` on the platter, and acknowledges all of
+    /// them.
     pub(super) fn sync(&mut self, spared: &BTreeSet<u64>) {
         let len = self.cache.len();
         self.platter.resize(len, 0);
@@ -87,7 +88,7 @@ impl Bytes {
         }
     }
 
-    /// A sync failed: the pages count as clean, but nothing was promised.
+    /// A sync failed: the pages count as clean, but nothing was acknowledged.
     pub(super) fn drop_changes(&mut self) {
         self.changed.clear();
     }
@@ -155,12 +156,12 @@ impl Bytes {
         self.meant.clone_from(&self.promised);
     }
 
-    /// The ranges in which the platter breaks a promise.
+    /// The ranges in which the platter differs from what was acknowledged.
     pub(super) fn damage(&self) -> Vec<Range<u64>> {
         self.differing(&self.platter)
     }
 
-    /// The ranges in which a reader would see a broken promise.
+    /// The ranges in which a read would differ from what was acknowledged.
     pub(super) fn damage_in_cache(&self) -> Vec<Range<u64>> {
         self.differing(&self.cache)
     }

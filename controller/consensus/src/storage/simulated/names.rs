@@ -1,11 +1,9 @@
-//! The simulated directories: which path is which file now, and which it would be after
-//! a power cut.
+//! Simulated directories: the mapping from paths to files, now and after a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a name refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Node {
     Dir,

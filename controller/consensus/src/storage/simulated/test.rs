@@ -77,7 +77,7 @@ fn a1_synced_entries_survive_every_power_cut_and_unsynced_ones_only_as_a_beginni
 
 #[test]
 fn b4_forming_is_whole_or_starts_over_wherever_the_power_fails() {
-    // The first failing sync stands for the moment of the power cut.
+    // The first failing sync marks the point of the power cut.
     for seed in 0..200_u64 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let disk = SimulatedDisk::new();

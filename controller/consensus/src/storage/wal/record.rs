@@ -1,5 +1,5 @@
 //! The encoding of one log record, with its checksum and its link to the record before. `replay`
-//! says what the records mean.
+//! interprets the records.
 //!
 //! ```text
 //! payload length u32 | crc32 u32 | previous crc u32 | kind u8 | 0 u8 | 0 u16
@@ -8,9 +8,9 @@
 //! The crc covers the number of the segment and all of the record except the crc itself. Therefore
 //! - a record from an earlier use of the segment file never passes, because that segment had
 //!   another number;
-//! - a misplaced or old record never fits into its place, because it names the crc of the record
-//!   before it, which names that of its own predecessor: the chain binds a record to the whole
-//!   history before it;
+//! - a misplaced or old record never passes, because it names the crc of the record before it,
+//!   which names that of its own predecessor: the chain binds a record to the whole history before
+//!   it;
 //! - a record can be checked without the one before it, so recovery can look for intact records
 //!   behind a bad one.
 
@@ -22,7 +22,6 @@ const ALIGN: usize = 8;
 /// segment size.
 const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     Entry(LogEntry),
@@ -34,7 +33,7 @@ pub(super) enum Body {
     /// A received snapshot replaces the whole log before it.
     SnapshotInstalled(SnapshotMeta),
     /// The member started; the number counts its starts. No two starts write the same record at the
-    /// same place, so old bytes behind a cut can never continue the chain by accident.
+    /// same offset, so stale bytes after a truncation can never continue the chain by accident.
     Incarnation(u64),
     /// All records before this one were synced together with it.
     SyncPoint,
@@ -173,7 +172,7 @@ pub(super) fn decode(segment: u64, bytes: &[u8]) -> Option<CheckedRecord> {
     })
 }
 
-/// For `crate::probe`: reads the bytes as they are, and again with a checksum that fits. A record
+/// For `crate::probe`: reads the bytes as they are, and again with a corrected checksum. A record
 /// that can be read must survive being written and read again.
 pub(crate) fn probe(bytes: &[u8]) {
     const SEGMENT: u64 = 3;
@@ -334,7 +333,7 @@ mod test {
     }
 
     #[test]
-    fn b1_a_record_of_another_life_or_with_any_flipped_bit_is_no_record() {
+    fn b1_a_record_of_a_recycled_segment_or_with_any_flipped_bit_is_rejected() {
         let place = Place {
             segment: 7,
             previous_crc: 11,

@@ -1,12 +1,13 @@
-//! Reads a log back: which records count, and whether something is missing. The writer does this
-//! when it opens the log, and `crate::replay` for a log that is in use.
+//! Replays the log and detects missing or damaged records. Used when the writer opens the log, and
+//! by `crate::replay` for a log in use.
 //!
 //! What happens at the first bad record:
 //! - If it is not in the last segment, or lies before the mark of the superblock, the log is
-//!   damaged. Nothing is cut.
+//!   damaged. Nothing is truncated.
 //! - If a whole record of a *later sync group* lies behind it, the bad one was synced before that
-//!   one was written. So the log is damaged, and nothing is cut.
-//! - Otherwise it is the torn end of the last write, which was never acknowledged. It is cut off.
+//!   one was written. So the log is damaged, and nothing is truncated.
+//! - Otherwise it is the torn tail of the last write, which was never acknowledged. It is
+//!   truncated.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,6 @@ pub(crate) struct LogState {
     synced_commit: u64,
 }
 
-/// A segment file that was read.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
@@ -146,8 +146,8 @@ impl Walk {
         }
     }
 
-    /// Reads the records of one segment. `end` is where they must end, which the header of the next
-    /// segment says.
+    /// Reads the records of one segment. `end` is their end offset according to the next segment's
+    /// header.
     fn segment(
         &mut self,
         header: &Header,

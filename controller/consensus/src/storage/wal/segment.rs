@@ -1,6 +1,6 @@
 //! Segment files: their header, and how a new one is made, often from an old one.
 //!
-//! A segment begins under a temporary name, either as a file full of zeros or as an old segment
+//! A segment is created under a temporary name, either as a file full of zeros or as an old segment
 //! that is no longer needed. It gets its header, is synced, and only then renamed to
 //! `<number>.wal`. So a file with such a name always has a whole header, and all its blocks are
 //! allocated: appending to it changes no metadata, which makes one `fdatasync` one flush, and
@@ -15,12 +15,11 @@ use crate::error::Error;
 const MAGIC: &[u8; 8] = b"NUBEWAL\0";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = 84;
-/// Records begin here. The header has a page of its own, so that no append rewrites it.
+/// Records start here. The header has a page of its own, so that no append rewrites it.
 pub(super) const RECORDS_AT: u64 = 4096;
 /// Unused segment files kept for reuse. More of them would only take disk space.
 const SPARES_MAX: usize = 2;
 
-/// The cluster and the member that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) cluster_id: [u8; 16],
@@ -42,7 +41,7 @@ pub(super) struct Header {
     pub(super) group: u64,
 }
 
-/// For `crate::probe`: reads a header as it is, and again with a checksum that fits.
+/// For `crate::probe`: reads a header as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
     let mut fitting = bytes.to_vec();
     if let Some(covered) = bytes.get(..HEADER_BYTES - 4) {
@@ -85,7 +84,7 @@ impl Header {
         let bad = |reason: &str| files::damaged(path, reason);
         let bytes = bytes
             .get(..HEADER_BYTES)
-            .ok_or_else(|| bad("segment header is cut"))?;
+            .ok_or_else(|| bad("segment header is truncated"))?;
         let (covered, crc) = bytes.split_at(HEADER_BYTES - 4);
         if &covered[..8] != MAGIC {
             return Err(bad("not a log segment"));

@@ -1,4 +1,4 @@
-//! Cuts and flipped bits in the log, and a comparison with a model.
+//! Tests of truncation and bit flips in the log, and a comparison with a model.
 
 use std::path::Path;
 
@@ -284,7 +284,7 @@ fn stale_bytes_behind_a_cut_tail_never_come_back() {
     std::fs::write(&scene.path, &torn).expect("write");
     let (mut wal, state) = open(scene.dir.path(), Some(scene.synced)).expect("torn tail");
     assert_eq!(state.last_index, 5);
-    wal.begin_incarnation(2).expect("life");
+    wal.begin_incarnation(2).expect("incarnation");
     // The same records are written again, but only the first two of them.
     wal.set_hard_state(HardState {
         term: 1,
@@ -332,7 +332,7 @@ fn a_torn_batch_keeps_its_commit_index_inside_the_log() {
 }
 
 #[test]
-fn b3_on_a_full_disk_the_log_waits_says_so_and_goes_on_when_there_is_space() {
+fn b3_on_a_full_disk_the_log_waits_reports_it_and_resumes_when_there_is_space() {
     let dir = tempfile::tempdir().expect("dir");
     let space = Space::default();
     let empty = SnapshotMeta::default();
@@ -544,7 +544,7 @@ proptest! {
             model.check(&state);
             wal = reopened;
             life += 1;
-            wal.begin_incarnation(life).expect("life");
+            wal.begin_incarnation(life).expect("incarnation");
             wal.set_hard_state(model.hard_state).expect("hard state");
             mark = wal.sync().expect("sync");
             durable = model.clone();
