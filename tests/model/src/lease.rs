@@ -2,7 +2,7 @@
 //! that takes it over, and two controllers that lead in turn.
 //!
 //! The decisions are made by the code of the product, `nube_controller::agents::lease::Leases` and
-//! `nube_agent::lease::Lease`. The model provides everything between them: the log, messages that
+//! `nube_agent::reconciler::lease::Lease`. The model provides the rest: the log, messages that
 //! come late, in any order or never, sessions that break, an agent that crashes while its fencer
 //! keeps running, leaders that pause and do not know that another one was elected, and clocks that
 //! drift as far as is allowed. No step ever has to happen, so every pause is covered as well.

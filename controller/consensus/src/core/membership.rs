@@ -291,7 +291,7 @@ mod test {
         }
     }
 
-    /// Member 1 of two, which has the removal of itself in its log and does not know whether that is
+    /// Member 1 of two, which has its own removal in its log and does not know whether that is
     /// committed.
     fn leaving() -> Core {
         let mut config = Config::new(1, [1; 16], "unused");

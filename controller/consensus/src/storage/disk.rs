@@ -212,7 +212,7 @@ impl LogStorage for DiskStorage {
 
     fn flush(&mut self) -> Result<(), Error> {
         self.wal.flush()?;
-        // A follower has a batch for each heartbeat, so it never has nothing to do. Without this, the
+        // A follower has a batch for each heartbeat, so it is never idle. Without this, the
         // mark would stay behind the last synced entries until others follow.
         self.superblock.write_due()
     }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! append* ─► buffer ─► flush (pwrite) ─► sync: SyncPoint record, pwrite, fdatasync ─► Mark
-//!                        │ segment full: fdatasync it, take a spare, header, fsync, rename, dir fsync
+//!                        │ segment full: fdatasync, take a spare, header, sync, rename, dir fsync
 //! ```
 
 mod record;
