@@ -1,6 +1,5 @@
-//! Generates Rust code from the proto files. The compiler is protox, written in Rust,
-//! so that no machine needs protoc for our own protocol. The descriptor set is kept for
-//! gRPC reflection and for proto3 JSON.
+//! Generates Rust code from the proto files with protox, so the build does not need protoc. The
+//! descriptor set is kept for gRPC reflection and proto3 JSON.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +7,7 @@ use std::path::PathBuf;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use protox::Compiler;
 
-/// The folders of the contract. A new file in one of them needs no line anywhere.
+/// The API's packages. New files in these directories are picked up automatically.
 const PACKAGES: [&str; 3] = ["nube/v1", "nube/agent/v1", "nube/peer/v1"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -41,7 +40,7 @@ fn files() -> std::io::Result<Vec<PathBuf>> {
             files.push(entry?.path());
         }
     }
-    // The order of a folder's entries is different on each machine.
+    // Directory order differs between machines.
     files.sort();
     Ok(files)
 }
@@ -52,7 +51,7 @@ fn module(file: &FileDescriptorProto) -> String {
     package.replace('.', "::")
 }
 
-/// Generates the table of who may call which method, in order of their paths.
+/// Generates the table of each method's required caller, sorted by path.
 fn callers(compiler: &Compiler) -> Result<String, String> {
     let pool = compiler.descriptor_pool();
     let option = pool.get_extension_by_name("nube.v1.caller");
@@ -96,7 +95,7 @@ fn watched(compiler: &Compiler) -> Result<String, String> {
     ))
 }
 
-/// `CALLER_CLUSTER_ADMIN` as Rust has it: `CellAdmin`.
+/// Converts `CALLER_CELL_ADMIN` to its Rust variant name, `CellAdmin`.
 fn variant(name: &str) -> String {
     let words = name.split('_').skip(1);
     words
@@ -104,7 +103,7 @@ fn variant(name: &str) -> String {
         .collect()
 }
 
-/// Generates a macro that gives all message types to another one.
+/// Generates a macro that passes all message types to another macro.
 fn messages(descriptors: &FileDescriptorSet) -> String {
     let mut types = String::new();
     let own = |file: &&FileDescriptorProto| file.package().starts_with("nube.");
@@ -114,7 +113,7 @@ fn messages(descriptors: &FileDescriptorSet) -> String {
         }
     }
     format!(
-        "/// Calls a macro with every message type of the contract.
+        "/// Calls a macro with every message type of the API.
         #[macro_export]
         macro_rules! messages {{ ($then:ident) => {{ $then! {{ {types} }} }} }}"
     )

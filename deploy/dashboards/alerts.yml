@@ -1,4 +1,4 @@
-# A few rules to begin with; the numbers are a start, not a law.
+# Example alert rules. Tune the thresholds for your cluster.
 groups:
   - name: nube
     rules:
@@ -21,13 +21,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Leadership changed {{ $value }} times within ten minutes.
-          todo: Look at the disks and at the network between the controllers.
+          todo: Check the disks and the network between the controllers.
       - alert: NubeDiskFull
         expr: nube_raft_storage_full == 1
         labels: {severity: page}
         annotations:
           summary: The log of {{ $labels.instance }} waits for disk space.
-          todo: Free some space; nothing is lost, and it goes on by itself.
+          todo: Free some space; nothing is lost, and writes resume automatically.
       - alert: NubeDiskFilling
         expr: nube_disk_free_bytes / nube_disk_size_bytes < 0.1
         for: 5m
@@ -41,28 +41,28 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Member {{ $labels.member }} is {{ $value }} entries behind.
-          todo: Look at its disk and its log; it does not count as a spare.
+          todo: Check its disk and its log; it does not count as a spare.
       - alert: NubeNodeUnreachable
         expr: max(nube_nodes{state="unreachable"}) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} hosts are silent; their guests are left alone."
-          todo: Run `cloudctl doctor`, and look at the host and its agent.
+          summary: "{{ $value }} hosts are unreachable; their guests are left alone."
+          todo: Run `cloudctl doctor`, and check the host and its agent.
       - alert: NubeAgentWithoutLeader
         expr: nube_agent_has_leader == 0
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: The agent of {{ $labels.instance }} hears no leader.
-          todo: Look at the way from the host to the controllers.
+          summary: The agent of {{ $labels.instance }} has no leader.
+          todo: Check the network from the host to the controllers.
       - alert: NubeWritesFail
         expr: sum(rate(nube_proposals_total{result="failed"}[5m])) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} log entries per second end without an outcome."
-          todo: Look at the leader's log, and for changes of leadership.
+          todo: Check the leader's log, and look for leader changes.
       - alert: NubeSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(nube_proposal_duration_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -76,11 +76,11 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The clock of {{ $labels.instance }} is {{ $value }} s off from the other controllers'.
-          todo: Look at its time service (NTP). Replicated time and bills do not follow it.
+          todo: Check its time service (NTP). Replicated time and bills do not follow it.
       - alert: NubeClocksDisagree
         expr: nube_clock_agreeing_voters == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: No majority of the controllers' clocks agrees; time goes on unchecked.
-          todo: Look at the time service (NTP) of every controller.
+          summary: No majority of the controllers' clocks agrees; replicated time advances unchecked.
+          todo: Check the time service (NTP) of every controller.

@@ -1,5 +1,5 @@
-//! Where an application's image says what runs in it: a file in its archive, which the
-//! importer writes and each host reads. Its bytes are a [`crate::v1::Application`].
+//! The application file in an image's archive, and its stop signals. The importer writes the file
+//! and hosts read it. It holds an encoded [`crate::v1::Application`].
 
 /// Path of the file, from the root of the file system.
 pub const FILE: &str = ".nube-application";
@@ -10,7 +10,7 @@ const SIGNALS: [&str; 31] = [
     "PIPE", "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG",
     "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
-/// The first and the last one without a name. C libraries keep two below the first.
+/// `SIGRTMIN` to `SIGRTMAX`. C libraries reserve the two signals below.
 const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
 
 /// The number of a signal as images name it: `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.

@@ -1,5 +1,5 @@
 //! The file format of a backup: header and data, as the method `BackupCluster` sends them, in
-//! one file. Whoever reads it notices every damaged byte and a missing end. `cloudctl` and
+//! one file. The reader detects any corruption or truncation. `cloudctl` and
 //! `cloud-controller backup-offline` write it, and `cloud-controller restore` reads it.
 //!
 //! ```text
@@ -20,32 +20,26 @@ const MAGIC: &[u8; 8] = b"NUBEBKUP";
 pub const VERSION: u32 = 1;
 /// The header has eight short fields, so a longer one is damaged.
 const HEADER_BYTES_MAX: usize = 4 * 1024;
-/// Memory reserved before the data is read. Its size is only claimed by the header, so
-/// the rest is reserved as the data comes.
+/// The most memory reserved up front. The size in the header is untrusted, so the buffer grows as
+/// data arrives.
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a file cannot be used as a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file has another format.
-    #[error("it is not a backup of a cell (no {} at its beginning)", MAGIC.escape_ascii())]
+    #[error("it is not a backup of a cluster (no {} at its beginning)", MAGIC.escape_ascii())]
     NotABackup,
     /// A newer program wrote the file.
     #[error("its format is {found}, this program knows {VERSION}")]
     Version { found: u32 },
-    /// The file ends too early.
     #[error("it is cut: it ends within its {within}")]
-    Cut {
-        /// The part that is not complete.
-        within: &'static str,
-    },
-    /// A part of the file does not match what another part says about it.
+    Cut { within: &'static str },
+    /// A checksum or length does not match.
     #[error("it is damaged: {0}")]
     Damaged(String),
     /// The data given to the writer is not what the header announced.
     #[error("the data is not what the header says: {0}")]
     Mismatch(String),
-    /// The file cannot be read or written.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -256,7 +250,7 @@ mod test {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_name_the_problem() {
         let text = |bytes: &[u8]| read(bytes).expect_err("not a backup").to_string();
         assert!(text(b"").contains("not a backup"));
         assert!(text(b"#!/bin/true").contains("NUBEBKUP"));

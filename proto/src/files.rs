@@ -1,7 +1,7 @@
-//! What clients and hosts read in the same way out of the path of files to copy.
+//! Path handling for file copies, shared by clients and hosts.
 
-/// The directory that a path is in, and its last name. The name is empty where all that is
-/// in the directory is meant: of the root, and of a path that ends in `.` or `..`.
+/// Splits a path into its directory and last component. The component is empty if the path means a
+/// directory's contents: the root, or a path that ends in `.` or `..`.
 #[must_use]
 pub fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');

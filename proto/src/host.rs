@@ -1,4 +1,4 @@
-//! What hosts report about themselves.
+//! Host capabilities and problems, as agents report them.
 
 use nube_os::problem::{Effect, Problem};
 

@@ -1,8 +1,7 @@
-//! Code generated from `nube/**/*.proto`, where the comments explain each call and
-//! message: `v1` is for tenants and operators, `agent` and `peer` are for the parts of
-//! the cloud. The other modules are written by hand. They hold what several programs must
-//! agree on: the format of backups, a file in application images, the UUID of machines, the
-//! paths of copied files.
+//! Code generated from `nube/**/*.proto`, where the comments explain each call and message: `v1` is
+//! for tenants and operators, `agent` and `peer` are for the parts of the cloud. The other modules
+//! are written by hand. They hold what several programs must agree on: the format of backups, a
+//! file in application images, the UUID of VMs, the paths of copied files.
 
 pub mod application;
 pub mod backup;

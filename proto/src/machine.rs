@@ -1,11 +1,10 @@
-//! The UUID of a guest's virtual machine. Hosts set it, and controllers show it.
+//! A VM's UUID, and the kernel command line flag that enables boot snapshots.
 
 use sha2::{Digest, Sha256};
 
-/// The machine's UUID (SMBIOS), computed from the id of the instance. So it is new for
-/// each instance, never changes, and identifies the instance in a list of processes. If
-/// `metadata_only` is set it begins with `ec2`, because cloud-init looks for EC2's
-/// metadata service only in such machines.
+/// The VM's SMBIOS UUID, derived from the instance id: unique, stable, and usable to find the
+/// instance in a process list. With `metadata_only` it starts with `ec2`, because only then does
+/// cloud-init look for the EC2 metadata service.
 #[must_use]
 pub fn uuid(instance_id: &str, metadata_only: bool) -> String {
     let digest = Sha256::digest(format!("nube machine {instance_id}"));
@@ -15,7 +14,7 @@ pub fn uuid(instance_id: &str, metadata_only: bool) -> String {
         bytes[0] = 0xec;
         bytes[1] = 0x20 | (bytes[1] & 0x0f);
     }
-    // Version 8 of RFC 9562, for UUIDs that are made by an own rule.
+    // RFC 9562 version 8, for custom UUIDs.
     bytes[6] = 0x80 | (bytes[6] & 0x0f);
     bytes[8] = 0x80 | (bytes[8] & 0x3f);
     let mut text = String::with_capacity(36);
@@ -28,12 +27,12 @@ pub fn uuid(instance_id: &str, metadata_only: bool) -> String {
     text
 }
 
-/// On the kernel's command line of images whose guests can wait for their identity: a host
-/// keeps that moment, and later guests continue from it.
+/// Kernel command line flag of images whose guests can pause before they read their identity. The
+/// host takes a boot snapshot at that point, and later guests resume from it.
 const WAITS: &str = "nube.moment";
-/// The same, and nothing that an owner has installed runs before. So guests of an image that
-/// was made of somebody's guest can wait as well: no secret of a service is in their memory
-/// yet, which all of them would begin with.
+/// Like `WAITS`, but the guest pauses before any user-installed software runs. Images made from
+/// such a guest can use boot snapshots too: no service has secrets in memory yet, which all resumed
+/// guests would share.
 const WAITS_EARLY: &str = "nube.moment=early";
 
 /// Whether guests with this command line can wait for their identity.
@@ -43,7 +42,7 @@ pub fn can_wait(cmdline: &str) -> bool {
     words.any(|word| [WAITS, WAITS_EARLY].contains(&word))
 }
 
-/// The command line for an image that is made of a guest with this one.
+/// The command line for an image made from a guest with this command line.
 #[must_use]
 pub fn cmdline_of_copies(cmdline: &str) -> String {
     let words = cmdline.split(' ').filter(|word| *word != WAITS);

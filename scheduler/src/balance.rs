@@ -45,8 +45,7 @@ impl Ratio {
     #[must_use]
     pub fn of(host: &Host) -> Self {
         let per_vcpu = host.memory_total.0 / host.vcpus_capacity().max(1);
-        // Nobody offers hosts with more than 2^30 MiB per vCPU, so larger values are
-        // treated alike.
+        // No real host has more than 2^30 MiB per vCPU, so larger values are clamped.
         let per_vcpu = u128::from(per_vcpu.clamp(1, 1 << 30));
         // ⌊2·log2(r) + ½⌋ = ⌊log2(2·r⁴) / 2⌋
         let halves = (2 * per_vcpu.pow(4)).ilog2() / 2;

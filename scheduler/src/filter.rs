@@ -99,8 +99,7 @@ pub(crate) fn suits(
         && request.zone.as_ref().is_none_or(|wanted| wanted == zone)
 }
 
-/// Every reason why a host does not fit, so that nobody has to repair one to hear of
-/// the next. Empty if it fits.
+/// Every reason why a host does not fit, so that all can be fixed at once. Empty if it fits.
 #[must_use]
 pub fn reasons(host: &Host, request: &Request) -> Vec<Reason> {
     let filters = [

@@ -19,7 +19,6 @@ use crate::model::{Host, Request};
 use crate::place::{Decision, place};
 use crate::score::{Score, score};
 
-/// The hosts and their index.
 #[derive(Debug, Clone, Default)]
 pub struct Fleet {
     /// In no particular order.
@@ -52,7 +51,6 @@ impl Fleet {
         fleet
     }
 
-    /// All hosts, in no particular order.
     #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts

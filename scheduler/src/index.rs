@@ -42,7 +42,7 @@ struct Class {
     pack_empty: Order,
 }
 
-/// The place of a host in the lists of its class.
+/// The position of a host in the lists of its class.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spot {
     listed: bool,
@@ -56,7 +56,6 @@ pub(crate) struct Spot {
 /// The best host so far: its score, and its id to decide between equal scores.
 type Best = Option<(i64, Reverse<NodeId>)>;
 
-/// Classes of hosts, and how to find them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
     classes: Vec<Class>,

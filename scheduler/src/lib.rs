@@ -1,7 +1,7 @@
 //! Placement: which host gets an instance, and why the others do not.
 //!
 //! ```text
-//! hosts ─► filter (may it run there? each no has numbers) ─► score ─► place
+//! hosts ─► filter (may it run there? refusals have numbers) ─► score ─► place
 //!   └────► fleet (the same choice from an index, without looking at each host)
 //! ```
 //!
@@ -16,7 +16,7 @@
 //! `start_group`, then `place` and `reserve` for each instance, and `release` for each
 //! if the launch is not committed. A dry run does the same and releases at once. To
 //! learn the reasons, call `explain` before `reserve`; it looks at all hosts.
-//! `Decision::verdicts` puts them into the order in which people read them.
+//! `Decision::verdicts` sorts them for display.
 //!
 //! ```
 //! use nube_scheduler::{Fleet, Request};

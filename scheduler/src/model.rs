@@ -18,13 +18,13 @@ pub enum Accelerator {
     Kvm,
 }
 
-/// What separates a guest from its neighbours. A stronger class, later in this list,
-/// also serves a request for a weaker one.
+/// The isolation between guests. A stronger class, later in this list, also serves a request for a
+/// weaker one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Isolation {
     /// Emulation, which does not promise isolation.
     None,
-    /// A container: the host's kernel is shared, with users of its own.
+    /// A container: a shared host kernel with a separate user namespace.
     SharedKernel,
     /// Hardware virtualization.
     Hardware,
@@ -33,7 +33,6 @@ pub enum Isolation {
 /// The kind of guest that a host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Driver {
-    /// Virtual machines.
     Qemu,
     /// System containers, which share the kernel of the host.
     Container,
@@ -55,7 +54,6 @@ pub enum Strategy {
     Pack,
 }
 
-/// A host as the scheduler sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// Between hosts with equal scores the lowest id wins.
@@ -76,8 +74,7 @@ pub struct Host {
     pub vcpu_overcommit_percent: u32,
     /// Virtual CPUs that instances on this host have reserved.
     pub vcpus_used: u32,
-    /// Memory for guests. It is never overcommitted, because a tenant who rents memory
-    /// must not get a guest that is swapped or killed.
+    /// Memory for guests. It is never overcommitted, so that no guest is swapped or killed.
     pub memory_total: Mib,
     /// Memory that instances on this host have reserved.
     pub memory_used: Mib,
@@ -90,7 +87,6 @@ pub struct Host {
     /// What separates virtual machines on this host from each other.
     pub isolation: Isolation,
     pub drivers: DriverSet,
-    /// Number of instances on this host.
     pub instances: u32,
     /// Number of instances on this host that belong to the same launch as the request.
     pub same_group: u32,
@@ -173,8 +169,8 @@ impl Host {
 }
 
 impl Isolation {
-    /// The isolation that guests of one driver have on a host of this class. Containers
-    /// have none, because they share the kernel.
+    /// The isolation that guests of one driver have on a host of this class. Containers always
+    /// share the kernel.
     #[must_use]
     pub fn of_driver(self, driver: Driver) -> Self {
         match driver {

@@ -42,7 +42,6 @@ struct Head {
     capacity: Capacity,
 }
 
-/// The sorted hosts in their blocks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Order {
     heads: Vec<Head>,

@@ -19,7 +19,6 @@ pub const REFUSALS_SHOWN_MAX: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
     pub host: NodeId,
-    /// The sum of `parts`.
     pub score: i64,
     pub parts: Score,
 }

@@ -158,7 +158,6 @@ pub struct Score {
 }
 
 impl Score {
-    /// The sum of all parts.
     #[must_use]
     pub fn total(&self) -> i64 {
         self.level() + self.balance + self.in_use + self.group

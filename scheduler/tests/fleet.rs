@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn an_unknown_host_is_told_and_changes_nothing() {
+fn an_unknown_host_is_reported_and_changes_nothing() {
     let mut fleet = Fleet::new(uniform(3));
     let before = fleet.hosts().to_vec();
     let request = Request {

@@ -29,13 +29,13 @@ fn scripts() {
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     for path in paths {
         let script = std::fs::read_to_string(&path).expect("the script is readable");
-        let played = play(&script);
+        let actual = run_script(&script);
         if update {
-            std::fs::write(&path, played).expect("the script is writable");
+            std::fs::write(&path, actual).expect("the script is writable");
         } else {
             assert!(
-                played == script,
-                "{} differs (UPDATE_EXPECT=1 rewrites it); it plays as\n{played}",
+                actual == script,
+                "{} differs (UPDATE_EXPECT=1 rewrites it); the output is\n{actual}",
                 path.display()
             );
         }
@@ -43,9 +43,9 @@ fn scripts() {
 }
 
 /// Runs the commands of a script, and returns the script with their outputs.
-fn play(script: &str) -> String {
+fn run_script(script: &str) -> String {
     let mut hosts = Vec::new();
-    let mut played = String::new();
+    let mut actual = String::new();
     for block in script
         .split("\n\n")
         .filter(|block| !block.trim().is_empty())
@@ -57,15 +57,15 @@ fn play(script: &str) -> String {
             has_commands = true;
             run(&mut hosts, line, &mut output);
         }
-        let separator = if played.is_empty() { "" } else { "\n" };
+        let separator = if actual.is_empty() { "" } else { "\n" };
         let result = if has_commands {
             format!("\n----\n{output}")
         } else {
             "\n".to_owned()
         };
-        write!(played, "{separator}{commands}{result}").expect("a String takes every write");
+        write!(actual, "{separator}{commands}{result}").expect("a String takes every write");
     }
-    played
+    actual
 }
 
 fn run(hosts: &mut Vec<Host>, line: &str, output: &mut String) {

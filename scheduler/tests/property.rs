@@ -38,7 +38,7 @@ proptest! {
     }
 
     #[test]
-    fn words_and_fast_path_agree(hosts in fleets(), request in requests()) {
+    fn reasons_and_fast_path_agree(hosts in fleets(), request in requests()) {
         for host in &hosts {
             prop_assert_eq!(fits(host, &request), reasons(host, &request).is_empty());
         }
@@ -105,7 +105,7 @@ proptest! {
     }
 
     #[test]
-    fn a_group_spreads_before_room_counts(hosts in fleets(), request in requests()) {
+    fn a_group_spreads_before_capacity_counts(hosts in fleets(), request in requests()) {
         let decision = place(&hosts, &request);
         let members = |id| hosts.iter().find(|host| host.id == id).map(|host| host.same_group);
         let least = decision.candidates.iter().filter_map(|c| members(c.host)).min();

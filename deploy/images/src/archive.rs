@@ -1,4 +1,4 @@
-//! Packs the root file system into the archive that containers are made of.
+//! Packs a root file system into the tar archive of a container image.
 
 use super::recipe::ARCHIVE_FILE;
 use super::tree;
@@ -9,12 +9,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use tar::{Builder, EntryType, Header};
 
-/// Whose the files are in the archive.
+/// File ownership in the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owners {
-    /// Everything is root's and dated 1970, so equal trees give equal bytes.
+    /// Everything is owned by root and dated 1970, so that the archive is reproducible.
     Root,
-    /// As in the tree. Python compares the dates of its files.
+    /// Owners and times as in the tree. Python checks the modification times of its files.
     Kept,
 }
 

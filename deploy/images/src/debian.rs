@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! mmdebstrap (prepare ─► packages ─► customize) ─► root ─┬► kernel and a small initrd
-//!                                                        ├► disk that starts by itself
+//!                                                        ├► bootable disk
 //!                                  without all of these: └► archive for containers
 //! ```
-//! The disk has GRUB, so that a BIOS starts it here and elsewhere. Nube gives QEMU the
-//! kernel instead: an emulated guest saves a third of its boot. No loop device is used,
-//! and what is mounted for maintainer scripts is seen by their process alone.
+//! The disk has GRUB, so any BIOS can boot it. Nube boots the kernel directly, which cuts the boot
+//! time of an emulated guest by a third. No loop device is used, and mounts for maintainer scripts
+//! are in a private mount namespace.
 
 use super::recipe::{
     COMMAND_LINE, CONTAINER_DIRECTORY, DEBIAN_12_CONTAINER, DISK_FILE, KERNEL_FILE, ROOT_LABEL,
@@ -24,7 +24,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
 
-/// What people expect of a rented server, and what cloud-init wants.
+/// The usual server tools, and cloud-init's dependencies.
 const PACKAGES: &str = "linux-image-cloud-amd64,initramfs-tools,systemd-sysv,systemd-resolved,\
     dbus,udev,cloud-init,cloud-guest-utils,qemu-guest-agent,openssh-server,sudo,iproute2,\
     iputils-ping,netbase,ca-certificates,curl,wget,kmod,e2fsprogs,fdisk,zstd,busybox-static,\
@@ -32,23 +32,22 @@ const PACKAGES: &str = "linux-image-cloud-amd64,initramfs-tools,systemd-sysv,sys
 
 const SECTOR: u64 = 512;
 const GRUB: &str = "/usr/lib/grub/i386-pc";
-/// GRUB has a partition of its own, before the first one that is aligned.
+/// GRUB has its own partition, in the gap before the first aligned one.
 const GRUB_SECTOR: u64 = 34;
 const ROOT_SECTOR: u64 = 2048;
-/// The partition table ends with a copy that belongs to no partition, and `sfdisk` ends
-/// partitions at a whole MiB: a file system that is larger than its partition is refused
-/// by the kernel.
+/// Reserved for the backup GPT at the end of the disk. `sfdisk` ends partitions at a whole MiB, and
+/// the kernel rejects a file system that is larger than its partition.
 const TABLE_SECTORS: u64 = 2048;
-/// As much of GRUB's first sector as is code; the partition table lies behind.
+/// The code part of GRUB's first sector; the partition table follows it.
 const BOOT_CODE_BYTES: usize = 440;
-/// Where GRUB's first two sectors say which one comes next.
+/// Offsets at which GRUB's first two sectors store the number of the next sector.
 const NEXT_IN_FIRST: usize = 0x5c;
 const NEXT_IN_SECOND: usize = 0x1f4;
-/// systemd knows the root partition by its type, and grows it.
+/// systemd finds the root partition by this type, and grows it.
 const ROOT_TYPE: &str = "4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709";
 const GRUB_TYPE: &str = "21686148-6449-6E6F-744E-656564454649";
 
-/// One installed package, for whoever asks what is inside.
+/// An entry of `packages.json`.
 #[derive(Serialize)]
 struct Installed {
     name: String,
@@ -100,10 +99,8 @@ pub fn build(build: &Build<'_>) -> Result<()> {
     publish::publish(&result, &build.out)
 }
 
-/// Installs the system into the directory `root`.
 fn install(build: &Build<'_>, root: &Path) -> Result<()> {
-    // What is mounted for maintainer scripts is gone with this process, also when it is
-    // killed.
+    // A private mount namespace removes the maintainer scripts' mounts even if the build is killed.
     let mut command = tools::command("unshare");
     command.args(["--mount", "--propagation=private", "mmdebstrap"]);
     command.args(["--mode=root", "--variant=minbase"]);
@@ -116,7 +113,7 @@ fn install(build: &Build<'_>, root: &Path) -> Result<()> {
     tools::bootstrap(command, root, build.request)
 }
 
-/// Makes a disk that a BIOS starts: partition table, GRUB, one file system.
+/// Creates a BIOS-bootable disk: partition table, GRUB, one file system.
 fn disk(recipe: &Recipe, root: &Path, scratch: &Path, to: &Path) -> Result<()> {
     let raw = scratch.join("disk.raw");
     let size = recipe.disk_mib << 20;
@@ -153,7 +150,9 @@ fn partition(raw: &Path) -> Result<()> {
         ROOT_SECTOR - GRUB_SECTOR
     );
     let mut input = sfdisk.stdin.take().context("sfdisk's input")?;
-    input.write_all(table.as_bytes()).context("tell sfdisk")?;
+    input
+        .write_all(table.as_bytes())
+        .context("write to sfdisk")?;
     drop(input);
     let status = sfdisk.wait().context("wait for `sfdisk`")?;
     ensure!(status.success(), "`sfdisk` ended with {status}");

@@ -1,8 +1,7 @@
 //! The root disk: ext4 made from a directory, stored as compressed qcow2.
 //!
-//! The file system has a journal, although it costs 4 MiB: a guest is stopped hard
-//! as a matter of course (a host dies, `stop --force`), and replaying a journal
-//! needs no fsck in the image.
+//! The file system has a journal, although it costs 4 MiB: hard stops are routine (a host dies,
+//! `stop --force`), and replaying a journal needs no fsck in the image.
 
 use super::recipe::{DISK_FILE, DISK_MIB, ROOT_LABEL};
 use super::{tools, tree};
@@ -12,12 +11,11 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::Path;
 
-/// - `resize` reserves room for the group descriptors of a 256 GiB disk, so that
+/// - `resize` reserves space for the group descriptors of a 256 GiB disk, so that
 ///   growing at boot needs no move of data.
 /// - lazy initialization would run a kernel thread in every guest.
 const EXTENDED_OPTIONS: &str = "resize=67108864,lazy_itable_init=0,lazy_journal_init=0,nodiscard";
 
-/// Makes the disk from the tree at `root`.
 pub fn build(root: &Path, scratch: &Path, result: &Path) -> Result<()> {
     let raw = scratch.join("root.raw");
     File::create(&raw)
@@ -50,8 +48,8 @@ pub fn build(root: &Path, scratch: &Path, result: &Path) -> Result<()> {
     )
 }
 
-/// mkfs copies the owners of the tree, who may be an ordinary user; in the guest
-/// everything belongs to root.
+/// mkfs copies the tree's owners, which may be an ordinary user. In the guest, root owns
+/// everything.
 fn give_to_root(root: &Path, raw: &Path, scratch: &Path) -> Result<()> {
     let mut script = String::new();
     for path in tree::entries(root)? {
@@ -72,7 +70,7 @@ fn give_to_root(root: &Path, raw: &Path, scratch: &Path) -> Result<()> {
     }
     let commands = scratch.join("owners.debugfs");
     fs::write(&commands, script).context("write debugfs's commands")?;
-    // debugfs reports a failed command but ends with success: its messages decide.
+    // debugfs exits with 0 even if a command fails, so check its messages.
     let output = tools::command("debugfs")
         .arg("-w")
         .arg("-f")

@@ -44,8 +44,8 @@ pub fn find(unpacked: &Path) -> Result<Kernel> {
 }
 
 impl Kernel {
-    /// The files of `names` and of all they need, in an order in which they load;
-    /// paths are relative to [`Kernel::modules`].
+    /// The files of `names` and their dependencies, in load order. Paths are relative to
+    /// [`Kernel::modules`].
     pub fn load_order(&self, names: &[&str]) -> Result<Vec<String>> {
         self.dependencies.load_order(names)
     }
@@ -75,7 +75,7 @@ impl Dependencies {
                 .iter()
                 .find(|(file, _)| file.ends_with(&suffix))
                 .with_context(|| format!("the kernel package has no module `{name}`"))?;
-            // depmod lists all that is needed, the most basic last.
+            // depmod lists all dependencies, the most basic last.
             for module in needed.iter().rev().chain([file]) {
                 if !order.contains(module) {
                     order.push(module.clone());

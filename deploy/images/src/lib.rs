@@ -56,16 +56,15 @@ pub struct Request {
 pub enum Name {
     /// A small VM image: BusyBox, Dropbear, Debian's cloud kernel
     Micro,
-    /// The same, configured by DHCP and EC2's metadata service alone
+    /// Like micro, but configured only by DHCP and the EC2 metadata service
     MicroEc2,
-    /// The same root file system for containers
+    /// The root file system of micro, for containers
     MicroContainer,
     /// Debian 12 with systemd, cloud-init, OpenSSH and apt, for VMs and containers
     #[value(name = "debian-12")]
     Debian12,
 }
 
-/// One build under way.
 struct Build<'a> {
     request: &'a Request,
     recipe: &'a Recipe,
@@ -115,7 +114,7 @@ pub fn build(
 }
 
 impl Build<'_> {
-    /// A path among the guests' files, as below `deploy/images`.
+    /// Resolves a path relative to `deploy/images` in the extracted sources.
     fn source(&self, relative: &str) -> PathBuf {
         self.scratch.join("sources").join(relative)
     }
@@ -176,7 +175,7 @@ impl Build<'_> {
     }
 }
 
-/// The lock ends with the file handle, so a killed build leaves none behind.
+/// Closing the file releases the lock, so a killed build leaves no stale lock.
 fn lock(path: &Path) -> Result<File> {
     let file = File::create(path).with_context(|| format!("create `{}`", path.display()))?;
     file.lock().context("wait for another image build")?;

@@ -1,5 +1,5 @@
-//! Shared libraries: finds what a program needs by reading it, so that a library
-//! that a newer package starts to need stops the build, not the guest.
+//! Finds and copies the shared libraries that programs need. Dependencies are read from the ELF
+//! files, so a new one fails the build instead of the guest.
 
 use super::recipe::LIBRARY_DIRECTORY;
 use super::{tools, tree};

@@ -1,5 +1,5 @@
-//! The files that describe a finished image: `image.json` for the cloud,
-//! `packages.json` for whoever asks what is inside, and the stamp.
+//! Writes the files that describe a finished image: `image.json`, the package list `packages.json`,
+//! and the stamp.
 
 use super::publish::STAMP_FILE;
 use super::recipe::{

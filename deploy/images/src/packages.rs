@@ -50,7 +50,7 @@ pub fn fetch(build: &Build<'_>) -> Result<Vec<Package>> {
     tree::remove(&arriving)?;
     tree::directory(&arriving)?;
     let mut command = tools::command("mmdebstrap");
-    // Nothing is installed: only apt's lists and keys for the guest's release are wanted.
+    // Nothing is installed: only apt's lists and keys for the guest's release are needed.
     command.args(["--mode=chrootless", "--variant=extract"]);
     // Debian 13 refuses this mode to root because of maintainer scripts, which do not run here.
     command.arg("--skip=check/chrootless");

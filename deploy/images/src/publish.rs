@@ -1,4 +1,4 @@
-//! Moves a finished image to its final place, as a whole or not at all.
+//! Atomically moves a finished image to its output directory.
 
 use super::recipe::{ARCHIVE_FILE, DISK_FILE, INITRD_FILE, KERNEL_FILE, MANIFEST_FILE};
 use anyhow::{Context, Result};

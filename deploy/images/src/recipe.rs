@@ -1,25 +1,25 @@
-//! What the images are made of. Only data: how it is put together is the
-//! work of the neighbouring modules.
+//! Image recipes: the packages, files and settings of each image. Data only.
 
-/// One image: what differs between them.
+/// The settings that differ between images.
 pub struct Recipe {
-    /// Its name, and that of its directory.
+    /// Also the name of the output directory.
     pub name: &'static str,
     /// Directories below `deploy/images`; files of a later one replace those of
     /// an earlier one. The first has the initrd and the helper.
     pub sources: &'static [&'static str],
-    /// Where its guests look for their name and keys, in `image.json`'s word.
+    /// The `datasource` value in `image.json`.
     pub datasource: &'static str,
-    /// What runs user-data, in `image.json`'s word.
+    /// The `user_data` value in `image.json`.
     pub user_data: &'static str,
-    /// Who gets the SSH keys.
+    /// The user that gets the SSH keys.
     pub user: &'static str,
     pub memory_mib_min: u64,
-    /// Size of the published disk; a larger overlay is grown into at boot.
+    /// Size of the published disk. The guest grows its file system at boot if the overlay is
+    /// larger.
     pub disk_mib: u64,
-    /// An archive of the root file system alone.
+    /// The image is only an archive of the root file system.
     pub is_for_containers: bool,
-    /// Its guests can wait for their identity, so that others continue from there.
+    /// The guest can pause before it reads its identity, which boot snapshots require.
     pub waits: bool,
 }
 
@@ -47,7 +47,7 @@ pub const MICRO: Recipe = Recipe {
     is_for_containers: false,
 };
 
-/// Knows DHCP and EC2's metadata service, and nothing of this cloud's seed.
+/// Uses DHCP and the EC2 metadata service instead of the seed.
 pub const MICRO_EC2: Recipe = Recipe {
     name: "micro-ec2",
     sources: &["micro", "micro-ec2"],
@@ -56,7 +56,7 @@ pub const MICRO_EC2: Recipe = Recipe {
     ..MICRO
 };
 
-/// The same system without a kernel: what a container needs of it.
+/// `micro` without a kernel, for containers.
 pub const MICRO_CONTAINER: Recipe = Recipe {
     name: "micro-container",
     sources: &["micro", "micro-container"],
@@ -78,8 +78,8 @@ pub const DEBIAN_12: Recipe = Recipe {
     is_for_containers: false,
 };
 
-/// The same system for containers, made of what the machine's has: without kernel, devices
-/// and network, which their host has. Nobody in a container becomes root but root.
+/// Derived from the VM image by removing kernel, device and network setup, which the host provides.
+/// Unprivileged users in a container cannot become root.
 pub const DEBIAN_12_CONTAINER: Recipe = Recipe {
     sources: &["debian-12-container"],
     datasource: "seed",
@@ -90,7 +90,8 @@ pub const DEBIAN_12_CONTAINER: Recipe = Recipe {
     is_for_containers: true,
     ..DEBIAN_12
 };
-/// Where it is, in the directory of the machine's image; `cloudctl image import` looks there.
+/// Subdirectory of the VM image that holds the container variant; `cloudctl image import` looks
+/// there.
 pub const CONTAINER_DIRECTORY: &str = "container";
 
 /// Debian 12, the source of all packages in the images.
@@ -108,7 +109,7 @@ pub const MANIFEST_FILE: &str = "image.json";
 
 pub const KERNEL_PACKAGE_PREFIX: &str = "linux-image-";
 
-/// Packages whose files are picked from; their maintainer scripts never run.
+/// Packages that files are taken from; their maintainer scripts never run.
 pub const PACKAGES: [&str; 16] = [
     "busybox-static",
     "dropbear-bin",
@@ -141,7 +142,7 @@ pub const PROGRAMS: [(&str, &str); 5] = [
 ];
 pub const BUSYBOX: &str = "bin/busybox";
 
-/// Programs that only machines have. A host reaches the inside of a container without one.
+/// Programs for VMs only. The host can enter a container without a guest agent.
 pub const MACHINE_PROGRAMS: [(&str, &str); 1] = [("usr/sbin/qemu-ga", "usr/bin/qemu-ga")];
 
 /// Drivers the initrd loads at every boot, with what they depend on. Each costs
@@ -156,8 +157,8 @@ pub const BOOT_MODULES: [&str; 6] = [
     "evdev",
 ];
 
-/// Drivers that lie on the root disk: for the guest agent, which starts when SSH answers,
-/// and for the NoCloud fallback.
+/// Drivers on the root disk only: for the guest agent, which starts after SSH, and for the NoCloud
+/// fallback.
 pub const SPARE_MODULES: [&str; 6] = [
     "virtio_console",
     "virtio-rng",
@@ -170,7 +171,7 @@ pub const SPARE_MODULES: [&str; 6] = [
 /// The kernel's command line. The root disk is found by its label, in the initrd.
 ///
 /// - `panic=-1`: a guest that panicked restarts at once.
-/// - `cryptomgr.notests`: the self-tests of ciphers that nobody uses here take
+/// - `cryptomgr.notests`: the self-tests of unused ciphers take
 ///   0.4 s under TCG.
 /// - `no_timer_check`: on a busy host the emulated timer may tick late, which the
 ///   kernel would take for broken hardware and panic.
@@ -179,7 +180,7 @@ pub const SPARE_MODULES: [&str; 6] = [
 pub const COMMAND_LINE: &str =
     "console=ttyS0 quiet panic=-1 cryptomgr.notests no_timer_check random.trust_cpu=on";
 
-/// Of the micro images.
+/// Disk size of the micro images.
 pub const DISK_MIB: u64 = 64;
 /// Read by the initrd; at most 16 bytes.
 pub const ROOT_LABEL: &str = "cloudroot";
@@ -215,5 +216,5 @@ pub const LINKS: [(&str, &str); 9] = [
     ("etc/resolv.conf", "/run/resolv.conf"),
 ];
 
-/// Files of the guest's tree that not everybody may read.
+/// Files that must not be world-readable.
 pub const PRIVATE_FILES: [(&str, u32); 1] = [("etc/shadow", 0o600)];

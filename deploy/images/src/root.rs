@@ -1,4 +1,4 @@
-//! The root tree: Debian's programs, the guest's own files, the helper program.
+//! Builds the root tree from Debian's programs, the guest's own files and the helper program.
 
 use super::kernel::Kernel;
 use super::recipe::{
@@ -72,7 +72,7 @@ fn copy_modules(kernel: &Kernel, root: &Path) -> Result<()> {
     for module in kernel.load_order(&names)? {
         tree::copy(&kernel.modules.join(&module), &target.join(&module), 0o644)?;
     }
-    // depmod wants these beside the modules, if only to say that they are there.
+    // depmod expects these files next to the modules.
     for index in [
         "modules.builtin",
         "modules.builtin.modinfo",

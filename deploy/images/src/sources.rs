@@ -1,4 +1,4 @@
-//! The files that this project wrote for its guests, embedded by `build.rs`.
+//! The guest files from `deploy/images`, embedded by `build.rs`.
 
 use super::tree;
 use anyhow::{Context, Result};
@@ -8,7 +8,7 @@ use std::path::Path;
 /// Path below `deploy/images`, mode and content.
 const FILES: &[(&str, u32, &[u8])] = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
 
-/// Writes all of them below `into`.
+/// Writes all embedded files below `into`.
 pub fn extract(into: &Path) -> Result<()> {
     for (relative, mode, content) in FILES {
         let path = into.join(relative);

@@ -1,5 +1,4 @@
-//! The programs that a build starts. It checks for them before it begins, and starts
-//! them by their full path.
+//! Checks for the external programs that a build needs, and runs them by their full path.
 
 use super::Request;
 use super::recipe::{ARCHITECTURE, DEBIAN_ARCHITECTURE, RELEASE};
@@ -11,7 +10,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Fails if a program is missing, with one command that installs all that are.
+/// Fails if programs are missing. The error includes a command that installs them.
 pub fn check(uses: &[Use]) -> Result<()> {
     if env::consts::ARCH != ARCHITECTURE {
         bail!(

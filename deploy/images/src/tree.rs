@@ -1,5 +1,5 @@
-//! Copying files into the trees that become initrd and root. Modes are set
-//! explicitly: neither the builder's umask nor git's memory of modes decides them.
+//! File operations on the initrd and root trees. Modes are set explicitly, so they depend on
+//! neither the umask nor the checkout.
 
 use anyhow::{Context, Result};
 use std::fs::{self, Permissions};
@@ -28,7 +28,7 @@ pub fn copy_all(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes a directory and its parents, readable by everybody.
+/// Creates a world-readable directory and its parents.
 pub fn directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -40,7 +40,7 @@ pub fn directory(path: &Path) -> Result<()> {
     set_mode(path, 0o755)
 }
 
-/// Removes a directory with all that is in it, if it exists.
+/// Removes a directory recursively, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -58,7 +58,7 @@ pub fn link(path: &Path, target: &str) -> Result<()> {
     symlink(target, path).with_context(|| format!("link `{}`", path.display()))
 }
 
-/// All files below `top` that are no directories, sorted.
+/// All non-directories below `top`, sorted.
 pub fn files(top: &Path) -> Result<Vec<PathBuf>> {
     let all = entries(top)?;
     Ok(all

@@ -1,10 +1,9 @@
-//! `cargo xtask bench`: builds everything in release, runs the measurements one after
-//! the other, and puts the figures into one table and one JSON file. Before and after
-//! each measurement it records the load of the machine and the sync rate of its disk.
+//! `cargo xtask bench`: builds everything in release, runs the benchmarks in sequence, and writes
+//! the results as a table and as JSON. It records the system load and the disk's sync latency
+//! before and after each benchmark.
 //!
-//! `tests/bench` and the example `place_rate` of the scheduler do the measuring; this
-//! file only runs them. There is no limit to pass or fail, because the figures belong
-//! to the machine that they were measured on.
+//! `tests/bench` and the scheduler's `place_rate` example do the measuring. Nothing passes or
+//! fails, because results depend on the machine.
 
 mod machine;
 mod placement;
@@ -22,40 +21,40 @@ use std::time::Instant;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// What to measure [default: all of it]
+    /// Benchmarks to run [default: all]
     #[arg(value_enum)]
     parts: Vec<Name>,
-    /// Fewer and shorter rounds: some six minutes instead of twenty-five
+    /// Fewer and shorter rounds: about 6 minutes instead of 25
     #[arg(long)]
     quick: bool,
-    /// Also write the figures as JSON
+    /// Also write the results as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Name {
-    /// Seconds to a guest's SSH banner, beside the same guest by hand
+    /// Time to a VM's SSH banner, compared with plain QEMU
     Launch,
-    /// Seconds to a container's SSH banner, and a hundred on one host, beside crun
+    /// Time to a container's SSH banner, and 100 on one host, compared with crun
     Containers,
-    /// Imports, clones and twenty launches at once, beside plain tools and boots
+    /// Imports, clones and 20 concurrent launches, compared with plain tools and full boots
     Images,
-    /// Imports of compressed disks, beside the decompressor and qemu-img
+    /// Imports of compressed disks, compared with the decompressor and qemu-img
     Compressed,
-    /// Seconds to a login on Debian: instant, booted, and booted by hand
+    /// Time to a login on Debian: resumed, fully booted, and with plain QEMU
     Debian,
-    /// Speed between guests on two hosts, encrypted beside in clear
+    /// Throughput between guests on two hosts, encrypted and unencrypted
     Network,
-    /// Committed writes per second, beside etcd
+    /// Committed writes per second, compared with etcd
     Mutations,
-    /// The leader's death to the next write, beside etcd
+    /// Time from killing the leader to the next write, compared with etcd
     Failover,
     /// Placements per second, packing density
     Placement,
     /// Resident bytes per idle instance
     Memory,
-    /// Launch and list in a small and in a large cell
+    /// Launch and list in a small and in a large cluster
     Scale,
 }
 
@@ -91,7 +90,6 @@ impl Name {
     }
 }
 
-/// Runs the measurements that were asked for, or all of them.
 pub fn run(args: &Args) -> Result<()> {
     let root = workspace::root()?;
     let wanted = |name: &Name| args.parts.is_empty() || args.parts.contains(name);
@@ -100,7 +98,7 @@ pub fn run(args: &Args) -> Result<()> {
     let scratch = tempfile::tempdir().context("create a scratch directory")?;
     let bench = Bench {
         release: root.join("target/release"),
-        answer: scratch.path().join("figures.json"),
+        answer: scratch.path().join("results.json"),
         quick: args.quick,
     };
     let mut report = Report {
@@ -115,20 +113,20 @@ pub fn run(args: &Args) -> Result<()> {
     }
     println!("{}", report.table());
     if let Some(path) = &args.json {
-        let text = serde_json::to_string_pretty(&report).context("encode the figures")?;
+        let text = serde_json::to_string_pretty(&report).context("encode the results")?;
         fs::write(path, text + "\n").with_context(|| format!("write `{}`", path.display()))?;
     }
     Ok(())
 }
 
-/// Builds in release. A debug build would measure checks that users do not have.
+/// Builds in release, because debug assertions would distort the results.
 fn build(root: &Path, names: &[Name]) -> Result<()> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let release = |arguments: &[&str]| {
         let mut command = Command::new(&cargo);
         command.args(["build", "--release"]).args(arguments);
-        // Cargo tells these to this program about itself. To those that are built they would be
-        // news, and most of them be built again each time.
+        // Cargo sets these for xtask itself. If the nested build inherited them, it would recompile
+        // most crates each time.
         let own = env::vars_os().map(|(name, _)| name);
         own.filter(|name| name.to_string_lossy().starts_with("CARGO_PKG_"))
             .for_each(|name| {
@@ -168,10 +166,9 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
     Ok(())
 }
 
-/// How to start a measuring program.
 struct Bench {
     release: PathBuf,
-    /// The file that the program writes its figures to.
+    /// The file that the program writes its results to.
     answer: PathBuf,
     quick: bool,
 }
@@ -200,14 +197,14 @@ impl Bench {
         let program = self.release.join("examples/place_rate");
         let text = process::capture_text(Command::new(program).arg("--json"))?;
         let answer: placement::Answer =
-            serde_json::from_str(&text).with_context(|| format!("not figures: {text}"))?;
+            serde_json::from_str(&text).with_context(|| format!("invalid results: {text}"))?;
         Ok(answer.measurements())
     }
 
     fn floor(&self) -> Result<Spread> {
         let measurements = self.measure("floor")?;
         let floor = measurements.into_iter().next();
-        Ok(floor.context("the floor has no figure")?.ours)
+        Ok(floor.context("the sync benchmark has no result")?.ours)
     }
 
     fn measure(&self, part: &str) -> Result<Vec<Measurement>> {
@@ -220,8 +217,8 @@ impl Bench {
             command.arg("--quick");
         }
         process::run(command)?;
-        let text = fs::read_to_string(&self.answer).context("read the figures")?;
-        serde_json::from_str(&text).with_context(|| format!("not figures: {text}"))
+        let text = fs::read_to_string(&self.answer).context("read the results")?;
+        serde_json::from_str(&text).with_context(|| format!("invalid results: {text}"))
     }
 }
 
@@ -237,7 +234,7 @@ mod test {
     }
 
     #[test]
-    fn every_part_is_known_by_its_word_and_runs_by_default() {
+    fn every_benchmark_is_selectable_and_runs_by_default() {
         for name in Name::value_variants() {
             assert!(ALL.contains(name));
             let cli = Cli::try_parse_from(["bench", name.word(), "--quick", "--json", "f"])

@@ -6,7 +6,7 @@ use std::env;
 use std::ffi::OsString;
 use std::process::Command;
 
-/// Checks the formatting first, because that takes only a moment.
+/// Checks the formatting first, because that is fast.
 pub fn run() -> Result<()> {
     let root = workspace::root()?;
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));

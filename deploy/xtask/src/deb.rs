@@ -33,11 +33,9 @@ pub struct Args {
 
 /// Where the content of the package comes from.
 struct Sources {
-    /// Root of the workspace.
     root: PathBuf,
     /// Cargo's target directory. It may contain completions and manual pages.
     target: PathBuf,
-    /// Directory of the compiled programs.
     programs: PathBuf,
     /// Whether to compress well, which takes longer. Only release packages do.
     small: bool,

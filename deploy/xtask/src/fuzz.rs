@@ -33,12 +33,12 @@ const MEMORY_MIB_MAX: u32 = 2_048;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// One of the directories in tests/fuzz/corpus; without it each in turn
+    /// A directory name in tests/fuzz/corpus [default: each in turn]
     target: Option<String>,
-    /// How long for each target
+    /// Minutes to run each target
     #[arg(long, default_value_t = 1)]
     minutes: u32,
-    /// Build alone
+    /// Only build the targets
     #[arg(long)]
     no_run: bool,
 }

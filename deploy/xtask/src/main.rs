@@ -1,7 +1,7 @@
-//! `cargo xtask`: all tasks of developers, in one program.
+//! `cargo xtask`: developer commands.
 //!
-//! Each subcommand has a module of its own, which mostly starts other programs. Nothing
-//! here becomes part of what users run, and nothing here knows rules of the cloud.
+//! Each subcommand has its own module, which mostly runs other programs. Nothing here is shipped to
+//! users.
 
 mod bench;
 mod check;
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 #[derive(Parser)]
 #[command(name = "xtask", about = "Developer commands of the Nube workspace")]
 struct Cli {
-    /// Show where in this program an error arose; needs RUST_BACKTRACE=1 as well
+    /// Print a backtrace on error; also needs RUST_BACKTRACE=1
     #[arg(long, global = true)]
     frames: bool,
     #[command(subcommand)]
@@ -36,13 +36,13 @@ enum Command {
     Test(tests::Args),
     /// Run the compiled test programs of one kind
     Programs(tests::ProgramArgs),
-    /// Measure: launches, writes, failover, placement, memory, scale
+    /// Run the benchmarks: launches, writes, failover, placement, memory, scale
     Bench(bench::Args),
-    /// Feed hostile bytes to everything that reads any, with libFuzzer
+    /// Fuzz the parsers of untrusted input with libFuzzer
     Fuzz(fuzz::Args),
-    /// Play the whole control plane under faults, from seeds
+    /// Run seeded simulations of the control plane with fault injection
     Sim(sim::Args),
-    /// Hunt known bugs with the simulator: are its judges awake?
+    /// Run the mutation tests: check that the simulator detects known bugs
     Mutants(mutants::Args),
     /// Build a guest image from Debian's packages
     Image(image::Args),
@@ -57,9 +57,8 @@ fn main() -> ExitCode {
     let Err(error) = run(cli.command) else {
         return ExitCode::SUCCESS;
     };
-    // Stack frames need --frames as well. RUST_BACKTRACE is set on many machines, and
-    // somebody who only lacks a package is helped by the sentence, not by a list of
-    // functions.
+    // RUST_BACKTRACE is set on many machines, and a backtrace would bury a simple error such as a
+    // missing package. So it also takes --frames.
     eprintln!("error: {error:#}");
     if cli.frames {
         eprintln!("{}", error.backtrace());

@@ -13,7 +13,7 @@ use crate::{process, workspace};
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub struct Args {
-    /// As `cargo xtask sim --help` says
+    /// Passed to the simulator; see `cargo xtask sim --help`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

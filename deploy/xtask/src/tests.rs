@@ -26,7 +26,6 @@ pub struct Args {
     arguments: Vec<OsString>,
 }
 
-/// Runs `tests/run` in the root of the workspace.
 pub fn run(args: &Args) -> Result<()> {
     let root = workspace::root()?;
     process::run(

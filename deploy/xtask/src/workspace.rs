@@ -1,4 +1,4 @@
-//! Finds the workspace. All paths of the other modules start there.
+//! Finds the workspace root.
 
 use anyhow::{Context, Result};
 use std::env;

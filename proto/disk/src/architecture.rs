@@ -1,4 +1,4 @@
-//! Finds the CPU architecture of a system. `None` means that the input does not tell.
+//! Detects the CPU architecture of a system. `None` means that it is unknown.
 
 use crate::bytes::{contains, slice};
 
@@ -35,8 +35,8 @@ pub fn of_elf(head: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// By the root partition types of the Discoverable Partitions Specification. Their first 32
-/// bits tell them apart.
+/// Detects by the root partition types of the Discoverable Partitions Specification. Their first 32
+/// bits are unique.
 #[must_use]
 pub fn of_partition(type_guid: &[u8; 16]) -> Option<&'static str> {
     match crate::bytes::u32_le(type_guid, 0)? {
@@ -52,7 +52,7 @@ pub fn of_partition(type_guid: &[u8; 16]) -> Option<&'static str> {
     }
 }
 
-/// By the default boot loader's FAT directory entry in an EFI system partition.
+/// Detects by the default boot loader's FAT directory entry in an EFI system partition.
 #[must_use]
 pub fn of_esp(start: &[u8]) -> Option<&'static str> {
     let loaders: [(&[u8], &str); 3] = [
@@ -65,7 +65,7 @@ pub fn of_esp(start: &[u8]) -> Option<&'static str> {
     Some(loaders[found.min()?].1)
 }
 
-/// By a word in a volume label or a hypervisor's name for an operating system.
+/// Detects by a keyword in a volume label or a hypervisor's name for an operating system.
 #[must_use]
 pub fn in_text(text: &str) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();

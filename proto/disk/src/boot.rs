@@ -1,4 +1,4 @@
-//! Finds out from its partition tables how a disk boots.
+//! Reads a disk's partition tables to determine how it boots.
 
 use std::ops::Range;
 
@@ -23,9 +23,7 @@ const PARTITIONS_MAX: u64 = 128;
 /// The firmware that starts a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Firmware {
-    /// A BIOS runs the boot sector.
     Bios,
-    /// UEFI starts a program on the EFI system partition.
     Uefi,
 }
 
@@ -152,7 +150,7 @@ mod test {
     }
 
     #[test]
-    fn what_lies_on_a_disk_says_who_starts_it() {
+    fn the_partitions_determine_the_firmware() {
         let other = [7; 16];
         for (disk, firmware) in [
             (disk(true, &[]), Some(Firmware::Bios)),

@@ -1,4 +1,4 @@
-//! Finds out the format of a file from its first and last bytes.
+//! Detects the format of a file from its first and last bytes.
 
 use std::fmt;
 
@@ -8,17 +8,12 @@ use crate::{Pieces, Refused};
 /// The disk formats that can be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// The bytes of the disk, without any header.
     Raw,
-    /// QEMU's format.
     Qcow2,
-    /// VMware's format.
     Vmdk,
-    /// VirtualBox's format.
     Vdi,
     /// The format of Virtual PC, Azure and Xen. QEMU calls it `vpc`.
     Vhd,
-    /// Hyper-V's format.
     Vhdx,
 }
 
@@ -100,8 +95,7 @@ pub fn wrapper(head: &[u8]) -> Option<Wrapper> {
     Some(Wrapper::Descriptor(*kind))
 }
 
-/// Files that people try to import although they are no disks: an offset, the bytes
-/// that are found there, what kind of file it is, and what to do instead.
+/// Non-disk files that users often try to import: offset, magic bytes, file type and hint.
 const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
     (
         0,
@@ -139,13 +133,13 @@ const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
         0,
         b"<!DOCTYPE",
         "a web page",
-        "look at the address: the server sent a page, not the file",
+        "check the URL: the server sent a page, not the file",
     ),
     (
         0,
         b"<html",
         "a web page",
-        "look at the address: the server sent a page, not the file",
+        "check the URL: the server sent a page, not the file",
     ),
     (
         0,
@@ -169,7 +163,7 @@ const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
         0,
         b"COWD",
         "a VMDK of an ESX host before 6.5",
-        "export the machine as an OVA",
+        "export the VM as an OVA",
     ),
     (
         0,
@@ -193,21 +187,21 @@ const FOREIGN: &[(u64, &[u8], &str, &str)] = &[
         0,
         b"<!doctype",
         "a web page",
-        "look at the address: the server sent a page, not the file",
+        "check the URL: the server sent a page, not the file",
     ),
 ];
 
-/// Where every ISO 9660 file system says so.
+/// Offset of the ISO 9660 signature.
 const CD_AT: u64 = 32_769;
 const CD: &[u8] = b"CD001";
 
-/// Whether a file that begins so is a disc.
+/// Whether the file is an ISO 9660 image.
 #[must_use]
 pub fn is_cd(head: &[u8]) -> bool {
     slice(head, CD_AT, CD.len() as u64) == Some(CD)
 }
 
-/// The volume label of a disc that is as long as it says.
+/// The volume label of an ISO. Rejects a truncated one.
 pub fn cd_label(pieces: Pieces<'_>) -> Result<String, Refused> {
     let volume = slice(pieces.head, CD_AT - 1, 2048).ok_or(Refused::Cut("the ISO's header"))?;
     let blocks = u64::from(u32_le(volume, 80).unwrap_or(0));
@@ -218,7 +212,7 @@ pub fn cd_label(pieces: Pieces<'_>) -> Result<String, Refused> {
     Ok(String::from_utf8_lossy(&volume[40..72]).into_owned())
 }
 
-/// Refuses a squashfs that is shorter than its superblock says.
+/// Rejects a squashfs that is shorter than the size in its superblock.
 pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
     match u64_le(pieces.head, 40) {
         Some(used) if used <= pieces.len => Ok(()),
@@ -226,14 +220,14 @@ pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
     }
 }
 
-/// Whether a file that begins so is a tar archive.
+/// Whether the file is a tar archive.
 #[must_use]
 pub fn is_archive(head: &[u8]) -> bool {
     slice(head, 257, 5) == Some(b"ustar")
 }
 
-/// Finds out what a file is. A file without a known header counts as raw only if it can
-/// boot. Otherwise every text file would be a disk.
+/// Detects a disk's format. A file without a known header counts as raw only if it can boot.
+/// Otherwise every text file would be a disk.
 pub fn detect(pieces: Pieces<'_>) -> Result<Format, Refused> {
     let head = pieces.head;
     for (at, magic, what, next) in FOREIGN {
@@ -250,7 +244,7 @@ pub fn detect(pieces: Pieces<'_>) -> Result<Format, Refused> {
     }
 }
 
-/// The format whose marks are in the file.
+/// The format whose magic bytes are in the file.
 fn claimed(pieces: Pieces<'_>) -> Option<Format> {
     let head = pieces.head;
     let at_start: [(&[u8], Format); 4] = [
@@ -272,9 +266,8 @@ fn claimed(pieces: Pieces<'_>) -> Option<Format> {
         .then_some(Format::Vhd)
 }
 
-/// Checks that a raw disk does not look like another format. A guest can write any
-/// header into its own disk, and the next tool that guesses the format would believe
-/// it.
+/// Checks that a raw disk does not look like another format. A guest can write any header into its
+/// own disk, and the next tool that guesses the format would trust it.
 pub(crate) fn raw(pieces: Pieces<'_>) -> Result<u64, Refused> {
     match claimed(pieces) {
         Some(format) => Err(Refused::NotRaw(format)),

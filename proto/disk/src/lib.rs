@@ -1,9 +1,9 @@
 //! Inspects disk files before anything else opens them.
 //!
 //! Disk formats can name other files: a backing file, an external data file, or the
-//! extents of a VMDK. QEMU's tools follow such names to any path. So a file from a
-//! stranger could bring files of the converting machine into a guest. Therefore the
-//! headers are checked here before any of those tools sees the file.
+//! extents of a VMDK. QEMU's tools follow such names to any path. An untrusted file could
+//! thus copy files of the converting machine into a guest, so its headers are checked here
+//! before any of those tools opens it.
 //!
 //! ```text
 //! head, tail, length ─► format::detect ─► inspect ─► size of the disk, or Refused

@@ -1,4 +1,4 @@
-//! What an export's descriptor says about its VM, and the XML reading that descriptors share.
+//! The VM settings in an export's descriptor, and XML helpers shared by the descriptor parsers.
 
 use roxmltree::{Document, Node, ParsingOptions};
 
@@ -10,7 +10,7 @@ pub struct Machine {
     pub firmware: Option<Firmware>,
     pub memory_bytes: Option<u64>,
     pub vcpus: Option<u32>,
-    /// Of the boot disk. It may be more than the disk file holds.
+    /// Size of the boot disk. It may exceed the size in the disk file.
     pub disk_bytes: Option<u64>,
     /// In the descriptor's own spelling.
     pub architecture: Option<String>,
@@ -23,7 +23,7 @@ pub struct Machine {
 /// Xen's metadata has about 20 nodes per field.
 const NODES_MAX: u32 = 500_000;
 
-/// Entities and document types are refused: they could make a small file expand without end.
+/// Rejects DTDs and entities, which could expand a small file without limit.
 pub(crate) fn xml<'a>(kind: &'static str, text: &'a [u8]) -> Result<Document<'a>, Refused> {
     let wrong = |what: String| Refused::Description(kind, what);
     let text = std::str::from_utf8(text).map_err(|_| wrong("is not UTF-8".to_owned()))?;
@@ -33,7 +33,7 @@ pub(crate) fn xml<'a>(kind: &'static str, text: &'a [u8]) -> Result<Document<'a>
         ..ParsingOptions::default()
     };
     let document = Document::parse_with_options(text.trim_start_matches('\u{feff}'), options);
-    document.map_err(|error| wrong(format!("is no XML that is read: {error}")))
+    document.map_err(|error| wrong(format!("is not supported XML: {error}")))
 }
 
 /// The elements of a name below `node`, whatever their namespace.

@@ -41,7 +41,7 @@ pub fn inspect(head: &[u8]) -> Result<u64, Refused> {
     }
 }
 
-/// An import takes the current state of such a file; a host does not take the file.
+/// An import uses the current state of such a file; a host rejects it.
 #[must_use]
 pub fn has_snapshots(head: &[u8]) -> bool {
     u32_be(head, 60).is_some_and(|count| count > 0)

@@ -1,15 +1,15 @@
-//! Bounds what a library for tar archives keeps in memory.
+//! Bounds what the tar library keeps in memory.
 //!
-//! Long names, extended attributes and the maps of sparse files lie in records before the
-//! content of a file. Such a library reads them whole, however long they are. So it reads
-//! the archive through a [`Stream`], which ends with an error where they are too long:
+//! Long names, extended attributes and the maps of sparse files are in records before the
+//! content of a file. The library reads them whole, however long they are. So it reads
+//! the archive through a [`Stream`], which fails if they are too long:
 //!
 //! ```text
 //! let (stream, records) = Stream::new(archive);
 //! for entry in records.bound(Archive::new(stream).entries_with_seek()?) { … }
 //! ```
 //!
-//! Between two entries the library passes over the rest of a file by seeking, and all
+//! Between two entries the library skips the rest of a file by seeking, and all
 //! that it reads there are records. Nothing has to be parsed a second time.
 
 use std::cell::RefCell;
@@ -36,7 +36,7 @@ pub struct Stream<R> {
     masked: VecDeque<u8>,
 }
 
-/// The other end of a [`Stream`], which knows when records are read.
+/// The control handle of a [`Stream`]. It marks when the library is reading records.
 #[derive(Debug)]
 pub struct Records(Rc<RefCell<Shared>>);
 
@@ -52,7 +52,7 @@ struct Shared {
 pub type Record = (String, Vec<u8>);
 
 impl<R: Read> Stream<R> {
-    /// An archive that can only be read from its beginning to its end.
+    /// For an archive that cannot seek.
     pub fn new(inner: R) -> (Self, Records) {
         Self::with(inner, |inner, bytes| {
             let passed = io::copy(&mut inner.take(bytes), &mut io::sink())?;
@@ -77,7 +77,7 @@ impl<R: Read> Stream<R> {
 }
 
 impl<R: Read + Seek> Stream<R> {
-    /// A file, whose contents need not be read to pass over them.
+    /// For a seekable file, whose contents can be skipped without reading them.
     pub fn of_file(inner: R) -> (Self, Records) {
         Self::with(inner, |inner, bytes| {
             let bytes = i64::try_from(bytes).map_err(io::Error::other)?;
@@ -243,7 +243,7 @@ mod test {
     }
 
     #[test]
-    fn a_stream_knows_where_it_is() {
+    fn a_stream_tracks_its_position() {
         let bytes = [1, 2, 3, 4, 5, 6];
         let (mut plain, _) = Stream::new(&bytes[..]);
         let (mut file, _) = Stream::of_file(io::Cursor::new(bytes));

@@ -43,7 +43,7 @@ fn growing(pieces: Pieces<'_>, at: u64, size: u64) -> Result<u64, Refused> {
     }
     let header = slice(pieces.head, at, 1024).ok_or(damaged("its second header is elsewhere"))?;
     if !header.starts_with(b"cxsparse") || !sum_is_right(header, 36) {
-        return Err(damaged("its second header is not one"));
+        return Err(damaged("its second header is invalid"));
     }
     let word = |at| u32_be(header, at).ok_or(damaged("it ends early"));
     let block = u64::from(word(32)?);

@@ -75,15 +75,14 @@ pub(crate) fn sizes(head: &[u8]) -> Result<(u64, u64), Refused> {
     Ok((size.ok_or(damaged("its metadata names no size"))?, block))
 }
 
-/// Refuses a disk whose log was not written back, because its machine is still running
-/// or was cut off.
+/// Rejects a disk whose log was not replayed, because its VM is still running or lost power.
 fn clean_log(head: &[u8]) -> Result<(), Refused> {
     let of = |at| slice(head, at, 80).filter(|header| header.starts_with(b"head"));
     let newest = HEADERS_AT
         .into_iter()
         .filter_map(of)
         .max_by_key(|header| u64_le(header, 8));
-    let newest = newest.ok_or(damaged("neither of its two headers is one"))?;
+    let newest = newest.ok_or(damaged("its two headers are both invalid"))?;
     match slice(newest, 48, 16) {
         Some([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]) => Ok(()),
         _ => Err(Refused::Dirty("VHDX log")),
@@ -108,7 +107,7 @@ pub(crate) fn region(head: &[u8], id: &Id) -> Result<Option<(u64, u64)>, Refused
     };
     let entries = u64::from(u32_le(regions, 8).unwrap_or(0));
     if !regions.starts_with(b"regi") || entries > ENTRIES_MAX {
-        return Err(damaged("its table of regions is not one"));
+        return Err(damaged("its table of regions is invalid"));
     }
     let mut entries = (0..entries).map_while(|number| slice(regions, 16 + 32 * number, 32));
     let entry = entries.find(|entry| entry.starts_with(id));

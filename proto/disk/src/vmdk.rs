@@ -7,11 +7,10 @@ use crate::bytes::{contains, slice, u16_le, u32_le, u64_le};
 use crate::{Format, Pieces, Refused};
 
 const SECTOR: u64 = 512;
-/// QEMU looks for the description here, whatever the header says.
+/// QEMU reads the descriptor here, regardless of the header.
 const DESCRIPTION_AT: u64 = SECTOR;
 const DESCRIPTION_BYTES_MAX: u64 = 20 * SECTOR;
-/// This value says that a second header at the end of the file has the position of the
-/// table.
+/// Means that the table's position is in a second header at the end of the file.
 pub(crate) const AT_END: u64 = u64::MAX;
 /// Distance of that header from the end of the file: a marker, the header, and the end
 /// marker.
@@ -34,7 +33,7 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
         match header(footer) {
             Ok(last) if last == sectors => {}
             Ok(_) => return Err(damaged("its two headers differ in size")),
-            // A download that broke off lacks this header first.
+            // An interrupted download lacks this header.
             Err(Refused::Other(_)) => return Err(Refused::Cut("the VMDK's last header")),
             Err(refused) => return Err(refused),
         }
@@ -71,8 +70,7 @@ pub(crate) fn header(bytes: &[u8]) -> Result<u64, Refused> {
     Ok(sectors)
 }
 
-/// Checks both places where a description may be: where the header says, and where QEMU
-/// looks.
+/// Checks both descriptor locations: the one in the header, and the one that QEMU reads.
 fn description(head: &[u8]) -> Result<(), Refused> {
     let named = u64_le(head, 28).unwrap_or_default();
     if named > 64 {

@@ -1,5 +1,4 @@
-//! Exports of other hypervisors: finds the boot disk among their files, and what their
-//! descriptor says about the VM.
+//! Finds the boot disk and the VM settings in the exports of other hypervisors.
 
 mod ovf;
 mod split;

@@ -130,7 +130,7 @@ pub fn copy(
     if header.entry_type() == EntryType::GNUSparse {
         header.set_entry_type(EntryType::Regular);
     }
-    // The content must be as long as the header says, or it would be read as headers.
+    // The content must match the size in the header, or it would be read as headers.
     header.set_size(if target.is_some() { 0 } else { entry.size() });
     match target {
         Some(target) => to.append_link(&mut header, path, OsStr::from_bytes(&target)),

@@ -12,8 +12,8 @@ use crate::error::{Context, Error, Result};
 /// What is left free for other programs.
 const RESERVE_BYTES: u64 = 256 << 20;
 
-/// A directory for large files. It is locked while its process lives, so that the
-/// next one knows what a killed one left behind.
+/// A directory for large files. Its process holds a lock on it, so that a later import can
+/// recognize and remove the leftovers of a killed one.
 #[derive(Debug)]
 pub struct Scratch {
     dir: TempDir,
@@ -27,14 +27,14 @@ impl Scratch {
         self.dir.path()
     }
 
-    /// Below the user's cache: /tmp is memory on many machines.
+    /// In the user's cache, because /tmp is often a tmpfs.
     pub fn create() -> Result<Self> {
         Self::create_in(&directory()?)
     }
 
     pub(crate) fn create_in(cache: &Path) -> Result<Self> {
         let name = format!("`{}`", cache.display());
-        // Held until the new directory has its own lock: nobody sweeps it before.
+        // Keeps other imports from sweeping the new directory before it has its own lock.
         let guard = File::open(cache).context(&name)?;
         guard.lock().context(&name)?;
         sweep(cache);
@@ -46,10 +46,10 @@ impl Scratch {
     }
 }
 
-/// How long a download waits for the next attempt.
+/// How long a download is kept for another attempt.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// Removes what killed processes left, and downloads that nobody came back for.
+/// Removes the leftovers of killed processes, and expired downloads.
 fn sweep(cache: &Path) {
     for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
         let is_scratch = entry.file_name().to_string_lossy().starts_with(SCRATCH);
@@ -62,20 +62,19 @@ fn sweep(cache: &Path) {
         }
         let is_abandoned = is_scratch || (is_old && suffix == Some("layers"));
         if is_abandoned && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
-            // Only room is lost if it fails, and the next import tries again.
+            // A failure only wastes space, and the next import retries.
             let _ = fs::remove_dir_all(&path);
         }
     }
 }
 
-/// `$XDG_CACHE_HOME/nube`, made if need be.
+/// `$XDG_CACHE_HOME/nube`, created if missing.
 pub fn directory() -> Result<PathBuf> {
     let said = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
     let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
     let base = said.map(PathBuf::from).or_else(home);
-    let base = base.ok_or_else(|| {
-        Error::failed("there is no place for large files").hint("set XDG_CACHE_HOME")
-    })?;
+    let base = base
+        .ok_or_else(|| Error::failed("there is no cache directory").hint("set XDG_CACHE_HOME"))?;
     let cache = std::path::absolute(base.join("nube")).context("the cache")?;
     fs::create_dir_all(&cache).context(format!("`{}`", cache.display()))?;
     Ok(cache)
@@ -89,5 +88,5 @@ pub fn check_space(file: &Path, bytes: u64) -> Result<()> {
         return Ok(());
     }
     Err(Error::failed(format!("`{}` is full", place.display()))
-        .hint("make room there, or set XDG_CACHE_HOME to another place"))
+        .hint("free some space, or set XDG_CACHE_HOME to another directory"))
 }

@@ -1,4 +1,4 @@
-//! Runs of `qemu-img`: any disk to plain bytes, and those to what is uploaded.
+//! Runs `qemu-img` to convert any disk to raw, and raw to the qcow2 that is uploaded.
 
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -16,12 +16,12 @@ use crate::workspace::{DATA_RATIO_MAX, Workspace};
 use crate::{cache, sandbox};
 
 const GROWTH_FREE_BYTES: u64 = 1 << 30;
-/// A run may take so long, and ten minutes more for each GiB that it reads. Files that make
-/// it work without end are small: their import is over within half a minute.
+/// Base timeout of a run, which gets ten more minutes per GiB of input. Files crafted to make
+/// `qemu-img` loop are small, so they fail within half a minute.
 const PATIENCE: Duration = Duration::from_secs(25);
 const PATIENCE_PER_GIB_MS: u64 = 600_000;
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// As much of its complaints as is shown.
+/// How much of its standard error is read.
 const COMPLAINT_BYTES_MAX: u64 = 4096;
 
 /// The disk as a sparse raw file.
@@ -39,8 +39,8 @@ pub fn to_raw(work: &Workspace<'_>, disk: &Part, format: Format, disk_bytes: u64
     Part::temporary(&raw, disk)
 }
 
-/// Packs a raw disk as compressed qcow2. In order, so that one disk always gives
-/// one file: an image that is there already is not sent again.
+/// Packs a raw disk as compressed qcow2. Writes are in order, so the output is reproducible and an
+/// existing image is not uploaded again.
 pub fn to_qcow2(work: &Workspace<'_>, raw: &Part, disk_bytes: u64) -> Result<Part> {
     let job = Job {
         what: "packing",
@@ -79,7 +79,7 @@ impl Job<'_> {
         match format {
             // Whatever the header claims, no other file is opened.
             Format::Qcow2 | Format::Vmdk => node["backing"] = serde_json::Value::Null,
-            // By cylinders, the end of the disk would be lost.
+            // A size computed from the CHS geometry would cut off the end of the disk.
             Format::Vhd => node["force_size_calc"] = "current_size".into(),
             Format::Raw | Format::Vdi | Format::Vhdx => {}
         }
@@ -102,7 +102,7 @@ impl Job<'_> {
         let stderr = child.stderr.take().expect("piped");
         let (ended, text) = std::thread::scope(|scope| {
             scope.spawn(|| follow(stdout, self.disk_bytes, &*meter));
-            // Beyond the limit it may block, and is ended by its deadline.
+            // Beyond the limit it may block, and is then killed at its deadline.
             let text = scope.spawn(|| std::io::read_to_string(stderr.take(COMPLAINT_BYTES_MAX)));
             let ended = self.watch(&mut child, to);
             // The exit status is reported even without a text.
@@ -126,7 +126,7 @@ impl Job<'_> {
         Ok(PATIENCE + Duration::from_millis(bytes.saturating_mul(PATIENCE_PER_GIB_MS) >> 30))
     }
 
-    /// Waits, and ends a run that fills the disk or does not end by itself.
+    /// Waits for the process, and kills it if it fills the disk or times out.
     fn watch(&self, child: &mut Child, to: &Path) -> Result<std::process::ExitStatus> {
         let (begun, patience) = (Instant::now(), self.patience()?);
         loop {

@@ -84,14 +84,14 @@ fn describe(options: &Options, machine: &Machine, system: &System) -> Result<v1:
     let firmware = firmware.ok_or_else(|| {
         missing(
             "nothing on this disk can be started: no boot sector, no EFI partition",
-            "if it starts elsewhere, say --firmware bios or --firmware uefi",
+            "if it boots elsewhere, pass --firmware bios or --firmware uefi",
         )
     })?;
     let user = options.user.as_deref().or(system.user.as_deref());
     let user = user.or(machine.user).ok_or_else(|| {
         missing(
-            "which user gets the SSH keys could not be found out on this disk",
-            "say --user NAME",
+            "cannot detect which user gets the SSH keys on this disk",
+            "pass --user NAME",
         )
     })?;
     Ok(v1::Image {

@@ -1,5 +1,5 @@
-//! A file from a web server: streamed to disk, and gone on with where it broke off. The
-//! server is a stranger: what it says about the file has to fit what it sends.
+//! Resumable HTTP downloads, streamed to disk. The server is untrusted: its headers are checked
+//! against the data that it sends.
 
 mod public;
 mod trust;
@@ -23,29 +23,29 @@ use crate::{cache, digest};
 
 const ATTEMPTS: u32 = 5;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Of a description or a token: a server could send one byte now and then.
+/// Total time for a manifest or token, because a server could trickle bytes.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(60);
 const CHUNK: usize = 256 * 1024;
-/// What has to come in each [`SILENCE_MAX`]: 2 KiB a second. Slower, 1 GiB takes a week.
+/// Minimum data per [`SILENCE_MAX`]: 2 KiB/s. At that rate, 1 GiB takes almost a week.
 const PACE_BYTES: u64 = 60 << 10;
-/// How long servers are waited for.
+/// The default timeouts.
 pub const PATIENCE: Patience = Patience {
     silence_max: SILENCE_MAX,
     pause: Duration::from_secs(1),
 };
-/// What a download is called in the cache, and the server's word for its version.
+/// File extensions of a cached download and of its validator (ETag or Last-Modified).
 pub const SUFFIXES: [&str; 2] = ["download", "tag"];
 
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// A server that sends nothing for so long is left.
+    /// The connection is dropped after this long without data.
     pub silence_max: Duration,
-    /// Before the next attempt.
+    /// Delay before a retry.
     pub pause: Duration,
 }
 
-/// What was fetched: a file, or a directory with the files of one image. A file goes with
-/// this value, unless it is kept; a directory stays until it is forgotten.
+/// A downloaded file, or a directory with the files of one image. A file is deleted on drop unless
+/// `keep` is called; a directory stays unless `forget` is called.
 #[derive(Debug)]
 pub struct Download {
     path: PathBuf,
@@ -67,7 +67,7 @@ impl Download {
         &self.path
     }
 
-    /// Leaves it for the next attempt, which is to come soon: a day later a file is removed.
+    /// Keeps it for another attempt. The cache removes it after a day.
     pub fn keep(mut self) {
         self.kept = true;
     }
@@ -82,7 +82,7 @@ impl Drop for Download {
         if self.kept {
             return;
         }
-        // What stays is found and used by the next import of that address.
+        // If removal fails, the next import of that URL reuses it.
         if self.path.is_dir() {
             let _ = fs::remove_dir_all(&self.path);
             return;
@@ -92,12 +92,12 @@ impl Drop for Download {
     }
 }
 
-/// The server's word for this version of the file, beside it.
+/// The file that stores the download's validator.
 fn tag_of(path: &Path) -> PathBuf {
     path.with_extension(SUFFIXES[1])
 }
 
-/// How the cache calls what comes from there.
+/// The cache file name for a source.
 pub fn name(source: &str) -> String {
     digest::sha256(source.as_bytes())[..32].to_owned()
 }
@@ -121,7 +121,7 @@ pub fn fetch(url: &str, progress: &dyn Progress) -> Result<Download> {
         _lock: None,
     };
     if let Err(error) = receive(&wanted, &download.path, progress) {
-        // What came of a broken connection is of use later, and nothing else is.
+        // A partial download is worth keeping only after a connection failure.
         download.kept = error.kind == Kind::Unavailable;
         return Err(error);
     }
@@ -130,9 +130,9 @@ pub fn fetch(url: &str, progress: &dyn Progress) -> Result<Download> {
 
 /// A file on a server.
 pub struct Wanted<'a> {
-    /// In errors.
+    /// Shown in errors.
     pub name: &'a str,
-    /// Beside the progress.
+    /// Shown next to the progress meter.
     pub label: &'a str,
     pub bytes_max: u64,
     pub patience: Patience,
@@ -146,7 +146,7 @@ pub struct Rest {
 }
 
 impl Rest {
-    /// Asks for it alone, as long as the server has the same version.
+    /// Requests only the missing range, provided that the file has not changed.
     pub fn ask(&self, request: RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody> {
         match self.start {
             0 => request,
@@ -158,7 +158,7 @@ impl Rest {
 }
 
 impl Rest {
-    /// Whether an answer has it, of the same version.
+    /// Whether the response holds exactly this range of the same version.
     fn is_in<T>(&self, answer: &Response<T>) -> bool {
         let Some((Some(start), total)) = content_range(answer) else {
             return false;
@@ -170,7 +170,7 @@ impl Rest {
     }
 }
 
-/// Fetches a file to `path`, in as many attempts as it takes.
+/// Downloads a file to `path`, resuming after connection failures.
 pub fn receive(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<()> {
     let attempt = || part(wanted, path, progress);
     patiently(wanted.patience, wanted.name, progress, attempt)
@@ -186,7 +186,7 @@ pub fn patiently<T>(
     let mut last = String::new();
     for number in 0..ATTEMPTS {
         if number > 0 {
-            progress.say("the connection broke; going on");
+            progress.say("the connection broke; retrying");
             std::thread::sleep(patience.pause);
         }
         match attempt() {
@@ -195,8 +195,8 @@ pub fn patiently<T>(
             Err(Broken::Connection(cause)) => last = cause,
         }
     }
-    let error = Error::new(Kind::Unavailable, format!("{name} did not come: {last}"));
-    Err(error.hint("the same command goes on where this one ended"))
+    let error = Error::new(Kind::Unavailable, format!("cannot download {name}: {last}"));
+    Err(error.hint("run the same command again to resume"))
 }
 
 /// `registry` is a host whose own CA certificates are trusted as well.
@@ -208,7 +208,7 @@ pub fn agent(https_only: bool, registry: Option<&str>, patience: Patience) -> Re
         .https_only(https_only)
         .http_status_as_error(false)
         .max_redirects(5)
-        // Registries send people elsewhere for layers, where a login is nobody's business.
+        // Registries redirect to other hosts for layers, which must not receive the login.
         .redirect_auth_headers(RedirectAuthHeaders::SameHost)
         .timeout_connect(silence_max)
         .timeout_recv_response(silence_max)
@@ -243,9 +243,9 @@ impl From<ureq::Error> for Broken {
             BadUri(_) | Http(_) | RequireHttpsOnly(_) | TooManyRedirects => {
                 Self::Refused(Error::failed(error))
             }
-            // Another attempt would be led there as well.
+            // A retry would get the same redirect.
             ureq::Error::Other(cause) if cause.is::<Internal>() => {
-                let hint = "if that is right, name the last address yourself";
+                let hint = "if that is intended, pass the final URL directly";
                 Self::Refused(Error::failed(cause).hint(hint))
             }
             ureq::Error::Timeout(_) => Self::Connection("the server is silent".to_owned()),
@@ -254,7 +254,7 @@ impl From<ureq::Error> for Broken {
     }
 }
 
-/// What an answer means that has no file in it.
+/// Maps an HTTP error status to a retryable or a final error.
 pub fn refusal(name: impl std::fmt::Display, status: u16) -> Broken {
     match status {
         408 | 429 | 500..=599 => Broken::Connection(format!("the server answers {status}")),
@@ -266,7 +266,7 @@ pub fn refusal(name: impl std::fmt::Display, status: u16) -> Broken {
 fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(), Broken> {
     let version = fs::read_to_string(tag_of(path)).unwrap_or_default();
     let there = match version.is_empty() {
-        // Without its version nobody knows whether the rest fits.
+        // Without a validator, resuming could mix two versions of the file.
         true => 0,
         false => fs::metadata(path).map_or(0, |file| file.len()),
     };
@@ -278,7 +278,7 @@ fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(),
     let (start, total) = match answer.status().as_u16() {
         200 => (0, content_length(&answer)),
         206 if rest.is_in(&answer) => (there, content_length(&answer).map(|rest| there + rest)),
-        // Nothing lies behind the last byte: it is whole.
+        // The range starts at the end of the file, so the download is complete.
         416 if there > 0 && content_range(&answer) == Some((None, Some(there))) => return Ok(()),
         206 | 416 => {
             // Without its tag the next attempt asks for all of it.
@@ -305,9 +305,9 @@ fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(),
     let meter = progress.meter(wanted.label, total.unwrap_or_default());
     let came = copy(answer, (file, path), start, wanted, &*meter);
     match (came?, total) {
-        (came, Some(total)) if came < total => {
-            Err(Broken::Connection(format!("{came} of {total} bytes came")))
-        }
+        (came, Some(total)) if came < total => Err(Broken::Connection(format!(
+            "received {came} of {total} bytes"
+        ))),
         _ => Ok(()),
     }
 }
@@ -316,10 +316,10 @@ fn too_long(wanted: &Wanted<'_>) -> Error {
     let Wanted {
         name, bytes_max, ..
     } = wanted;
-    Error::failed(format!("{name}: more than {bytes_max} bytes come"))
+    Error::failed(format!("{name}: received more than {bytes_max} bytes"))
 }
 
-/// Where the bytes of an answer begin, if it has any, and how long the file is.
+/// The start offset of the response's range, if any, and the total file size.
 fn content_range<T>(answer: &Response<T>) -> Option<(Option<u64>, Option<u64>)> {
     let range = answer.headers().get(header::CONTENT_RANGE)?.to_str().ok()?;
     let (part, total) = range.strip_prefix("bytes ")?.split_once('/')?;
@@ -332,7 +332,7 @@ fn content_length<T>(answer: &Response<T>) -> Option<u64> {
     length.to_str().ok()?.parse().ok()
 }
 
-/// A strong tag, or the time of the last change; weak tags are good for no range.
+/// A strong ETag, or else Last-Modified. `If-Range` does not allow weak ETags.
 fn version_of<T>(answer: &Response<T>) -> String {
     let text = |name| {
         let value = answer.headers().get(name)?.to_str().ok()?;
@@ -342,7 +342,7 @@ fn version_of<T>(answer: &Response<T>) -> String {
     version.unwrap_or_default()
 }
 
-/// Tells a server that sends next to nothing from a slow one.
+/// Distinguishes a stalled server from a slow one.
 struct Pace {
     until: Instant,
     bytes: u64,
@@ -354,7 +354,7 @@ impl Pace {
         Self { until, bytes }
     }
 
-    /// Whether enough has come with these bytes.
+    /// Counts `bytes`, and returns whether the minimum rate is met.
     fn is_kept(&mut self, now: Instant, bytes: u64) -> bool {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {
@@ -364,7 +364,7 @@ impl Pace {
     }
 }
 
-/// Writes what comes; a server that falls silent is left.
+/// Writes the body to the file, and fails if the server stalls.
 fn copy(
     answer: Response<Body>,
     (mut file, path): (File, &Path),
@@ -387,7 +387,7 @@ fn copy(
             let text = format!("the server sends next to nothing for {silence} s");
             return Err(Broken::Connection(text));
         }
-        // Not every server says before how much it sends.
+        // The server may not have sent a Content-Length.
         cache::check_space(path, 0)?;
         at += count as u64;
         if at > wanted.bytes_max {
@@ -399,7 +399,7 @@ fn copy(
     }
 }
 
-/// A short answer, in memory.
+/// Reads a short response into memory.
 pub fn text(answer: &mut Response<Body>, bytes_max: u64) -> Result<Vec<u8>, Broken> {
     let deadline = Instant::now() + TEXT_TIME_MAX;
     let mut body = answer.body_mut().as_reader().take(bytes_max + 1);
@@ -429,7 +429,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn a_byte_a_minute_is_silence() {
+    fn a_trickle_counts_as_a_stall() {
         let begun = Instant::now();
         let late = begun + SILENCE_MAX - Duration::from_secs(1);
         let mut pace = Pace::new(begun);

@@ -1,4 +1,4 @@
-//! Why an import or export failed, and what the user can do about it.
+//! The error type of imports and exports, with details and a hint.
 
 use std::fmt::Display;
 
@@ -19,7 +19,7 @@ pub enum Kind {
     Forbidden,
 }
 
-/// The texts may quote untrusted input: escape them for the place where they are shown.
+/// The texts may quote untrusted input: escape them before display.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

@@ -1,4 +1,4 @@
-//! Converts an image's stored disk to a file that other clouds and hypervisors take.
+//! Converts an image's stored disk to a format for other clouds and hypervisors.
 
 mod ova;
 
@@ -44,7 +44,7 @@ pub fn write(
         disk_bytes: image.virtual_size_bytes,
         space_bytes: u64::MAX,
     };
-    let place = std::path::absolute(to).context("the file's place")?;
+    let place = std::path::absolute(to).context("resolve the output path")?;
     let place = place.parent().unwrap_or(&place);
     let folder = tempfile::Builder::new()
         .prefix(".export-")

@@ -49,7 +49,7 @@ pub fn convert(work: &Workspace<'_>, bundle: &Bundle<'_>, options: &Options) -> 
 fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<Application> {
     let image = bundle.image(work)?;
     if image.config.rootfs.diff_ids.len() != image.layers.len() {
-        return Err(Error::failed("the image's config speaks of other layers"));
+        return Err(Error::failed("the image's config lists other layers"));
     }
     let process = image.config.config.unwrap_or_default();
     let directories = process.directories();
@@ -111,7 +111,7 @@ fn apply(
         let target = entry.link_name_bytes().unwrap_or_default();
         let kind = entry.header().entry_type();
         let change = match kind {
-            // Its holes could be larger than all disks, and cost nothing until they are read.
+            // A sparse file could expand beyond any disk without counting against the budget.
             _ if kind.is_gnu_sparse() || archive::is_pax_sparse(&records.pax()) => {
                 let path = String::from_utf8_lossy(&path);
                 let text = format!("`{path}` is stored with holes, which layers must not have");

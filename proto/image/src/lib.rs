@@ -1,4 +1,4 @@
-//! Turns what people have into an image that a cluster can register, and back.
+//! Imports disks, appliances and container images for a cluster, and exports images.
 //!
 //! ```text
 //! source ─► compression ─► container ─► disk ─► raw ─► compressed qcow2

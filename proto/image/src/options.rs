@@ -1,4 +1,4 @@
-//! What the user says about a source. It overrides what the source says about itself.
+//! Import options. They override what is detected in the source.
 
 use nube_disk::Format;
 use nube_disk::boot::Firmware;

@@ -1,4 +1,4 @@
-//! How long work reports its progress.
+//! Progress reporting for long operations.
 
 use std::io::{self, Read};
 

@@ -1,13 +1,11 @@
-//! Images in registries, by the distribution protocol that Docker, Podman and the OCI have
-//! in common.
+//! Pulls images from registries with the OCI distribution protocol.
 //!
 //! ```text
 //! reference ─► login ─► manifest ─► config, layers: each into the cache, by its digest
 //! ```
 //!
-//! Nothing of what a registry says is believed: each file must have the digest and the size
-//! by which the one before it names it. What has arrived stays until the image is
-//! registered, so that a broken import goes on where it ended.
+//! The registry is untrusted: each file must match the digest and size in its descriptor. Downloads
+//! are kept until the image is registered, so an interrupted import resumes.
 
 mod login;
 mod reference;
@@ -38,7 +36,6 @@ pub struct Registry<'a> {
     progress: &'a dyn Progress,
 }
 
-/// What a file of an image is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
     Manifest,
@@ -47,7 +44,7 @@ pub enum What {
 }
 
 impl<'a> Registry<'a> {
-    /// Nothing is asked yet. The cache belongs to this import until it is dropped.
+    /// Sends no request yet. Locks the image's cache directory until the `Download` is dropped.
     pub fn open(
         reference: &Reference,
         options: &Options,
@@ -67,11 +64,11 @@ impl<'a> Registry<'a> {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let text = format!("`{reference}` is being imported already");
-                return Err(Error::new(Kind::Conflict, text).hint("wait for its end"));
+                return Err(Error::new(Kind::Conflict, text).hint("wait for it to finish"));
             }
             Err(TryLockError::Error(error)) => return Err(error).context(directory.display()),
         }
-        // The cache is swept by this time.
+        // The cache sweep goes by modification time.
         let touched = lock.set_modified(std::time::SystemTime::now());
         touched.context(directory.display())?;
         let registry = Self {
@@ -84,12 +81,12 @@ impl<'a> Registry<'a> {
         Ok((registry, Download::locked(directory, lock)))
     }
 
-    /// A layout without its index.
+    /// An OCI layout without its index.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// What the registry means by the reference now.
+    /// Resolves the reference, and returns an index with the resulting manifest.
     pub fn index(&self) -> Result<Index> {
         let which = &self.reference.which;
         let name = self.reference.to_string();
@@ -119,7 +116,7 @@ impl<'a> Registry<'a> {
         })
     }
 
-    /// Brings a file of the image to its place in the directory, if it is not there.
+    /// Downloads a blob into the directory, unless it is already there.
     pub fn fetch(&self, what: What, wanted: &Descriptor, member: &str) -> Result<()> {
         let path = self.directory.join(member);
         if path.exists() {
@@ -157,7 +154,7 @@ impl<'a> Registry<'a> {
             return Err(Error::failed(text)
                 .detail(format!("wanted: {size} bytes"))
                 .detail(format!("came:   {len} bytes, sha256:{found}"))
-                .hint("ask whoever runs the registry"));
+                .hint("contact the registry's operator"));
         }
         fs::rename(&unfinished, &path).context(path.display())?;
         if what == What::Layer {
@@ -175,7 +172,7 @@ mod test {
 
     use super::*;
 
-    /// A server that sends `begin` to whoever connects, then nothing, and never hangs up.
+    /// A server that sends `begin` to each client, then stalls without closing the connection.
     fn silent(begin: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -192,7 +189,7 @@ mod test {
     }
 
     #[test]
-    fn a_silent_registry_is_left_with_a_clear_error() {
+    fn a_stalled_registry_fails_with_a_clear_error() {
         let directory = tempfile::tempdir().expect("a directory");
         let progress = crate::progress::Silent;
         let patience = Patience {
@@ -200,7 +197,7 @@ mod test {
             pause: Duration::ZERO,
         };
         let half = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{";
-        // From the first byte on, with TLS as well, and in the middle of an answer.
+        // Stalls before the first byte, during the TLS handshake, and in the middle of a response.
         for (begin, is_plain) in [("", true), ("", false), (half, true)] {
             let source = format!("docker://{}/web:1", silent(begin));
             let reference = Reference::of(&source).expect("a name").expect("an image");
@@ -216,7 +213,7 @@ mod test {
             assert_eq!(error.kind, Kind::Unavailable);
             let said = error.message;
             assert!(
-                said.contains("did not come: the server is silent"),
+                said.contains("cannot download") && said.contains("the server is silent"),
                 "{said}"
             );
         }

@@ -14,11 +14,11 @@ use rustix::thread::UnshareFlags;
 
 use crate::error::{Context, Error, Result};
 
-/// First argument of the second start; no command has such a name.
+/// The first argument of the re-executed process. No subcommand has this name.
 const WORD: &str = "internal-convert";
-/// Of memory that can be written to: what a conversion needs several times over.
+/// `RLIMIT_DATA`: several times what a conversion needs.
 const MEMORY_BYTES: u64 = 512 << 20;
-/// In seconds, and more for each GiB of the disk.
+/// CPU time limit, plus an allowance per GiB of the disk.
 const CPU_SECONDS: u64 = 60;
 const CPU_SECONDS_PER_GIB: u64 = 60;
 
@@ -47,7 +47,7 @@ pub(crate) fn command(
     Ok(command)
 }
 
-/// Call this first in `main`. It returns an exit code if this is the second start.
+/// Call this first in `main`. It returns an exit code if this is the re-executed process.
 pub fn enter() -> Option<u8> {
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next()? != WORD {
@@ -88,8 +88,8 @@ fn restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std:
     Command::new(program).args(arguments).exec()
 }
 
-/// Bounds this program's own memory before it looks into what a stranger wrote: a file
-/// that needs more ends the import, and not the machine.
+/// Limits this process's memory before it parses untrusted input, so that a hostile file fails the
+/// import instead of exhausting the machine.
 pub(crate) fn bound_memory() -> Result<()> {
     let mut limit = rustix::process::getrlimit(Resource::Data);
     let now = limit.current.unwrap_or(u64::MAX);
@@ -97,8 +97,8 @@ pub(crate) fn bound_memory() -> Result<()> {
     setrlimit(Resource::Data, limit).context("bound the memory")
 }
 
-/// An empty network of its own. An ordinary user needs a user namespace for that,
-/// which some systems do not allow: the header was inspected in any case.
+/// Enters an empty network namespace, best effort: unprivileged users need a user namespace, which
+/// some systems forbid. The header was inspected in any case.
 fn without_network() {
     let network = UnshareFlags::NEWNET | UnshareFlags::NEWIPC;
     for flags in [network, network | UnshareFlags::NEWUSER] {

@@ -1,4 +1,4 @@
-//! What the argument of `image import` means, and the image name that it suggests.
+//! Parses the source argument of `image import`, and derives a default image name from it.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What a disk says about the system on it: firmware, architecture and login user.
+//! Inspects the system on a disk: firmware, architecture and login user.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -16,7 +16,7 @@ use crate::part::Part;
 pub const CLOUD_CFG: &str = "etc/cloud/cloud.cfg";
 pub const CLOUD_CFG_BYTES_MAX: usize = 256 << 10;
 pub const CLOUD_CFG_FILES_MAX: usize = 100;
-/// Files that tell what a system does with user-data. The first that exists decides.
+/// Files that indicate how a system handles user-data. The first that exists decides.
 pub const USER_DATA_SIGNS: [(&str, UserDataSupport); 3] = [
     (CLOUD_CFG, UserDataSupport::CloudInit),
     ("usr/lib/nube/finish", UserDataSupport::Scripts),
@@ -31,7 +31,7 @@ pub const PROGRAMS: [&str; 6] = [
     "usr/sbin/init",
     "sbin/init",
 ];
-/// What is read of an untrusted file system, whatever its tables say.
+/// Limit on reads from an untrusted file system.
 const READ_BYTES_MAX: u64 = 256 << 20;
 /// The directories of an EFI system partition are near its start.
 const ESP_BYTES_MAX: usize = 16 << 20;

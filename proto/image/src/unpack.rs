@@ -45,7 +45,7 @@ pub fn container(work: &Workspace<'_>, files: Container, options: &Options) -> R
 struct Unpacker<'a> {
     work: &'a Workspace<'a>,
     options: &'a Options,
-    /// What a descriptor in an outer level has said.
+    /// The VM settings from a descriptor in an outer level.
     machine: Option<Machine>,
 }
 
@@ -95,7 +95,8 @@ impl<'a> Unpacker<'a> {
         let mut head = vec![0; HEAD_BYTES_MAX];
         let len = workspace::fill(&mut content, &mut head).map_err(broken)?;
         head.truncate(len);
-        // Before minutes of work. A shorter file may still be identified by its footer.
+        // Fail early, before minutes of decompression. A shorter file may still be identified by
+        // its footer.
         if len == HEAD_BYTES_MAX && self.options.format.is_none() {
             identify(&head).in_file(file)?;
         }

@@ -1,4 +1,4 @@
-//! The archives that imports of containers produce, unpacked and compared with a reference.
+//! Tests that compare the archives of container imports with those of umoci and tar.
 
 #[path = "archives/stack.rs"]
 mod stack;

@@ -25,7 +25,7 @@ struct Filter {
     /// `input` or `forward`.
     hook: String,
     tool: Tool,
-    /// The accepting rules of the chain's whole table, in nft's words.
+    /// The accept rules of the chain's whole table, in nft syntax.
     accepts: Vec<String>,
 }
 
@@ -43,7 +43,7 @@ enum Tool {
 /// Packets that have to pass.
 #[derive(Debug, Clone, Copy)]
 enum Traffic<'a> {
-    /// Forwarded from links whose name begins so.
+    /// Forwarded from links with this name prefix.
     From(&'a str),
     /// Forwarded to such links.
     To(&'a str),

@@ -1,5 +1,4 @@
-//! Questions that `cloudctl` and `cargo xtask` ask about the machine that they run on.
-//! Nothing here changes the machine.
+//! Read-only checks of the local machine, and helpers for running programs.
 
 pub mod firewall;
 pub mod needs;

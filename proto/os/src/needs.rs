@@ -16,7 +16,7 @@ pub enum Use {
     Build,
     /// Making guest images and Debian packages.
     Image,
-    /// Making whole Debian systems, and disks that start by themselves.
+    /// Making full Debian systems and bootable disks.
     System,
     /// Running the tests.
     Test,

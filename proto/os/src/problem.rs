@@ -1,4 +1,4 @@
-//! What is wrong with a host, as its checks report it to `doctor`, `init` and `up`.
+//! A host problem, as reported by `doctor`, `init` and `up`.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ pub struct Problem {
     /// The check that found it, as `cgroups`.
     pub check: String,
     pub cause: String,
-    /// What to do, in words. Empty if `cause` says it.
+    /// The suggested fix. Empty if `cause` includes it.
     pub advice: String,
     /// Shell commands that fix it, one each.
     pub commands: Vec<String>,

@@ -1,7 +1,6 @@
-//! Serves `GET /metrics` and `GET /healthz` over plain HTTP/1.1, because a Prometheus
-//! server may not have a certificate of the cluster. The endpoint only reads, and
-//! abusing it costs little: it serves few connections at a time, each of them only
-//! briefly, and everybody who asks at the same time gets the same answer.
+//! Serves `GET /metrics` and `GET /healthz` over plain HTTP/1.1, because a Prometheus server may
+//! have no cluster certificate. The endpoint is read-only and cheap to serve: connections are few
+//! and short, and concurrent scrapes share one response.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -35,7 +34,7 @@ const FRESH: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(100);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Says whether this process can do its work. The error text says what is missing.
+/// The health check. The error text names what is missing.
 pub type Health = dyn Fn() -> Result<(), String> + Send + Sync;
 
 /// The metrics and the health check of this process.
@@ -100,7 +99,7 @@ impl Source {
         }
         match self.metrics().await {
             Some(page) => with_type(StatusCode::OK, OPENMETRICS, page),
-            None => plain(StatusCode::INTERNAL_SERVER_ERROR, "no figures\n"),
+            None => plain(StatusCode::INTERNAL_SERVER_ERROR, "no metrics\n"),
         }
     }
 }
@@ -128,15 +127,15 @@ pub async fn run(address: SocketAddr, source: Arc<Source>) {
 
 /// Serves on a socket that is open already.
 pub async fn serve(listener: TcpListener, source: Arc<Source>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     // This cannot fail, because the semaphore is never closed.
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let source = Arc::clone(&source);
                 tokio::spawn(async move {
                     connection(stream, source).await;
-                    drop(place);
+                    drop(slot);
                 });
             }
             Err(error) => {

@@ -1,10 +1,8 @@
-//! What every process of the cloud tells about itself: log lines on standard error
-//! (`log`), spans for an OTLP collector (`trace`), and metrics for Prometheus over
-//! plain HTTP (`endpoint`). The metrics of the process itself are in `process`; `sheet`
-//! helps to write all others. The project also calls metrics "figures".
+//! Telemetry for all Nube processes: log lines on standard error (`log`), spans for an OTLP
+//! collector (`trace`), and Prometheus metrics over plain HTTP (`endpoint`). `process` has the
+//! metrics of the process itself, and `writer` helps to write all others.
 //!
-//! Nothing here knows what a controller or an agent does. Names of tenants, secrets and
-//! texts from outside never become labels.
+//! Tenant names, secrets and untrusted text never become labels.
 
 pub mod endpoint;
 pub mod log;
@@ -13,5 +11,5 @@ pub mod process;
 pub mod trace;
 pub mod writer;
 
-/// Everybody defines metrics with the version of the library that is used here.
+/// Re-exported so that all crates use the same version.
 pub use prometheus_client;

@@ -12,7 +12,7 @@ use crate::trace::Exporter;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Text for people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
@@ -24,7 +24,7 @@ pub struct Filter {
     /// The name of an environment variable. Its value is a level, or a level per
     /// module, such as `info,raft=warn`.
     pub variable: &'static str,
-    /// The value that counts if the variable is not set.
+    /// Used if the variable is not set.
     pub default: &'static str,
 }
 

@@ -1,5 +1,4 @@
-//! Writes metrics that are computed when somebody asks for them. It is a thin layer
-//! over the encoder of the library, so that the code of a collector reads like a list.
+//! Writes metrics that are computed at scrape time. A thin layer over the library's encoder.
 
 use std::fmt::{Debug, Error};
 
@@ -73,7 +72,6 @@ impl MetricsWriter<'_> {
     }
 }
 
-/// A collector made of a function that writes the metrics at each scrape.
 pub struct Collected<F>(F);
 
 /// Makes a collector of a function.
@@ -86,7 +84,7 @@ where
 
 impl<F> Debug for Collected<F> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Figures")
+        formatter.write_str("Collected")
     }
 }
 

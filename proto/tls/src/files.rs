@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Mode of files that everybody may read.
+/// Mode of world-readable files.
 pub const PUBLIC: u32 = 0o644;
 /// Mode of files with secrets.
 pub const SECRET: u32 = 0o600;

@@ -1,9 +1,9 @@
-//! How both ends of a connection prove who they are: a certificate and a key that can
-//! be renewed at any time, and the client's side of connections. The controller has the
-//! server's side, and decides who may call what.
+//! Mutual TLS: a certificate and key that can be renewed at any time, and the client side of
+//! connections. The controller has the server side and the authorization.
 //!
-//! Reading order: `identity` (certificate and key), `life` (when to renew them), `dial`
-//! (connections of clients), `request` (a new key), `files` (replacing files safely).
+//! Reading order: `identity` (certificate and key), `life` (when to renew them), `dial` (client
+//! connections), `pin` (the first connection of a joining host), `request` (a new key), `files`
+//! (atomic file replacement).
 
 pub mod dial;
 pub mod files;
@@ -22,8 +22,8 @@ pub use identity::{Files, Identity};
 pub use life::Life;
 pub use request::KeyRequest;
 
-/// This name is in the certificate of every controller and in no other. Clients trust
-/// the role and not the address, and nobody else can pretend to be a controller.
+/// Only controller certificates have this name. Clients verify it instead of the address, so no
+/// other certificate holder can impersonate a controller.
 pub const SERVER_NAME: &str = "controller.nube.internal";
 /// Only HTTP/2 is offered.
 pub const ALPN: &[u8] = b"h2";
@@ -31,7 +31,6 @@ pub const ALPN: &[u8] = b"h2";
 /// Why certificates or connections cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file cannot be read or written.
     #[error("cannot {what} `{}`", path.display())]
     File {
         /// `read` or `write`.
@@ -47,7 +46,6 @@ pub enum Error {
         /// `certificate` or `private key`.
         wanted: &'static str,
     },
-    /// The certificate is not valid X.509.
     #[error("a certificate that cannot be parsed")]
     Certificate,
     /// Certificate and key do not belong together, or are of a kind that cannot be

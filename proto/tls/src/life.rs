@@ -1,5 +1,4 @@
-//! How long a certificate lives, and when to renew it. All times are in seconds since
-//! the epoch.
+//! A certificate's validity period, and when to renew it. Times are in seconds since the epoch.
 
 use std::time::Duration;
 
@@ -7,25 +6,21 @@ use x509_parser::parse_x509_certificate;
 
 use crate::Error;
 
-/// Certificates begin this long before they are issued, because the clock of the other
-/// side may be behind. Larger: wrong clocks are noticed later. Smaller: connections
-/// fail right after a renewal.
+/// Certificates are backdated by this much, because the peer's clock may be behind. Larger: wrong
+/// clocks are noticed later. Smaller: connections fail right after a renewal.
 pub const SLACK_S: u64 = 300;
-/// How often the holder of a certificate checks the clock during its life. Waiting for
-/// the exact moment of renewal would not work, because the host may be suspended in
-/// between.
+/// Clock checks per validity period. Sleeping until the renewal time would not work, because the
+/// host may be suspended in between.
 const LOOKS_PER_LIFE: u64 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Life {
     /// When it was issued, without `SLACK_S`.
     pub issued_s: u64,
-    /// From this moment on it is refused.
     pub expires_s: u64,
 }
 
 impl Life {
-    /// Reads the dates of a certificate in DER.
     pub fn of(der: &[u8]) -> Result<Self, Error> {
         let (_, certificate) = parse_x509_certificate(der).map_err(|_| Error::Certificate)?;
         let validity = certificate.validity();
@@ -41,16 +36,14 @@ impl Life {
         self.expires_s.saturating_sub(self.issued_s)
     }
 
-    /// The time until it ends.
     #[must_use]
     pub fn left(&self, now_s: u64) -> Duration {
         Duration::from_secs(self.expires_s.saturating_sub(now_s))
     }
 
-    /// Whether it is time to renew the certificate: after about two thirds of its life,
-    /// so that a third is left for retries. `jitter`, from 0 to 1 and drawn once per
-    /// holder, spreads the renewals of holders that began together over a tenth of the
-    /// life.
+    /// Whether to renew now: after about two thirds of the validity period, which leaves a third
+    /// for retries. `jitter`, from 0 to 1 and chosen once per holder, spreads the renewals of
+    /// certificates that were issued together over a tenth of the period.
     #[must_use]
     pub fn is_due(&self, now_s: u64, jitter: f64) -> bool {
         let early = (self.seconds() as f64 / 10.0 * jitter.clamp(0.0, 1.0)) as u64;
@@ -63,8 +56,8 @@ impl Life {
         Duration::from_secs((self.seconds() / LOOKS_PER_LIFE).clamp(1, 60))
     }
 
-    /// The pause after this many failed renewals. It doubles each time, but stays short
-    /// enough for several attempts in the last third of the life.
+    /// The pause after this many failed renewals. It doubles each time, but stays short enough for
+    /// several attempts in the last third of the validity period.
     #[must_use]
     pub fn retry_after(&self, failures: u32) -> Duration {
         let full = self.look_again_after();
@@ -97,7 +90,7 @@ mod test {
     }
 
     #[test]
-    fn many_looks_and_attempts_fit_in_the_last_third() {
+    fn many_checks_and_attempts_fit_in_the_last_third() {
         for seconds in [60, 600, 86_400, 34_300_800] {
             let life = Life {
                 issued_s: 500,

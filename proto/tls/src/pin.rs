@@ -140,7 +140,7 @@ mod test {
     }
 
     #[test]
-    fn only_a_leaf_of_the_pinned_ca_with_the_servers_name_is_believed() {
+    fn only_a_leaf_of_the_pinned_ca_with_the_servers_name_is_trusted() {
         let (ours, theirs) = (ca(), ca());
         let good = leaf(&ours, crate::SERVER_NAME);
         let chain = [ours.der.clone()];

@@ -1,4 +1,4 @@
-//! SHA-256 digests as people paste them.
+//! Parses SHA-256 digests as users paste them.
 
 /// Takes either case, the prefix `sha256:`, and a line of `sha256sum`. Returns 64 lower-case
 /// hexadecimal digits, or the rule.

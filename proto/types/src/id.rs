@@ -1,6 +1,5 @@
-//! Typed ids. An id has 64 random bits and is printed with a prefix, as in
-//! `i-00c0ffee00c0ffee`, so that nobody can mistake the id of an image for that of an
-//! instance. The controller that proposes a new object draws the id.
+//! Typed ids. An id has 64 random bits and is printed with a prefix for its kind, as in
+//! `i-00c0ffee00c0ffee`. The controller that proposes a new object generates the id.
 
 use std::fmt;
 use std::str::FromStr;
@@ -89,7 +88,7 @@ macro_rules! typed_id {
 }
 
 typed_id!(
-    /// A tenant's project: the owner of everything that is rented.
+    /// A tenant's project, which owns resources.
     ProjectId, "p-"
 );
 typed_id!(
@@ -101,7 +100,7 @@ typed_id!(
     ImageId, "img-"
 );
 typed_id!(
-    /// What an instance's disk held at one moment.
+    /// A point-in-time copy of an instance's disk.
     SnapshotId, "snap-"
 );
 typed_id!(
@@ -137,7 +136,7 @@ typed_id!(
     LoadBalancerId, "lb-"
 );
 typed_id!(
-    /// A person or program that acts.
+    /// A user or service.
     PrincipalId, "u-"
 );
 typed_id!(
@@ -145,8 +144,8 @@ typed_id!(
     AccessKeyId, "ak-"
 );
 
-/// How often an instance has been placed on a host. An agent acts only for its own
-/// epoch, so a host that was given up can never act on the instance's new place.
+/// How often an instance has been placed on a host. An agent acts only for its own epoch, so a
+/// fenced host can never affect the instance's new placement.
 #[derive(
     Debug,
     Clone,

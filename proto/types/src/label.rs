@@ -1,4 +1,4 @@
-//! Labels: short key-value pairs that people and programs attach to objects.
+//! Labels: short key-value pairs on objects.
 
 use std::collections::BTreeMap;
 

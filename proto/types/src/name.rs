@@ -1,6 +1,6 @@
-//! Names that people give to objects. Those that appear in DNS or in certificates are host
-//! names; all others are general names. Programs use ids: a name never becomes part of a
-//! shell command, an argument, a path or a packet rule.
+//! Validated object names. Those that appear in DNS or in certificates are host names; all others
+//! are general names. Programs use ids: a name never becomes part of a shell command, an argument,
+//! a path or a packet rule.
 
 use std::fmt;
 

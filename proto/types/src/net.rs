@@ -1,5 +1,5 @@
-//! Address ranges. They are checked when they are made, so they never have host bits.
-//! `ipnet` does the arithmetic; this file has the rules and the stored form.
+//! Address ranges. They are validated on construction, so they never have host bits. `ipnet` does
+//! the arithmetic; this file has the rules and the stored form.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -25,11 +25,10 @@ pub const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Why a text is not an address range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPrefix {
-    /// The text does not have the form `address/length`.
     #[error("`{0}` is not a range of the form 10.0.0.0/24")]
     Form(String),
     /// `0.0.0.0` or `::`, which as one address matches no packet.
-    #[error("`{0}` alone matches nobody; for every address write `{0}/0`")]
+    #[error("`{0}` alone matches no address; for every address write `{0}/0`")]
     Unspecified(IpAddr),
     /// The address is not the first one of the range.
     #[error("`{given}` has host bits set; the range is `{meant}`")]
@@ -100,7 +99,6 @@ impl Ipv4Prefix {
         (length <= 32 && around.base == address.to_bits()).then_some(around)
     }
 
-    /// The first address.
     #[must_use]
     pub fn address(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.base)
@@ -112,14 +110,12 @@ impl Ipv4Prefix {
         self.length
     }
 
-    /// The last address.
     #[must_use]
     pub fn last(self) -> Ipv4Addr {
         let host = u32::MAX.checked_shr(self.length.into()).unwrap_or(0);
         Ipv4Addr::from_bits(self.base | host)
     }
 
-    /// The number of addresses.
     #[must_use]
     pub fn size(self) -> u64 {
         1 << (32 - u32::from(self.length.min(32)))
@@ -171,7 +167,6 @@ impl FromStr for Ipv4Prefix {
 pub struct IpPrefix(IpNet);
 
 impl IpPrefix {
-    /// The first address.
     #[must_use]
     pub fn address(self) -> IpAddr {
         self.0.addr()
@@ -254,13 +249,12 @@ impl<'b, C> Decode<'b, C> for IpPrefix {
     }
 }
 
-/// The IPv6 range of a network: a unique local one (RFC 4193) computed from its id. So
-/// nobody has to assign it, and two networks of a cell overlap only with the small
-/// probability that RFC 4193 accepts.
+/// The IPv6 range of a network: a unique local one (RFC 4193) derived from its id. It needs no
+/// allocation, and two networks overlap only with the small probability that RFC 4193 accepts.
 #[must_use]
 pub fn network_prefix_v6(network: crate::NetworkId) -> Ipv6Addr {
-    // The range has room for 40 bits. The multiplication mixes the id, so that ids that
-    // differ in a few bits give different ranges.
+    // The global ID has 40 bits. The multiplication mixes the id, so that ids that differ in a few
+    // bits give different ranges.
     let mixed = network.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
     let bytes = mixed.to_be_bytes();
     Ipv6Addr::from([

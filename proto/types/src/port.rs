@@ -1,4 +1,4 @@
-//! TCP and UDP ports as people type them. Errors are the rule.
+//! Parses TCP and UDP ports and port ranges. Errors state the rule.
 
 use std::ops::RangeInclusive;
 

@@ -1,12 +1,13 @@
-//! Shares of what many ask for at once: connections, uploads, streams, questions to
-//! resolvers. Whoever has none gets one while any is free; more only while he holds less
-//! than an eighth of what is free, and never more than the most for each. So one alone
-//! takes a ninth of them, and it takes very many to keep one out.
+//! Fair per-caller limits on a pool of slots: connections, uploads, streams, DNS queries.
+//!
+//! A caller without a slot gets one while any is free. It gets more only while it holds less than
+//! an eighth of the free slots, and never more than `each_max`. So one caller takes at most about a
+//! ninth of the pool, and it takes very many to lock another out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Places, and who holds how many.
+/// A pool of slots, counted per holder.
 #[derive(Debug, Clone)]
 pub struct Shares<K>(Arc<State<K>>);
 
@@ -17,7 +18,7 @@ struct State<K> {
     held: Mutex<BTreeMap<K, usize>>,
 }
 
-/// One place; dropping it gives it back.
+/// One slot, released on drop.
 #[derive(Debug)]
 pub struct Share<K: Ord> {
     state: Arc<State<K>>,
@@ -25,7 +26,7 @@ pub struct Share<K: Ord> {
 }
 
 impl<K: Ord + Clone> Shares<K> {
-    /// `places` for all together; `usize::MAX` where something else bounds them.
+    /// `places` is the size of the pool; `usize::MAX` if something else bounds it.
     #[must_use]
     pub fn new(places: usize, each_max: usize) -> Self {
         Self(Arc::new(State {
@@ -35,7 +36,7 @@ impl<K: Ord + Clone> Shares<K> {
         }))
     }
 
-    /// `None`: the holder has his share.
+    /// `None` if the pool is exhausted or the holder is at its limit.
     #[must_use]
     pub fn take(&self, holder: K) -> Option<Share<K>> {
         let state = Arc::clone(&self.0);
@@ -52,7 +53,7 @@ impl<K: Ord + Clone> Shares<K> {
 }
 
 impl<K> Shares<K> {
-    /// How many places are taken by all together.
+    /// The number of slots in use.
     #[must_use]
     pub fn taken(&self) -> usize {
         let held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,7 +79,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_greedy_leave_room_for_whoever_comes_later() {
+    fn greedy_callers_leave_slots_for_later_ones() {
         let shares = Shares::new(256, usize::MAX);
         let mut all = Vec::new();
         for greedy in 0..30 {
@@ -95,7 +96,7 @@ mod test {
     }
 
     #[test]
-    fn nobody_holds_more_than_the_most_and_what_he_gives_back_is_free() {
+    fn the_per_caller_limit_holds_and_released_slots_are_reused() {
         let shares = Shares::new(usize::MAX, 2);
         let (first, second) = (shares.take("a"), shares.take("a"));
         assert!(first.is_some() && second.is_some());

@@ -33,7 +33,6 @@ pub struct Density {
     pub churn_hosts: f64,
 }
 
-/// A fleet and the instances on it.
 struct Packing<'a> {
     mix: &'a Mix,
     fleet: Fleet,

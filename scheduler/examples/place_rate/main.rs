@@ -1,13 +1,12 @@
-//! Placements per second and packing density, as a table or, with `--json`, as
-//! one JSON object: `cargo run --release -p nube-scheduler --example place_rate`.
+//! Placements per second and packing density, as a table or, with `--json`, as one JSON object:
+//! `cargo run --release -p nube-scheduler --example place_rate`.
 //!
-//! Every request passes every filter: zone, accelerator, isolation, driver, vCPUs with
-//! overcommit, memory and disk. The hosts are in three zones and have two sizes; some
-//! are drained, unreachable or without KVM. One placement is `start_group`, `place` and
-//! `reserve`. `fill` starts with empty hosts and stops at 85 % of the number of
-//! requests that fit. `churn` then replaces random instances, and its time includes
-//! `release`. `scan` fills the hosts with `choose`, which looks at each of them.
-//! Seconds are processor time of the one thread, and each figure is the median of the
+//! Every request passes every filter: zone, accelerator, isolation, driver, vCPUs with overcommit,
+//! memory and disk. The hosts are in three zones and have two sizes; some are drained, unreachable
+//! or without KVM. One placement is `start_group`, `place` and `reserve`. `fill` starts with empty
+//! hosts and stops at 85 % of the number of requests that fit. `churn` then replaces random
+//! instances, and its time includes `release`. `scan` fills the hosts with `choose`, which looks at
+//! each of them. Seconds are processor time of the one thread, and each result is the median of the
 //! rounds.
 //!
 //! `density.rs` explains how the packing density is measured.

@@ -1,4 +1,4 @@
-//! Placements per second. The head of `main.rs` says what is timed.
+//! Measures placements per second. `main.rs` describes what is timed.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Describes the machine, because figures mean nothing without it.
+//! Describes the machine that the benchmarks run on.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs;
 
-/// What kind of machine it is. Its name is left out.
+/// Hardware and kernel. The host name is left out.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Machine {
     pub processor: String,

@@ -1,5 +1,4 @@
-//! Converts the output of the scheduler's own measurement, which involves neither
-//! network nor disk, into the form of the other figures.
+//! Converts the output of the scheduler's `place_rate` benchmark into the common result format.
 
 use super::report::{Aim, Measurement, Spread};
 use serde::Deserialize;

@@ -1,11 +1,11 @@
-//! Writes the figures of all measurements as JSON and as a table. Keys are only ever
-//! added to the JSON. The table is Markdown, and also reads well on a terminal.
+//! Writes the benchmark results as JSON and as a table. Keys are only ever added to the JSON. The
+//! table is Markdown, and also reads well on a terminal.
 
 use super::machine::Machine;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 
-/// Grows when the meaning of a key changes.
+/// Incremented when the meaning of a key changes.
 pub const SCHEMA: u32 = 1;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -23,8 +23,7 @@ pub struct Part {
     /// Load averages over one and five minutes.
     pub load_before: [f64; 2],
     pub load_after: [f64; 2],
-    /// Milliseconds to append 512 bytes and sync them, which is the fastest that
-    /// anything durable can be.
+    /// Milliseconds to append and sync 512 bytes: the lower bound for any durable write.
     pub floor_before: Spread,
     pub floor_after: Spread,
     pub measurements: Vec<Measurement>,
@@ -81,7 +80,6 @@ const HEADS: [&str; 6] = [
 ];
 
 impl Report {
-    /// The table, with medians, minima and maxima.
     pub fn table(&self) -> String {
         let machine = &self.machine;
         let mut text = format!(
@@ -98,7 +96,6 @@ impl Report {
         for part in &self.parts {
             let [before, after] = [part.load_before[0], part.load_after[0]];
             let (first, last) = (&part.floor_before, &part.floor_after);
-            // Writing to a String cannot fail.
             let _ = writeln!(
                 text,
                 "- {}: {} s; load {before:.1} to {after:.1}; 512 B fdatasync {} ms before, {} ms after",
@@ -205,7 +202,7 @@ mod test {
     }"#;
 
     #[test]
-    fn the_schema_is_stable_and_the_table_says_all() {
+    fn the_schema_is_stable_and_the_table_is_complete() {
         let report: Report = serde_json::from_str(SCHEMA_1).expect("schema 1");
         let again = serde_json::to_value(&report).expect("encodes");
         let before: serde_json::Value = serde_json::from_str(SCHEMA_1).expect("JSON");

@@ -1,5 +1,5 @@
-//! The reasons in `#[ignore = "…"]`, and when such a test runs all the same.
-//! `tests/tidy` accepts no other reasons than these three kinds.
+//! Interprets the reasons in `#[ignore = "…"]` and decides when such a test still runs.
+//! `tests/tidy` accepts only these three kinds of reason.
 
 use std::fs::{self, OpenOptions};
 
@@ -11,8 +11,8 @@ pub fn is_helper(reason: &str) -> bool {
     reason.starts_with("helper:")
 }
 
-/// A long test runs on request, and one that needs something runs where that is found.
-/// A need that is unknown here counts as unmet.
+/// A long test runs on request, and a test with a requirement runs where it is met. An unknown
+/// requirement counts as unmet.
 pub fn can_run(reason: &str, long: bool) -> bool {
     match reason {
         "needs /dev/kvm" => {

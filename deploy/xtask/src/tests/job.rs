@@ -76,7 +76,7 @@ impl<'a> Job<'a> {
         }
         command.stdin(Stdio::null());
         let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        // It holds the write end, and the reader would never see the end of the output.
+        // The command holds the pipe's write end, which would keep the reader from seeing EOF.
         drop(command);
         let (mut output, mut chunk) = (Vec::new(), [0; 8192]);
         while let length @ 1.. = reader.read(&mut chunk)? {

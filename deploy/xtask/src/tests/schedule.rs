@@ -1,5 +1,5 @@
-//! Which tests run at the same time: the longest first, as many as the processors carry.
-//! `tests/schedule.txt` has the estimates and explains its columns.
+//! Schedules tests in parallel: the longest first, as many as the cores allow. `tests/schedule.txt`
+//! has the estimates and explains its columns.
 
 use std::cmp::Reverse;
 use std::num::NonZero;
@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 /// Each test may start a cluster with several guests. With more of them even a machine with
 /// many cores may run out of memory.
 const AT_ONCE_MAX: usize = 4;
-/// Of a test that the schedule does not list.
+/// The cost of a test that the schedule does not list.
 const USUAL: Cost = Cost {
     seconds: 20,
     load: 2,
@@ -27,7 +27,7 @@ pub struct Cost {
     lock: Option<String>,
 }
 
-/// Parts of names, each with the cost of the tests that contain it.
+/// Test name substrings, each with the cost of the matching tests.
 pub struct Schedule(Vec<(String, Cost)>);
 
 impl Schedule {
@@ -66,8 +66,7 @@ pub fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// There is half a core more to give than the machine has: a test that mostly waits fits
-/// beside one busy test per core.
+/// Overcommits by half a core, so that a mostly idle test fits next to one busy test per core.
 fn fits(next: &Cost, running: &[Cost], cores: usize) -> bool {
     let load: usize = running.iter().map(|cost| cost.load).sum();
     let is_locked = next.lock.is_some() && running.iter().any(|cost| cost.lock == next.lock);
@@ -75,7 +74,7 @@ fn fits(next: &Cost, running: &[Cost], cores: usize) -> bool {
     running.is_empty() || has_capacity && !is_locked
 }
 
-/// Does all jobs, and returns their results in the order in which they finished.
+/// Runs all jobs, and returns their results in completion order.
 pub fn run<J: Send, T: Send>(
     mut jobs: Vec<(Cost, J)>,
     cores: usize,

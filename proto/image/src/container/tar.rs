@@ -17,7 +17,7 @@ use crate::part::Part;
 use crate::rootfs::{Root, RootFinder};
 use crate::workspace::{self, Workspace};
 
-/// Links that lead to links.
+/// Maximum length of a chain of links.
 const LINKS_MAX: usize = 8;
 
 pub enum Scan {

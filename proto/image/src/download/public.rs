@@ -1,5 +1,5 @@
-//! Where a web server may lead. Who names a public address does not mean what only this
-//! machine and its networks can reach, whatever the server there answers.
+//! SSRF protection: a download from a public address must not be redirected to this machine or its
+//! internal networks.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
@@ -9,9 +9,8 @@ use ureq::http::Uri;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::NextTimeout;
 
-/// Resolves names. The first one is the user's; if it is public, then redirects lead to
-/// public addresses alone. The addresses are those that are connected to, so a name
-/// that changes its address in between gains nothing.
+/// A resolver. The first name comes from the user; if it is public, redirects may only lead to
+/// public addresses. The checked addresses are the ones connected to, which defeats DNS rebinding.
 #[derive(Debug, Default)]
 pub struct StaysPublic {
     began_public: OnceLock<bool>,
@@ -19,7 +18,7 @@ pub struct StaysPublic {
 
 /// A redirect into an internal network.
 #[derive(Debug, thiserror::Error)]
-#[error("the server sends us to `{0}`, which is in an internal network")]
+#[error("the server redirects to `{0}`, which is in an internal network")]
 pub struct Internal(String);
 
 impl Resolver for StaysPublic {
@@ -90,7 +89,7 @@ mod test {
         }
     }
 
-    /// Numbers are resolved without asking anybody.
+    /// IP literals need no DNS lookup.
     #[test]
     fn a_public_server_leads_to_no_internal_address() {
         let config = Config::default();
@@ -100,7 +99,7 @@ mod test {
                 let uri = uri.parse().expect("an address");
                 resolver.resolve(&uri, &config, NextTimeout::default())
             };
-            resolve(from).expect("the user's own word");
+            resolve(from).expect("the user's URL is allowed");
             resolve(to).map(|found| found.len())
         };
         let inside = "http://169.254.169.254/latest/user-data";
@@ -109,7 +108,7 @@ mod test {
         assert!(said.contains("169.254.169.254"), "{said}");
         let elsewhere = follow("https://8.8.8.8/debian.qcow2", "https://8.8.4.4/");
         assert_eq!(elsewhere.expect("public as well"), 1);
-        // A mirror of one's own may lead wherever it likes.
+        // An internal mirror may redirect anywhere.
         assert!(follow("http://127.0.0.1/", inside).is_ok());
     }
 }

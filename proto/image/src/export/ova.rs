@@ -1,5 +1,4 @@
-//! Writes an OVA: a description of the machine and its disk in one archive, as
-//! VirtualBox and VMware import it.
+//! Writes an OVA for VirtualBox and VMware: an OVF descriptor and the disk in one archive.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,7 +8,7 @@ use nube_proto::v1::{Firmware, Image};
 use crate::digest;
 use crate::error::{Context, Result};
 
-/// What a machine gets whose image asks for nothing.
+/// The memory of a VM whose image has no default.
 const MEMORY_MIB: u64 = 1024;
 
 /// Packs the compressed VMDK at `disk` with its description.
@@ -22,7 +21,7 @@ pub fn write(image: &Image, disk: &Path, to: &Path) -> Result<()> {
         digest::sha256(description.as_bytes())
     );
     let mut archive = tar::Builder::new(File::create(to).context("create the archive")?);
-    // The description comes first: importers read no further to know what it is.
+    // The OVF specification requires the descriptor to come first.
     for (member, text) in [
         (format!("{name}.ovf"), &description),
         (format!("{name}.mf"), &digests),
@@ -46,7 +45,7 @@ fn header(size: u64) -> tar::Header {
     header
 }
 
-/// Names of images have no character that XML would need escaped.
+/// Image names need no XML escaping.
 fn describe(image: &Image, file_bytes: u64) -> String {
     let (name, disk_bytes) = (&image.name, image.virtual_size_bytes);
     let memory_mib = match image.default_memory_mib {

@@ -1,4 +1,4 @@
-//! What an image may cost the machine of whoever imports it.
+//! Limits on the memory and disk space that importing an image may use.
 
 use std::io::{self, Read};
 
@@ -9,14 +9,14 @@ use crate::workspace::DATA_RATIO_MAX;
 
 /// Files of all layers together. Their names are kept in memory.
 const FILES_MAX: usize = 1_000_000;
-/// Names of all of them; those of most images take less than 60 bytes each.
+/// Total size of all names. In most images they average less than 60 bytes.
 const NAMES_BYTES_MAX: usize = 128 << 20;
-/// All layers together, as they are unpacked: a bomb ends here.
+/// Total unpacked size of all layers, against decompression bombs.
 const BYTES_MAX: u64 = 32 << 30;
-/// A small image may expand to this, and a larger one by its ratio more.
+/// Any image may expand to this, plus its size times the maximum ratio.
 const FREE_BYTES: u64 = 1 << 30;
 
-/// What is left of it.
+/// The remaining allowance.
 #[derive(Debug)]
 pub struct Budget {
     pub names: Names,
@@ -47,7 +47,7 @@ impl Names {
         }
     }
 
-    /// For one more file, with the length of its name and of where it leads.
+    /// Accounts for one more file, whose name and link target take `bytes`.
     pub fn spend(&mut self, bytes: usize) -> Result<()> {
         let files = self.files.checked_sub(1);
         self.files = files
@@ -73,7 +73,7 @@ pub struct Spent<'a, R> {
 }
 
 impl<'a, R: Read> Spent<'a, R> {
-    /// `left` are the bytes that may still come.
+    /// `left` is the remaining byte budget.
     pub fn new(inner: R, left: &'a mut u64) -> Self {
         let hasher = Hasher::new(&SHA256);
         Self {
@@ -83,7 +83,7 @@ impl<'a, R: Read> Spent<'a, R> {
         }
     }
 
-    /// The digest of all, also of what nobody has read.
+    /// Reads the rest of the layer, and returns the digest of all of it.
     pub fn digest(mut self) -> io::Result<String> {
         io::copy(&mut self, &mut io::sink())?;
         Ok(hex::encode(self.hasher.finish()))

@@ -11,14 +11,14 @@ use crate::part::Part;
 use crate::registry::{Registry, What};
 use crate::workspace::Workspace;
 
-/// Registries take no longer manifest.
+/// The largest manifest that registries accept.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
 
 pub struct Bundle<'a> {
     files: Container,
     /// Selects one of several images.
     tag: Option<&'a str>,
-    /// From where files come that are not in the folder yet.
+    /// The source of files that are not in the folder yet.
     registry: Option<Registry<'a>>,
 }
 
@@ -64,7 +64,7 @@ impl<'a> Bundle<'a> {
         let manifest = self.manifest(work, index.choose(self.tag)?, 0)?;
         let config = self.description(work, What::Config, &manifest.config)?;
         let config: Config = serde_json::from_slice(&config).context("the image's config")?;
-        // Before gigabytes are fetched in vain.
+        // Check before downloading the layers.
         config.check_platform()?;
         let layers = manifest.layers.iter();
         let layers = layers.map(|layer| self.blob(work, What::Layer, layer));
@@ -81,7 +81,7 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// A file that has the size that was promised.
+    /// Opens a blob, and checks its size against the descriptor.
     fn blob(&self, work: &Workspace<'_>, what: What, descriptor: &Descriptor) -> Result<Part> {
         let member = member_of(&descriptor.digest)?;
         if let Some(registry) = &self.registry {
@@ -112,20 +112,20 @@ impl<'a> Bundle<'a> {
 
     fn file(&self, work: &Workspace<'_>, member: &str) -> Result<Part> {
         let file = self.files.linked(work, member)?.ok_or_else(|| {
-            Error::failed(format!("the image lacks `{member}`, which it speaks of"))
+            Error::failed(format!("the image lacks `{member}`, which it refers to"))
                 .hint("save or copy the image again")
         })?;
         Ok(file.named(format!("`{member}`")))
     }
 }
 
-/// Where a layout keeps what has this digest.
+/// The path of a blob in an OCI layout.
 pub fn member_of(digest: &str) -> Result<String> {
     match nube_types::digest::parse(digest) {
-        // Registries and layouts know one spelling only.
+        // Registries and layouts use only the canonical form.
         Ok(hex) if digest.strip_prefix("sha256:") == Some(&hex) => {
             Ok(format!("blobs/sha256/{hex}"))
         }
-        _ => Err(Error::failed(format!("`{digest}` is no SHA-256 digest"))),
+        _ => Err(Error::failed(format!("`{digest}` is not a SHA-256 digest"))),
     }
 }

@@ -1,4 +1,4 @@
-//! What images say of themselves, in Docker's words and in the OCI's.
+//! The JSON metadata of Docker and OCI images: indexes, manifests and configs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 
 use crate::error::{Error, Result};
 
-/// Of `manifest.json` in what `docker save` writes.
+/// An entry of the `manifest.json` that `docker save` writes.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Saved {
@@ -17,7 +17,7 @@ pub struct Saved {
     pub repo_tags: Option<Vec<String>>,
 }
 
-/// Several manifests, as one for each architecture.
+/// A list of manifests, for example one per architecture.
 #[derive(Deserialize)]
 pub struct Index {
     pub manifests: Vec<Descriptor>,
@@ -56,7 +56,7 @@ pub struct Config {
 
 #[derive(Deserialize)]
 pub struct RootFs {
-    /// Digests of the layers as they are unpacked.
+    /// Digests of the uncompressed layers.
     pub diff_ids: Vec<String>,
 }
 
@@ -133,7 +133,7 @@ fn is_ours(architecture: &str, os: &str) -> bool {
 }
 
 impl Index {
-    /// The manifest for the hosts here.
+    /// Selects the manifest for linux/amd64.
     pub fn choose(&self, tag: Option<&str>) -> Result<&Descriptor> {
         let meant = self.manifests.iter().filter(|it| is_meant(it.names(), tag));
         let meant: Vec<_> = meant.collect();
@@ -158,7 +158,7 @@ impl Index {
                 let platforms = self.manifests.iter().flat_map(|m| &m.platform);
                 let names = platforms.map(|p| format!("{} on {}", p.os, p.architecture));
                 let names: Vec<String> = names.take(20).collect();
-                Err(Error::failed("the image is for other machines")
+                Err(Error::failed("the image is for other platforms")
                     .detail(format!("it is for {}", names.join(", ")))
                     .hint("hosts here are linux on amd64"))
             }

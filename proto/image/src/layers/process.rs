@@ -1,4 +1,4 @@
-//! What an image says of its process.
+//! Converts an image's process configuration into an `Application`.
 
 use nube_proto::application;
 use nube_proto::v1::Application;
@@ -7,7 +7,6 @@ use nube_types::limits::IMAGE_PORTS_MAX;
 use super::description::Process;
 use crate::error::{Error, Result};
 
-/// What hosts and people are told.
 pub fn application(process: Process) -> Result<Application> {
     let mut command = process.entrypoint.unwrap_or_default();
     let entrypoint_len = command.len() as u32;
@@ -38,8 +37,8 @@ pub fn application(process: Process) -> Result<Application> {
     })
 }
 
-/// `8080/tcp`; buildah leaves out the protocol. It is a word to people, so one that cannot
-/// be read, or that no security group knows, is left out.
+/// Parses `8080/tcp`; buildah omits the protocol. Exposed ports are informational, so malformed
+/// ones and protocols that security groups lack are dropped.
 fn port(text: &str) -> Option<(u16, &str)> {
     let (port, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let port = nube_types::port::parse(port).ok()?;
@@ -55,7 +54,7 @@ mod test {
     }
 
     #[test]
-    fn ports_are_told_in_order() {
+    fn ports_are_sorted() {
         let said = r#"{"Cmd":["a"],"ExposedPorts":{"8080":{},"53/udp":{},"443/tcp":{},
             "9/sctp":{},"0/tcp":{},"70000/tcp":{},"x":{}}}"#;
         let found = of(said).expect("an application");

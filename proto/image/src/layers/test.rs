@@ -1,5 +1,4 @@
-//! Layers as `docker save` and layouts have them, made here: what is seen of them, and
-//! what is refused.
+//! Tests of layer merging and its limits, on generated `docker save` archives and OCI layouts.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use crate::cache::Scratch;
 use crate::container::{Container, tar as container};
 use crate::progress::Silent;
 
-/// An entry of a layer: its path, and its text or where it leads.
+/// The content or link target of a layer entry.
 enum Of {
     Text(&'static str),
     Dir,
@@ -158,7 +157,7 @@ fn layers() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn layers_lie_on_top_of_each_other() {
+fn upper_layers_override_lower_ones() {
     let layers = layers();
     let (application, found) = flat(&saved(&layers, config(&layers, "amd64"))).expect("flat");
     assert_eq!(application.command, ["/entry", "serve"]);
@@ -196,7 +195,7 @@ fn what_replaces_a_directory_hides_all_layers_below() {
         ]),
         layer(&[("a", Dir), ("a/y", Text("y"))]),
         layer(&[("a", SymLink("b"))]),
-        // Through the link, then in its place: an opaque directory must not empty `b`.
+        // Write through the link, then replace it: the opaque directory must not empty `b`.
         layer(&[("a/w", Text("w")), ("c", HardLink("a/z"))]),
         layer(&[("a", Dir), ("a/.wh..wh..opq", Text(""))]),
     ];
@@ -206,7 +205,7 @@ fn what_replaces_a_directory_hides_all_layers_below() {
     assert_eq!(found["c"], "-> b/z");
 }
 
-/// As the OCI lays it out, with `pack` for each layer. `spoil` changes the manifest.
+/// Builds an OCI layout, with `pack` applied to each layer. `spoil` changes the manifest.
 fn layout(
     layers: &[Vec<u8>],
     pack: impl Fn(&[u8]) -> Vec<u8>,
@@ -239,7 +238,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     gzip.finish().expect("packed")
 }
 
-/// As `zstd` writes it when it has several processors: two frames, and a note behind them.
+/// Like parallel zstd output: two frames, followed by a skippable frame.
 fn zstd(bytes: &[u8]) -> Vec<u8> {
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let frame = |half| ::zstd::encode_all(half, 1).expect("packed");
@@ -248,7 +247,7 @@ fn zstd(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_layout_says_the_same_however_it_is_stored() {
+fn a_layout_gives_the_same_result_however_it_is_stored() {
     let layers = layers();
     let plain = flat(&saved(&layers, config(&layers, "amd64"))).expect("flat");
     for pack in [gzip, zstd, <[u8]>::to_vec] {
@@ -318,7 +317,7 @@ fn sizes_are_checked() {
     }
 }
 
-/// Headers of files without content, as many as are wanted.
+/// A stream of `left` empty tar entries.
 struct EmptyFiles {
     left: u32,
     header: Header,
@@ -367,13 +366,13 @@ fn bombs_end_while_they_are_read() {
     // Most of the million were in other layers, which need not be read here.
     let mut budget = budget::Names::new();
     for _ in 0..990_000 {
-        budget.spend(8).expect("room");
+        budget.spend(8).expect("within the budget");
     }
     let text = apply(&mut many, "it", &mut budget, &mut Tree::default())
         .expect_err("many")
         .render();
     assert!(text.contains("more than 1000000 files"), "{text}");
-    // Whoever reads it to its end would still be reading.
+    // Reading stopped at the limit.
     assert!(many.left > u32::MAX - 10_100);
     for kind in [
         EntryType::GNULongName,
@@ -395,14 +394,14 @@ fn bombs_end_while_they_are_read() {
 }
 
 #[test]
-fn what_is_not_as_promised_is_refused() {
+fn content_that_differs_from_the_config_is_refused() {
     let layers = layers();
     let refused = |file: Vec<u8>, words: &str| {
         let text = flat(&file).expect_err(words).render();
         assert!(text.contains(words), "{text}");
     };
     let mut spoiled = layers.clone();
-    // In the text of the first file: the archive itself is whole.
+    // Corrupts the first file's content; the archive stays well-formed.
     spoiled[0][1024] ^= 1;
     refused(saved(&spoiled, config(&layers, "amd64")), "another digest");
     refused(saved(&layers, config(&layers, "arm64")), "arm64");

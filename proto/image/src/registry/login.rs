@@ -34,11 +34,11 @@ fn look_up(path: &Path, name: &str) -> Result<Option<Login>> {
         }
         Ok(DockerCredential::IdentityToken(token)) => Ok(Some(Login::Token(token))),
         Err(Missing::NoCredentialConfigured) => Ok(None),
-        // So says a store that has no such login.
+        // How a credential helper reports a missing login.
         Err(Missing::HelperFailure { stdout, .. }) if stdout.contains("not found") => Ok(None),
         Err(error) => {
             let text = format!("the login to {name} in `{}`: {error}", path.display());
-            Err(Error::failed(text).hint("log in again, or say --login USER --password-file FILE"))
+            Err(Error::failed(text).hint("log in again, or pass --login USER --password-file FILE"))
         }
     }
 }

@@ -1,5 +1,5 @@
-//! How people name images of registries: `docker://HOST[:PORT]/NAME[:TAG|@DIGEST]`, as
-//! skopeo and podman take it, and what Docker makes of shorter forms.
+//! Parses image references: `docker://HOST[:PORT]/NAME[:TAG|@DIGEST]` as in skopeo and Podman, with
+//! Docker's defaults for the short forms.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,11 +9,10 @@ use crate::error::{Error, Result};
 use crate::layers::member_of;
 
 const SCHEME: &str = "docker://";
-/// Where short names lead.
+/// The registry of short names.
 const DOCKER_HUB: &str = "docker.io";
 const LATEST: &str = "latest";
 
-/// An image of a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// With the port, if there is one.
@@ -24,8 +23,8 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// `None`: the argument means a file. Without the scheme, only what begins with a host
-    /// and is not here as a file is taken for an image.
+    /// `None` if the argument names a file. Without the scheme, it is a reference only if it starts
+    /// with a host and no such file exists.
     pub fn of(source: &str) -> Result<Option<Self>> {
         if let Some(text) = source.strip_prefix(SCHEME) {
             let parsed = Self::parse(text);
@@ -80,8 +79,8 @@ impl Reference {
         self.repository.rsplit('/').next().unwrap_or_default()
     }
 
-    /// What the tag says. A digest says nothing to people, and `latest` is another version
-    /// every day.
+    /// The tag as an image version. Empty for a digest, which is unreadable, and for `latest`,
+    /// which keeps changing.
     pub fn version(&self) -> &str {
         match self.is_digest() || self.which == LATEST {
             true => "",
@@ -109,7 +108,7 @@ impl Reference {
         }
     }
 
-    /// Whether the registry is on this machine, where nobody listens on the way.
+    /// Whether the registry is on loopback, where plain HTTP is safe.
     pub fn is_local(&self) -> bool {
         let name = match self.host.rsplit_once(':') {
             Some((name, port)) if !port.contains(']') => name,

@@ -1,7 +1,7 @@
-//! Requests to one registry, with the proof that it asks for.
+//! Authenticated requests to one registry.
 //!
 //! ```text
-//! GET ─► 401, "ask there for a token" ─► token, for the login or for nobody ─► GET
+//! GET ─► 401 with a challenge ─► token (with the login, or anonymous) ─► GET
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -18,7 +18,7 @@ use crate::download::{self, Broken, Patience};
 use crate::error::{Error, Kind};
 use crate::options::Login;
 
-/// Descriptions that are understood: Docker's, the OCI's, and lists of both.
+/// Accepted manifest types: Docker and OCI manifests, and their indexes.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.oci.image.manifest.v1+json, \
@@ -31,8 +31,7 @@ pub struct Session {
     is_plain: Cell<bool>,
     reference: Reference,
     login: Option<Login>,
-    /// The header that the registry has accepted. Tokens end after some minutes, and a new
-    /// one is asked for.
+    /// The `Authorization` header. Tokens expire after some minutes and are then requested again.
     proof: RefCell<Option<String>>,
 }
 
@@ -59,7 +58,7 @@ impl Session {
         })
     }
 
-    /// Asks for a file of the image: `manifests` or `blobs`, and a digest or a tag.
+    /// Requests a file of the image. `kind` is `manifests` or `blobs`, `which` a digest or a tag.
     pub fn get(
         &self,
         kind: &str,
@@ -97,7 +96,7 @@ impl Session {
         }
     }
 
-    /// The registry's question is in the header of its refusal.
+    /// Answers the `WWW-Authenticate` challenge of a 401 response.
     fn prove(&self, refusal: &Response<Body>) -> Result<String, Broken> {
         let questions = refusal.headers().get_all(header::WWW_AUTHENTICATE).iter();
         let questions = questions.filter_map(|question| question.to_str().ok());
@@ -114,8 +113,8 @@ impl Session {
         }
     }
 
-    /// A token from the server that the registry trusts. It gets the login, as the tools of
-    /// Docker send it, but never in plain text when the registry itself is asked by TLS.
+    /// Gets a token from the registry's token server. Like Docker, it sends the login there, but
+    /// never without TLS if the registry uses TLS.
     fn token(&self, question: &ChallengeRef<'_>) -> Result<String, Broken> {
         let word = |name: &str| {
             let mut words = question.params.iter();
@@ -149,7 +148,7 @@ impl Session {
         match answer.status().as_u16() {
             200 => {}
             status @ (408 | 429 | 500..=599) => {
-                let text = format!("the server of its tokens answers {status}");
+                let text = format!("the token server answers {status}");
                 return Err(Broken::Connection(text));
             }
             _ => return Err(self.refused().into()),
@@ -163,7 +162,7 @@ impl Session {
             .flatten();
         let token = tokens.find(|token| !token.is_empty()).ok_or_else(|| {
             let host = &self.reference.host;
-            Error::failed(format!("{host}: the server of its tokens sends none"))
+            Error::failed(format!("{host}: the token server sent no token"))
         });
         Ok(token?)
     }

@@ -1,5 +1,5 @@
-//! squashfs, the root file system of split Incus and LXD images. `sqfs2tar` converts it in
-//! the sandbox, with owners and extended attributes and without root privileges.
+//! Converts squashfs, the root file system of split Incus and LXD images, to tar. `sqfs2tar` runs
+//! in the sandbox, with owners and extended attributes and without root privileges.
 
 use std::io::Read;
 use std::process::Stdio;

@@ -180,7 +180,7 @@ impl Stack {
         Some(self.entry(join(&named, &name), kind, &text))
     }
 
-    /// Of one name, or without one the mark of an opaque directory.
+    /// A whiteout for `name`, or without a name the opaque directory marker.
     fn whiteout(&mut self, (parent, named): (&str, &str), name: Option<&str>) -> Option<Entry> {
         // The root stays, for the volume in it.
         let is_allowed = self.nodes.contains_key(parent) || (parent.is_empty() && name.is_some());

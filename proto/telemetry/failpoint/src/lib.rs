@@ -1,7 +1,7 @@
-//! Failpoints: places beside each durable step where a test can end the process, as a
-//! crash would. `NUBE_FAILPOINT=POINT@VISIT` ends it when POINT is reached for the
-//! VISITth time. They exist only in builds with debug assertions. A release build has
-//! no failpoints and does not read the variable, so this is no feature flag.
+//! Failpoints: named points next to each durable step, where a test can abort the process to
+//! simulate a crash. `NUBE_FAILPOINT=POINT@VISIT` aborts when POINT is reached for the VISITth
+//! time. They exist only in builds with debug assertions; a release build does not read the
+//! variable.
 
 /// The environment variable that names the failpoint and the visit.
 pub const SWITCH: &str = "NUBE_FAILPOINT";
@@ -20,7 +20,7 @@ mod armed {
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// What the environment variable said when the first failpoint was reached.
+    /// The parsed variable, read when the first failpoint is reached.
     struct Armed {
         point: String,
         visit: u64,

@@ -72,7 +72,7 @@ async fn two_paths_are_read_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_storm_of_scrapes_costs_one_look() {
+async fn many_scrapes_cost_one_collection() {
     let source = Source::new(one_metric(), || Ok(()));
     let first = source.metrics().await.expect("a page");
     for _ in 0..100 {
@@ -83,7 +83,7 @@ async fn a_storm_of_scrapes_costs_one_look() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_connections_do_not_keep_their_places() {
+async fn idle_connections_do_not_keep_their_slots() {
     let address = start(Source::new(one_metric(), || Ok(()))).await;
     let mut held = Vec::new();
     for _ in 0..2 * CONNECTIONS_MAX {
@@ -91,7 +91,7 @@ async fn idle_connections_do_not_keep_their_places() {
         stream.write_all(b"GET /metr").await.expect("written");
         held.push(stream);
     }
-    // The clock belongs to the test. It moves on when every task waits.
+    // Time is paused, and advances when every task is idle.
     let answer = ask(address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
