@@ -1,6 +1,5 @@
-//! UTC days: each line of a bill belongs to one. This file has calendar arithmetic
-//! alone; there are no time zones and no leap seconds, because replicated time has
-//! neither.
+//! UTC days; each line of a bill belongs to one. There are no time zones or leap seconds, because
+//! replicated time has neither.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +21,6 @@ const EPOCH_SHIFT: u64 = 719_468;
 #[cbor(transparent)]
 pub struct UtcDay(#[n(0)] pub u64);
 
-/// Why a text is not a day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{value}` is not a day of the form 2026-11-22")]
 pub struct ParseDayError {
@@ -49,7 +47,7 @@ impl UtcDay {
         self.first_second().saturating_add(SECONDS_PER_DAY)
     }
 
-    /// Midnight at which the day begins.
+    /// Midnight at the start of the day.
     #[must_use]
     pub fn start(self) -> TimestampMs {
         TimestampMs(self.first_second().saturating_mul(1000))
@@ -71,7 +69,7 @@ impl UtcDay {
         if !(1..=31).contains(&day) {
             return None;
         }
-        // Years begin in March here, so that the leap day is a year's last day.
+        // Years start in March here, so that the leap day is a year's last day.
         let shifted = if month <= 2 { year - 1 } else { year };
         let (era, year_of_era) = (shifted / 400, shifted % 400);
         let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;

@@ -33,8 +33,7 @@ pub enum Step {
     /// A run was shorter than the minimum charge.
     Minimum {
         run: u32,
-        /// The minimum charge of the price version that was in force when the run
-        /// began.
+        /// The minimum charge of the price version in force at the start of the run.
         minimum_seconds: u32,
         /// Seconds charged in addition to the use.
         added: u64,
@@ -43,9 +42,8 @@ pub enum Step {
     Charged {
         seconds: u64,
         minimum_seconds_added: u64,
-        /// Their sum, or for storage that times its size.
+        /// Their sum; for storage, multiplied by its size.
         quantity: u64,
-        /// What that counts.
         unit: Unit,
     },
     /// Bytes that hosts reported.
@@ -56,7 +54,6 @@ pub enum Step {
         effective_from: TimestampMs,
         /// Nano-units per hour, or as the unit says.
         nanos_per_hour: u64,
-        /// What it is for.
         unit: Unit,
     },
     /// The price book had no price for this resource, so nothing is charged.
@@ -125,7 +122,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// The way from the use to the amount of one line.
+/// The steps from usage to amount for one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     pub line: LineId,
@@ -138,7 +135,7 @@ pub struct Explanation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExplainError {
     /// The seconds of the line are not the sum of the seconds of its runs.
-    #[error("line `{line}` says {line_seconds} s and its runs say {part_seconds} s")]
+    #[error("line `{line}` has {line_seconds} s but its runs have {part_seconds} s")]
     SecondsDiffer {
         line: LineId,
         /// Charged seconds according to the line.
@@ -148,14 +145,14 @@ pub enum ExplainError {
     },
     /// The price book has another price, or none, under the version that the line
     /// names.
-    #[error("line `{line}` says {line_price} nano-units an hour and the price book does not")]
+    #[error("line `{line}` has {line_price} nano-units an hour, unlike the price book")]
     PriceDiffers {
         line: LineId,
         /// Nano-units per hour according to the line.
         line_price: u64,
     },
     /// Seconds × price does not give the line's amount.
-    #[error("line `{line}` says {line_amount} and its steps give {amount}")]
+    #[error("line `{line}` has {line_amount} but its steps give {amount}")]
     AmountDiffers {
         line: LineId,
         line_amount: Nanos,
@@ -164,7 +161,7 @@ pub enum ExplainError {
     },
 }
 
-/// Walks back from a line to what it was made of, and checks every step.
+/// Derives a line's amount from its runs and the price book, and checks every step.
 pub fn explain(line: &RatedLine, book: &PriceBook) -> Result<Explanation, ExplainError> {
     let mut steps = run_steps(line, book);
     steps.push(match &line.traffic {

@@ -1,9 +1,9 @@
-//! Usage intervals: one run of one instance, or one holding of an elastic
-//! address or of storage of one size, as the log committed it. This is
-//! the ledger's record; it carries the log indexes that opened and closed it.
-//! Written by the state machine's usage ledger; read by `rate` and `verify`.
+//! Usage intervals, the ledger's records. Each is one run of an instance, or one period in which an
+//! elastic address or storage of one size was held, with the log indexes that opened and closed it.
+//! The state machine writes them; `rate` and `verify` read them.
 //!
-//! Intervals are half-open, and both ends are rounded down to whole seconds before the length is taken. So two runs that touch share no second, and no second between them is lost.
+//! Intervals are half-open, and both ends are rounded down to whole seconds before the length is
+//! taken. So adjacent runs share no second, and no second between them is lost.
 
 use crate::subject::Subject;
 use minicbor::{Decode, Encode};
@@ -14,21 +14,20 @@ use nube_types::{ProjectId, TimestampMs};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum EndReason {
-    /// A stop was committed, whoever asked for it.
+    /// A stop was committed.
     #[n(0)]
     Stopped,
     /// A delete request was committed. The tenant does not pay for the clean-up that
     /// follows.
     #[n(1)]
     DeleteRequested,
-    /// The host was lost. The run ends at the last instant at which it was proven to
-    /// run, not when the loss was noticed.
+    /// The host was lost. The run ends at its last heartbeat, not when the loss was detected.
     #[n(2)]
     HostLost,
-    /// The guest ended or failed without being asked to.
+    /// The guest shut down or failed on its own.
     #[n(3)]
     Failed,
-    /// Storage has another size from here on: the next run is of that one.
+    /// The storage size changed; the next run has the new size.
     #[n(4)]
     Resized,
 }
@@ -41,8 +40,7 @@ pub struct UsageInterval {
     /// The project that pays.
     #[n(1)]
     pub project: ProjectId,
-    /// Number of this run: the first run of an instance is 1, and no number is left
-    /// out.
+    /// Runs of a subject are numbered from 1, without gaps.
     #[n(2)]
     pub run: u32,
     /// What the price book prices: the instance type's name, `address`, `image`…
@@ -54,7 +52,7 @@ pub struct UsageInterval {
     /// Log index of that entry.
     #[n(5)]
     pub start_index: u64,
-    /// The first instant that is not billed; `None` while the run goes on.
+    /// The first instant that is not billed; `None` while the run is open.
     #[n(6)]
     pub end: Option<TimestampMs>,
     /// Log index of the entry that closed the run.
@@ -63,7 +61,7 @@ pub struct UsageInterval {
     /// Set together with `end` and `end_index`.
     #[n(8)]
     pub end_reason: Option<EndReason>,
-    /// MiB of storage; 1 of what is counted by its time alone.
+    /// MiB of storage; 1 for subjects that are billed by time alone.
     #[n(9)]
     pub size: u64,
 }
@@ -93,9 +91,9 @@ impl UsageInterval {
         }
     }
 
-    /// Closes the run. An `end` before `start` becomes `start`: a host that was lost
-    /// before it proved anything gives a run of no seconds. A run that is closed
-    /// already stays as it is, and the answer is false.
+    /// Closes the run. An `end` before `start` becomes `start`, so a host that was lost before its
+    /// next heartbeat gives an empty run. Returns false and changes nothing if the run is already
+    /// closed.
     pub fn close(&mut self, end: TimestampMs, end_index: u64, reason: EndReason) -> bool {
         if self.end.is_some() {
             return false;
@@ -106,7 +104,6 @@ impl UsageInterval {
         true
     }
 
-    /// Whether the ledger has no end for this run yet.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.end.is_none()

@@ -1,6 +1,6 @@
-//! Rated lines: the rows of a bill, each with a stable id and the runs it was made of.
-//! Totals are plain sums of lines, so nothing is rounded twice. `rate` makes them; the
-//! API, invoices and `explain` read them.
+//! Rated lines: the rows of a bill, each with a stable id and the runs that it covers. Totals are
+//! plain sums of lines, so nothing is rounded twice. `rate` creates them; the API, invoices and
+//! `explain` read them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,13 +37,12 @@ pub struct LinePart {
 }
 
 impl LinePart {
-    /// Seconds of use in this part.
     #[must_use]
     pub fn seconds(&self) -> u64 {
         self.to.seconds().saturating_sub(self.from.seconds())
     }
 
-    /// What it adds to the line's quantity.
+    /// Its contribution to the line's quantity.
     #[must_use]
     pub fn quantity(&self) -> u64 {
         let charged = self.seconds().saturating_add(self.minimum_seconds_added);
@@ -56,7 +55,6 @@ impl LinePart {
 pub struct RatedLine {
     /// The project that pays.
     pub project: ProjectId,
-    /// What ran, or was held.
     pub subject: Subject,
     /// What is priced: the instance type's name, `address`, `image`…
     pub resource: String,
@@ -67,8 +65,8 @@ pub struct RatedLine {
     pub price_nanos: u64,
     /// Seconds of use.
     pub seconds: u64,
-    /// Seconds charged in addition to the use, because runs that began on this day were
-    /// shorter than the minimum charge.
+    /// Seconds charged in addition to the use, because runs that started on this day were shorter
+    /// than the minimum charge.
     pub minimum_seconds_added: u64,
     /// `quantity × price`, rounded once.
     pub amount: Nanos,
@@ -114,7 +112,6 @@ impl RatedLine {
         price_of(self.quantity, self.price_nanos, self.unit())
     }
 
-    /// The stable name of this line.
     #[must_use]
     pub fn id(&self) -> LineId {
         LineId {
@@ -138,9 +135,9 @@ impl RatedLine {
     }
 }
 
-/// The name of a line, such as `i-00c0ffee00c0ffee/2026-11-22/n1.micro/v1`. It never
-/// changes, even while the amount of the line still grows, and no two lines share it.
-/// The resource is part of it because an instance may change its type within a day.
+/// The id of a line, such as `i-00c0ffee00c0ffee/2026-11-22/n1.micro/v1`. It is unique and stable,
+/// even while the line's amount still grows. It includes the resource because an instance may
+/// change its type within a day.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineId {
     pub subject: Subject,

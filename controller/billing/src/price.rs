@@ -1,6 +1,5 @@
-//! The price book: what an hour of each resource costs, and since when. Versions are
-//! only ever appended, and with dates in the future alone: a past price never changes,
-//! so a past bill never does.
+//! The price book: what each resource costs, and since when. Versions can only be appended, with a
+//! start in the future, so past prices and past bills never change.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +11,11 @@ use crate::subject::{ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT};
 /// Hours in a billing month for price displays (365 × 24 ÷ 12). Bills use
 /// seconds; only the "per month" column of price lists uses this.
 pub const HOURS_PER_MONTH: u64 = 730;
-/// Ten thousand currency units an hour. Sums over a hundred years at this price still
-/// fit into `Nanos`. With a larger limit a total could overflow; a smaller one could
-/// refuse the price of a real machine.
+/// Ten thousand currency units an hour. Sums over a hundred years at this price still fit into
+/// `Nanos`. With a larger limit a total could overflow; a smaller one could refuse a realistic
+/// price.
 pub const PRICE_NANOS_PER_HOUR_MAX: u64 = 10_000_000_000_000;
-/// One hour, which early clouds charged for every start. Nobody expects a longer
-/// minimum charge today.
+/// One hour, the minimum charge of early clouds.
 pub const MINIMUM_SECONDS_MAX: u32 = 3_600;
 /// EC2 charges at least a minute for each run.
 pub const MINIMUM_SECONDS_DEFAULT: u32 = 60;
@@ -49,8 +47,8 @@ pub struct PriceVersion {
     pub entries: BTreeMap<String, u64>,
 }
 
-/// Why a new price version is refused. Users see these texts, and each replica must
-/// arrive at the same one.
+/// Why a new price version is refused. Users see these texts, and every replica must reach the same
+/// result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PriceError {
     /// The version would change prices of usage that is already rated.
@@ -95,7 +93,7 @@ pub enum PriceError {
     Size,
 }
 
-/// Every price that ever held or is announced, in one currency.
+/// All past, current and announced prices, in one currency.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PriceBook {
     /// ISO 4217 code. The currency of a book never changes.
@@ -107,8 +105,8 @@ pub struct PriceBook {
 }
 
 impl PriceBook {
-    /// The prices of the instance types in EUR. A container brings neither a kernel nor an
-    /// emulator of its own: it costs about a quarter less than a machine of its size.
+    /// The prices of the instance types in EUR. A container needs no kernel or emulator of its own,
+    /// so it costs about a quarter less than a VM of the same size.
     #[must_use]
     pub fn default_book(effective_from: TimestampMs) -> Self {
         let prices = [
@@ -133,7 +131,7 @@ impl PriceBook {
         }
     }
 
-    /// The book of a new cluster whose tenants rent networks and storage as well.
+    /// The book of a new cluster, which also prices addresses, traffic and storage.
     #[must_use]
     pub fn complete(effective_from: TimestampMs) -> Self {
         let mut book = Self::default_book(effective_from);
@@ -303,7 +301,7 @@ mod test {
     }
 
     #[test]
-    fn the_default_book_prices_machines_and_containers() {
+    fn the_default_book_prices_vms_and_containers() {
         let book = PriceBook::default_book(TimestampMs(5));
         assert_eq!(
             book.price_at("n1.micro", TimestampMs(5)),
@@ -341,7 +339,7 @@ mod test {
         assert_eq!(added, Ok(2));
         assert_eq!(book.price_at("a", TimestampMs(20_499)), Some((1, 7)));
         assert_eq!(book.price_at("a", TimestampMs(20_500)), Some((2, 9)));
-        // Second 20 began before the change, so 21 is the first one with the new price.
+        // Second 20 started before the change, so 21 is the first one with the new price.
         assert_eq!(book.next_change_second(19), Some(21));
         assert_eq!(book.next_change_second(21), None);
     }

@@ -1,16 +1,15 @@
-//! Rating: cuts runs at midnights and price changes and gives each piece to its line.
-//! The rounding is in `round`.
+//! Rating: splits runs at midnights and price changes, and adds each piece to its line. The
+//! rounding is in `round`.
 //!
 //! Rules, each with a test in `tests/rate.rs`:
 //! - A second is priced by the version in force at its start.
-//! - Open runs count up to `as_of`; what starts after `as_of` does not exist yet.
-//! - A run shorter than the minimum of the version at its start is charged the
-//!   missing seconds too, at that version's price, on the day it started. Open
-//!   runs as well: the first minute is owed as soon as it begins, and the extra
-//!   melts as real seconds replace it.
-//! - Storage has no minimum: it is charged for its seconds alone, times its size.
-//! - The extra depends on the whole run and not on the asked range: ranges that
-//!   follow each other add up to the range that spans them.
+//! - Open runs count up to `as_of`; runs that start later are ignored.
+//! - A run shorter than the minimum of the version at its start is also charged the missing
+//!   seconds, at that version's price, on the day it started. This includes open runs: the
+//!   first minute is owed at once, and the extra shrinks as real seconds replace it.
+//! - Storage has no minimum: it is charged for its seconds, times its size.
+//! - The extra depends on the whole run and not on the requested range, so consecutive ranges
+//!   add up to the range that spans them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -117,7 +116,7 @@ fn add_interval(
     }
 }
 
-/// How many seconds the whole run lacks to the minimum charge in force at its start.
+/// How many seconds the whole run falls short of the minimum charge in force at its start.
 fn minimum_extra(interval: &UsageInterval, book: &PriceBook, as_of: TimestampMs) -> u64 {
     let at = second_start(interval.start_second());
     if interval.subject.unit() != Unit::Second || book.price_at(&interval.resource, at).is_none() {

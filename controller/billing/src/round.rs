@@ -1,19 +1,17 @@
-//! Computes the amount of a bill's line: quantity × price ÷ the quantity that one price
-//! covers, rounded once. All rating goes through here. Only `verify` divides money by
-//! itself, to check this file.
+//! Computes the amount of a bill's line: quantity × price ÷ the quantity that one price covers,
+//! rounded once. All rating goes through here. Only `verify` has its own division, to check this
+//! one.
 //!
-//! Amounts are rounded to the nearest nano-unit, and ties to the even one. The error of
-//! a line is then half a nano-unit at most, and over many lines ties go up as often as
-//! down, so a large bill does not drift away from the exact sum. A line is rounded only
-//! once, so that a total is the plain sum of the printed amounts and anybody can add it
-//! up.
+//! Amounts are rounded to the nearest nano-unit, with ties to even. The error of a line is then at
+//! most half a nano-unit, and ties go up as often as down, so a large bill does not drift from the
+//! exact sum. A line is rounded only once, so that a total is the plain sum of the printed amounts.
 
 use nube_types::Nanos;
 
 /// What a quantity counts, and how much of it one price covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Time of a machine or an address, priced per hour.
+    /// Time of an instance or an address, priced per hour.
     Second,
     /// Time of storage: seconds × MiB, priced per GiB and hour.
     MibSecond,

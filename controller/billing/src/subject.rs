@@ -1,5 +1,5 @@
-//! What usage is about. Its kind says what is counted; its text is the id that people
-//! know.
+//! The subjects of usage. A subject's kind determines its unit, and its text is the id that users
+//! see.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,38 +13,34 @@ use crate::round::Unit;
 pub const ADDRESS: &str = "address";
 /// The resource of bytes from instances to the internet, priced per GiB.
 pub const INTERNET_OUT: &str = "internet-out";
-/// The resource of what a disk has beyond its instance type's, per GiB and hour.
+/// The resource of disk space beyond the instance type's, per GiB and hour.
 pub const DISK: &str = "disk";
 /// The resource of a stored image, per GiB and hour.
 pub const IMAGE: &str = "image";
 /// The resource of a stored snapshot, per GiB and hour.
 pub const SNAPSHOT: &str = "snapshot";
 
-/// How the disk of an instance is written: `disk-` and the instance's digits.
+/// The disk of an instance is written as this prefix and the digits of the instance's id.
 const DISK_PREFIX: &str = "disk-";
 
 /// What is billed. Append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Subject {
-    /// Runs, and sends to the internet.
+    /// Run time and internet traffic.
     #[n(0)]
     Instance(#[n(0)] InstanceId),
-    /// Is held.
     #[n(1)]
     Address(#[n(0)] AddressId),
-    /// What an instance's disk has beyond its type's.
+    /// Disk space beyond the instance type's.
     #[n(2)]
     Disk(#[n(0)] InstanceId),
-    /// The files of an image.
     #[n(3)]
     Image(#[n(0)] ImageId),
-    /// The file of a snapshot.
     #[n(4)]
     Snapshot(#[n(0)] SnapshotId),
 }
 
 impl Subject {
-    /// What its time is counted in.
     #[must_use]
     pub fn unit(self) -> Unit {
         match self {

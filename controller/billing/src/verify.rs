@@ -30,8 +30,7 @@ use sums::{LineSums, line_sums};
 /// histories are kept in the state and in snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum TransitionKind {
-    /// The instance was committed as running. A run begins, unless one is under way
-    /// already.
+    /// The instance was committed as running. A run starts, unless one is already open.
     #[n(0)]
     Started,
     /// A stop was committed: the run ends.
@@ -40,25 +39,24 @@ pub enum TransitionKind {
     /// A delete request was committed: the run ends, even if the guest still runs.
     #[n(2)]
     DeleteRequested,
-    /// The host was given up: the run ended at the last instant at which it was proven.
+    /// The host was lost: the run ended at its last heartbeat.
     #[n(3)]
     HostLost {
-        /// The last instant at which the guest was proven to run. If it lies before the
-        /// start of the run, the run has no seconds; if it lies after the entry, the
-        /// time of the entry counts.
+        /// The last time the guest was known to run. If it is before the start of the run, the run
+        /// is empty; if it is after the entry, the time of the entry counts.
         #[n(0)]
         last_proven: TimestampMs,
     },
-    /// The guest ended or failed without being asked to.
+    /// The guest shut down or failed on its own.
     #[n(4)]
     Failed,
-    /// Storage has another size: its run ends, and the next one begins.
+    /// The storage size changed: its run ends, and the next one starts.
     #[n(5)]
     Resized,
 }
 
-/// What one committed entry did to one subject. An entry may move many
-/// instances: they share its index and time.
+/// What one committed entry did to one subject. An entry may affect many subjects, which then have
+/// the same index and time.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Transition {
     /// Log index of the entry.
@@ -67,7 +65,6 @@ pub struct Transition {
     /// Replicated time of the entry.
     #[n(1)]
     pub at: TimestampMs,
-    /// The instance or address whose billing changed.
     #[n(2)]
     pub subject: Subject,
     /// The project that pays.
@@ -78,7 +75,7 @@ pub struct Transition {
     pub resource: String,
     #[n(5)]
     pub kind: TransitionKind,
-    /// MiB of storage from here on; 1 of what is counted by its time alone.
+    /// MiB of storage from here on; 1 for subjects that are billed by time alone.
     #[n(6)]
     pub size: u64,
 }
@@ -103,7 +100,6 @@ pub enum Field {
     /// End, in another second, or open on one side and closed on the other.
     End,
     EndIndex,
-    /// How much storage.
     Size,
 }
 
@@ -127,9 +123,9 @@ pub enum Finding {
     /// Two intervals of one instance share seconds.
     Overlap {
         subject: Subject,
-        /// The run that began first.
+        /// The run that started first.
         run: u32,
-        /// The run that began while the first one was still billed.
+        /// The run that started while the first one was still billed.
         other_run: u32,
         /// First second that both bill.
         from: u64,
@@ -187,14 +183,13 @@ pub enum Finding {
     },
 }
 
-/// The result of a verification.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub runs: usize,
     pub intervals: usize,
     pub lines: usize,
     pub seconds: u64,
-    /// Every disagreement. If there is none, the bill says what happened.
+    /// Empty if the bill matches the history.
     pub findings: Vec<Finding>,
 }
 
@@ -205,8 +200,8 @@ impl Report {
     }
 }
 
-/// Compares the ledger with the committed history as of an instant. The history must be
-/// whole, from the first entry of the cluster on, in the order of the log.
+/// Compares the ledger with the committed history as of an instant. The history must be complete,
+/// from the cluster's first entry on, and in log order.
 #[must_use]
 pub fn verify(
     transitions: &[Transition],

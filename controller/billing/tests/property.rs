@@ -1,5 +1,5 @@
-//! Properties of rating over random runs, price books and ranges. The rating is
-//! compared with the plainest one possible, which looks at every second alone.
+//! Properties of rating over random runs, price books and ranges. The rating is compared with a
+//! naive one that prices each second separately.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 /// The random runs lie around this midnight, in milliseconds since the epoch.
 const MIDNIGHT_MS: u64 = 20_779 * 86_400_000;
-/// Long enough for every kind of cut, and short enough to look at each second.
+/// Long enough for every kind of split, and short enough to iterate over each second.
 const SPAN_MS: u64 = 600_000;
 
 fn everything() -> std::ops::Range<TimestampMs> {
@@ -83,8 +83,7 @@ fn scenario(subject: u64, pieces: &[(u64, u64, bool)]) -> Vec<UsageInterval> {
     runs
 }
 
-/// Seconds of use and of minimum charge per line, found by looking at one second at a
-/// time.
+/// Seconds of use and of minimum charge per line, counted one second at a time.
 fn naive(
     ledger: &[UsageInterval],
     book: &PriceBook,
@@ -187,8 +186,8 @@ proptest! {
         };
         prop_assert!(seconds(&now) <= seconds(&then));
         for line in &now {
-            // Seconds added for the minimum charge may become fewer as the run goes on;
-            // seconds of use never do.
+            // Seconds added for the minimum charge may shrink as the run continues; seconds of use
+            // never do.
             let same = then.iter().find(|other| other.id() == line.id());
             prop_assert!(same.map_or(0, |other| other.seconds) >= line.seconds);
         }

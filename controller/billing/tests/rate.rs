@@ -1,5 +1,4 @@
-//! Rating by example: each rule of `rate.rs` as a row of a table or a short story, and
-//! the explanation of each line.
+//! Examples for each rule of `rate.rs`, and the explanation of each line.
 
 use std::collections::BTreeMap;
 
@@ -163,7 +162,7 @@ fn midnight_cuts_a_run_and_the_minimum_stays_where_it_began() {
 #[test]
 fn a_price_change_cuts_a_run_at_the_start_of_a_second() {
     let runs = [run(1, MIDNIGHT, Some(MIDNIGHT + 200))];
-    // With a change half a second later, the second that has begun keeps the old price.
+    // With a change half a second later, the second in progress keeps the old price.
     for (change, old_seconds) in [(100_000, 100), (100_500, 101)] {
         let book = book(&[(0, 3_600), (MIDNIGHT * 1000 + change, 7_200)]);
         let lines = rate_all(&runs, &book, MIDNIGHT + DAY);

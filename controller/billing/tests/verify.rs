@@ -31,7 +31,7 @@ fn book() -> PriceBook {
     PriceBook::default_book(TimestampMs(0))
 }
 
-/// A ledger as a careful state machine would write it.
+/// A ledger as a correct state machine would write it.
 fn ledger_of(history: &[Transition]) -> Vec<UsageInterval> {
     let mut ledger: Vec<UsageInterval> = Vec::new();
     for entry in history {

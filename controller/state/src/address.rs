@@ -1,5 +1,4 @@
-//! Elastic addresses: public addresses that projects hold, and the ranges they
-//! come from.
+//! Elastic addresses: public addresses that projects allocate from pools.
 
 mod change;
 pub(crate) mod command;
@@ -20,16 +19,16 @@ pub(crate) use change::{
 pub(crate) use pool::{add, remove};
 pub use pool::{held, pool_of};
 
-// What the price book calls an hour of one.
+// The resource name in the price book.
 pub use nube_billing::ADDRESS as RESOURCE;
 
-/// A range that an operator gave the cell.
+/// A range that an operator added to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AddressPool {
-    /// Overlaps no other.
+    /// Overlaps no other pool.
     #[n(0)]
     pub range: Ipv4Prefix,
-    /// Where the search for a free address goes on.
+    /// Where the next search for a free address starts.
     #[n(1)]
     pub next_offset: u32,
     /// Log index of the last change.
@@ -44,10 +43,9 @@ impl Record for AddressPool {
     }
 }
 
-/// What an address points at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum AddressTarget {
-    /// An instance: both ways.
+    /// Applies to inbound and outbound traffic.
     #[n(0)]
     Instance(#[n(0)] InstanceId),
     /// A load balancer's listeners.
@@ -55,13 +53,10 @@ pub enum AddressTarget {
     LoadBalancer(#[n(0)] LoadBalancerId),
 }
 
-/// A held address.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Address {
-    /// Its id.
     #[n(0)]
     pub id: AddressId,
-    /// Holder and payer.
     #[n(1)]
     pub project: ProjectId,
     /// Unique in the project.
@@ -70,10 +65,8 @@ pub struct Address {
     /// IPv4.
     #[n(3)]
     pub address: u32,
-    /// Absent: nothing.
     #[n(4)]
     pub target: Option<AddressTarget>,
-    /// When it was allocated.
     #[n(5)]
     pub created_at: TimestampMs,
     /// Log index of the last change.
@@ -87,14 +80,13 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a A
     of_project(state, project).find(|address| address.name.as_str() == name)
 }
 
-/// A project's addresses in order of ids.
+/// A project's addresses in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Address> {
     let all = (project, AddressId(0))..=(project, AddressId(u64::MAX));
     let ids = state.derived.network.addresses.range(all);
     ids.filter_map(|(_, id)| state.addresses.get(id))
 }
 
-/// Who holds this very address.
 #[must_use]
 pub fn by_number(state: &State, number: u32) -> Option<&Address> {
     state
@@ -102,21 +94,18 @@ pub fn by_number(state: &State, number: u32) -> Option<&Address> {
         .get(state.derived.network.numbers.get(&number)?)
 }
 
-/// What points at an instance.
 #[must_use]
 pub fn of_instance(state: &State, instance: InstanceId) -> Option<&Address> {
     let id = state.derived.network.of_instance.get(&instance)?;
     state.addresses.get(id)
 }
 
-/// What points at a load balancer.
 #[must_use]
 pub fn of_load_balancer(state: &State, balancer: LoadBalancerId) -> Option<&Address> {
     let id = state.derived.network.of_balancer.get(&balancer)?;
     state.addresses.get(id)
 }
 
-/// Where an address leads.
 fn network_of(state: &State, target: AddressTarget) -> Option<NetworkId> {
     match target {
         AddressTarget::Instance(id) => state.instances.get(&id).map(|i| i.network),

@@ -1,18 +1,17 @@
-//! The one way in: an entry of the log meets the state.
+//! Applies a log entry to the state. All commands go through here.
 
 use crate::command::{Command, Envelope, When};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::{event, hash_check, network, request};
 
-/// Applies the entry at `index`. Deterministic; synchronous; no I/O.
+/// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
-/// A refusal has no effect but time: nothing is half-made. An entry that is
-/// applied already (a replay that starts early) must not be offered again.
+/// A refusal only advances the index and the time. A replay must skip entries that were already
+/// applied.
 ///
 /// # Panics
-/// When `index` does not grow: the caller lost its place, and going on would
-/// make this replica differ from the others.
+/// If `index` does not increase: continuing would make this replica diverge.
 pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     assert!(index > state.index, "entry {index} after {}", state.index);
     hash_check::note(state, index);

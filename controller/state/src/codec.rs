@@ -48,17 +48,9 @@ pub enum CodecError {
     #[error(
         "{what} is not known to version {VERSION}: it was written by a newer one, run that here"
     )]
-    Newer {
-        /// The part that this version does not know.
-        what: String,
-    },
-    /// The bytes are not the expected value.
+    Newer { what: String },
     #[error("malformed {what}: {cause}")]
-    Malformed {
-        /// The value that was expected.
-        what: &'static str,
-        cause: String,
-    },
+    Malformed { what: &'static str, cause: String },
 }
 
 fn advice(found: u8) -> &'static str {
@@ -139,8 +131,7 @@ fn newer(what: impl Into<String>) -> CodecError {
 fn newer_command(body: &[u8]) -> Option<u64> {
     let mut decoder = minicbor::Decoder::new(body);
     decoder.array().ok()?;
-    // The command follows after request, time and actor. It has a number and its
-    // fields.
+    // The command follows the request, time and actor. It is a number and its fields.
     for _ in 0..3 {
         decoder.skip().ok()?;
     }
@@ -159,7 +150,7 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, CodecError> {
     whole(unversioned(bytes)?, "outcome")
 }
 
-/// The values of the state that are in no table ("singletons").
+/// The values of the state that are not in a table ("singletons").
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Meta {
     #[n(0)]

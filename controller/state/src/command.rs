@@ -51,16 +51,15 @@ use crate::{
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Envelope {
-    /// Absent for the control plane's own commands, which are safe to repeat.
+    /// `None` for the control plane's own commands, which are idempotent.
     #[n(0)]
     pub request: Option<Request>,
-    /// The proposing leader's clock; clamped so that it never goes back.
+    /// The proposing leader's clock. `apply` never lets time go backwards.
     #[n(1)]
     pub at: TimestampMs,
-    /// Who asked, as `operator/admin`; for people and the audit.
+    /// The caller, such as `operator/admin`, for the audit log.
     #[n(2)]
     pub actor: String,
-    /// What is asked.
     #[n(3)]
     pub command: Command,
     /// Address that the request came from.
@@ -68,22 +67,22 @@ pub struct Envelope {
     pub source: Option<String>,
 }
 
-/// A client's claim that this is one and the same mutation.
+/// Identifies a client's mutation, so that a retry takes effect only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Request {
-    /// In whose name; ids of different projects do not meet.
+    /// Request ids are scoped to a project.
     #[n(0)]
     pub project: ProjectId,
-    /// The client's id.
+    /// Chosen by the client.
     #[n(1)]
     pub id: RequestId,
-    /// Hash of method and parameters: the same id with others is refused.
+    /// Hash of the method and parameters. Reusing an id with other parameters is refused.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub parameters: [u8; 16],
 }
 
-/// Which state an audit record is written from. A command that deletes what it names needs the
-/// one before. Records are part of the state hash, so a command's choice never changes.
+/// Which state an audit record is built from. A command that deletes its resource needs the state
+/// before. Records are part of the state hash, so a command's choice never changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum When {
     Before,
@@ -105,7 +104,6 @@ macro_rules! commands {
         $({ $($index:literal $field:ident: $field_type:ty),+ })?
         => $effect:path $(, $when:ident $audit:path)?;
     )*) => {
-        /// Everything that can change the state.
         #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
         pub enum Command {$(
             $(#[$doc])*
@@ -167,7 +165,7 @@ commands! {
     11 ReportInstances(c: ReportInstances) => instance::observe::report;
     /// Also creates its default network.
     12 CreateProject(c: CreateProject) => project::create, After project::command::note_create;
-    /// What exists stays, even above the quota.
+    /// Existing resources stay, even above the quota.
     13 SetProjectQuota { 0 id: ProjectId, 1 quota: Quota }
         => project::set_quota, After project::command::note_quota;
     /// Refused while anything is left in it.
@@ -237,7 +235,7 @@ commands! {
     46 DeleteLoadBalancer { 0 project: ProjectId, 1 id: LoadBalancerId }
         => load_balancer::delete, Before load_balancer::command::note_delete;
     47 ReportTraffic(c: ReportTraffic) => traffic::report;
-    /// Targets that are not listed have no verdict.
+    /// Targets that are not listed lose their health status.
     48 ReportTargetHealth(c: ReportTargetHealth) => load_balancer::report;
     49 RemoveNode(c: RemoveNode) => trust::remove, After trust::note_remove;
     /// An upload of a project has started or finished.

@@ -1,6 +1,5 @@
-//! Events: the audit. Each mutation leaves one record in the same log entry, and
-//! each change of an instance's state one more, so that `who` and `why` can be
-//! answered for as long as events are kept. Only the newest are.
+//! The event log, which is also the audit log. Each mutation records one event in the same log
+//! entry, and each change of an instance's state records another. Only the newest events are kept.
 
 use std::fmt;
 
@@ -17,53 +16,49 @@ use crate::resource::{Resource, name_of};
 use crate::state::State;
 use crate::table::Record;
 
-/// One record.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Event {
     /// Log index of the entry.
     #[n(0)]
     pub index: u64,
-    /// Its place among the entry's events.
+    /// Position among the entry's events.
     #[n(1)]
     pub ordinal: u32,
     /// Replicated time.
     #[n(2)]
     pub at: TimestampMs,
-    /// Who, as in the envelope.
+    /// Copied from the envelope.
     #[n(3)]
     pub actor: String,
-    /// Absent: the control plane's own.
+    /// `None` for the control plane's own commands.
     #[n(4)]
     pub request: Option<RequestId>,
-    /// Where the request came from.
+    /// Address that the request came from.
     #[n(5)]
     pub source: Option<String>,
-    /// Absent: the cell's.
+    /// `None` for events of the cluster.
     #[n(6)]
     pub project: Option<ProjectId>,
-    /// As `instance.launch`.
+    /// For example `instance.launch`.
     #[n(7)]
     pub action: String,
-    /// What it is about.
     #[n(8)]
     pub kind: Kind,
-    /// Its id as text.
     #[n(9)]
     pub id: String,
-    /// Its name then.
+    /// The resource's name at the time.
     #[n(10)]
     pub name: String,
-    /// For people.
     #[n(11)]
     pub detail: String,
 }
 
-/// Whose events make room for each other: an owner's, and apart from them those that say
-/// who may do what. So nobody wipes out the trace of a key by much else that he does.
+/// A group of events that displace each other when the log is full. Each owner has two: one for
+/// events about permissions and one for the rest, so that a flood of other events cannot erase the
+/// audit trail of a key.
 pub type Ring = (Option<ProjectId>, bool);
 
 impl Event {
-    /// See [`Ring`].
     #[must_use]
     pub fn ring(&self) -> Ring {
         let is_about_permissions = matches!(self.kind, Kind::AccessKey | Kind::Principal)
@@ -72,8 +67,8 @@ impl Event {
     }
 }
 
-/// The log index from which on all events of a project are known, or of everybody; 0:
-/// none was forgotten.
+/// The log index from which the events of a project (`None`: of all owners) are complete; 0 if none
+/// was dropped.
 #[must_use]
 pub fn oldest(state: &State, of: Option<ProjectId>) -> u64 {
     let forgotten = state.events_forgotten.iter();
@@ -81,7 +76,7 @@ pub fn oldest(state: &State, of: Option<ProjectId>) -> u64 {
     mine.map(|(_, index)| *index).max().unwrap_or_default()
 }
 
-/// Log index and place among the entry's events.
+/// Log index and position among the entry's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventId(pub u64, pub u32);
 
@@ -117,7 +112,7 @@ impl crate::Resource for Event {
     }
 }
 
-/// What an event says, before the entry adds who, when and why.
+/// The content of an event, before the entry adds the actor, time and request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Note {
     project: Option<ProjectId>,
@@ -169,7 +164,7 @@ impl Note {
     }
 }
 
-/// An instance's state changed, for an owner or a host.
+/// Records an event if the instance's visible state changed.
 pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     let word = |instance: &Instance| match instance.is_paused() {
         true => "paused",
@@ -187,7 +182,7 @@ pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance:
     note_instance(state, instance, detail);
 }
 
-/// An instance begins anew on another host.
+/// Records that an instance was placed on another host.
 pub(crate) fn note_replaced(state: &mut State, instance: &Instance, lost: &str) {
     let host = &host_name(state, instance);
     note_instance(state, instance, Reason::Replaced { host, lost });
@@ -212,7 +207,6 @@ fn note_instance(state: &mut State, instance: &Instance, detail: Reason<'_>) {
     });
 }
 
-/// A host was lost or is back.
 pub(crate) fn note_node(state: &mut State, id: String, name: String, detail: Reason<'_>) {
     state.notes.push(Note {
         project: None,
@@ -224,7 +218,7 @@ pub(crate) fn note_node(state: &mut State, id: String, name: String, detail: Rea
     });
 }
 
-/// Writes what the entry has to tell. The mutation itself comes first.
+/// Stores the entry's events, starting with the mutation itself.
 pub(crate) fn record(state: &mut State, envelope: &Envelope, mutation: Option<Note>) {
     let mut notes = Vec::from_iter(mutation);
     notes.append(&mut state.notes);

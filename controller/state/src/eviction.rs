@@ -1,15 +1,14 @@
-//! Hosts that were lost, and what began anew elsewhere.
+//! Fences lost hosts and replaces their instances on other hosts.
 //!
 //! ```text
-//!  silent ── every lease is over ──► fenced ── ReplaceInstance ──► elsewhere
-//!    ▲                                 │                             │
-//!    └───── its agent answers ─────────┘         the eviction stays ─┘
+//!  unreachable ── all leases expire ──► fenced ── ReplaceInstance ──► new host
+//!    ▲                                    │                              │
+//!    └─────── its agent reconnects ───────┘       the eviction remains ──┘
 //! ```
-//! A fence says: whatever of this host may be replaced does not run there, and
-//! will not before its agent has answered and heard what it should have. It ends
-//! when the agent answers. An eviction is what the old host still has to clear
-//! away of an instance that has left it: its place stays reserved until it did,
-//! and nothing new comes to a host that owes one.
+//! A fence guarantees that no replaceable instance runs on the host until its agent has reconnected
+//! and received its desired state. Reconnecting ends the fence. An eviction is the cleanup that the
+//! old host owes for a replaced instance. Until it is done, the capacity stays reserved and nothing
+//! is placed on that host.
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
@@ -25,59 +24,47 @@ use crate::state::State;
 use crate::table::Record;
 use crate::{event, node, resource, trust, usage};
 
-/// See [`crate::Command::FenceNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct FenceNode {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// One more than it has: a fence that was decided twice takes effect once.
+    /// The node's fence epoch plus one, so that a fence proposed twice takes effect once.
     #[n(1)]
     pub fence_epoch: u64,
 }
 
-/// See [`crate::Command::ReplaceInstance`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReplaceInstance {
-    /// Which.
     #[n(0)]
     pub instance: InstanceId,
-    /// The host that it leaves.
     #[n(1)]
     pub from: NodeId,
     /// The placement that ends.
     #[n(2)]
     pub epoch: PlacementEpoch,
-    /// The scheduler's choice.
     #[n(3)]
     pub to: NodeId,
-    /// Why this host.
     #[n(4)]
     pub explanation: Option<Explanation>,
 }
 
-/// What a host has to clear away, and what that still takes there.
+/// The cleanup that a host owes for a replaced instance, and the capacity that stays reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Eviction {
-    /// Which instance left.
     #[n(0)]
     pub instance: InstanceId,
-    /// From here.
     #[n(1)]
     pub node: NodeId,
-    /// Of that placement.
+    /// The placement that ended.
     #[n(2)]
     pub epoch: PlacementEpoch,
-    /// Of the wish to delete: newer than all that the host was told.
+    /// Generation of the delete, newer than any desired state that the host has received.
     #[n(3)]
     pub generation: u64,
-    /// Reserved.
     #[n(4)]
     pub vcpus: u32,
-    /// Reserved.
     #[n(5)]
     pub memory: Mib,
-    /// Reserved.
     #[n(6)]
     pub disk: Mib,
 }
@@ -89,12 +76,11 @@ impl Record for Eviction {
     }
 }
 
-/// A host still owes something of this instance.
+/// Whether any host has a pending eviction of this instance.
 pub(crate) fn is_owed(state: &State, instance: InstanceId) -> bool {
     of(state, instance).next().is_some()
 }
 
-/// What hosts owe of this instance.
 pub(crate) fn of(state: &State, instance: InstanceId) -> impl Iterator<Item = &Eviction> {
     state
         .evictions
@@ -127,7 +113,7 @@ pub(crate) fn fence(state: &mut State, command: &FenceNode) -> Result<Outcome, R
     node.revision = state.index;
     let (id, name) = (reference(), node.facts.name.to_string());
     state.nodes.put(node);
-    // The list that its agent gets names the fence.
+    // The desired state that its agent receives includes the fence epoch.
     state
         .derived
         .desired_revision
@@ -138,8 +124,8 @@ pub(crate) fn fence(state: &mut State, command: &FenceNode) -> Result<Outcome, R
     Ok(Outcome::Done)
 }
 
-/// What may be replaced does not run on a fenced host: its runs ended at the
-/// host's last proof of life, wherever it goes on.
+/// Replaceable instances do not run on a fenced host, so their runs end at the host's last
+/// heartbeat, whether or not they can be placed elsewhere.
 fn end_runs(state: &mut State, node: NodeId) {
     let lost: Vec<Instance> = state
         .instances_on(node)
@@ -151,7 +137,7 @@ fn end_runs(state: &mut State, node: NodeId) {
     for mut instance in lost {
         let proven = instance::observe::last_proof(state, &instance);
         usage::close(state, instance.id, proven, EndReason::HostLost);
-        // A stop that was taken back is over as well.
+        // This also ends a stop that a later start superseded.
         instance.state = InstanceState::Pending;
         instance.stage = InstanceStage::None;
         instance.reason = Reason::HostLost.to_string();
@@ -175,7 +161,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
         memory: kept.memory,
         disk: kept.disk,
     };
-    // A host that is gone clears nothing away.
+    // A removed host does no cleanup.
     if !trust::is_stranded(state, &instance) {
         state.derived.note_eviction(&eviction);
         state.evictions.put(eviction);
@@ -185,7 +171,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
     if instance.desired == DesiredState::Running {
         instance.take_next_type();
     }
-    // The new host has fulfilled nothing.
+    // The new host has applied nothing yet.
     instance.applied_generation = 0;
     instance.state = match instance.desired {
         DesiredState::Stopped => InstanceState::Stopped,
@@ -194,7 +180,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
     instance.stage = InstanceStage::None;
     instance.force = false;
     instance.reason.clear();
-    // It may have waited for room: the new host has the whole time.
+    // It may have waited for capacity, so restart the deadline.
     instance.state_changed_at = state.time;
     event::note_replaced(state, &instance, &lost.unwrap_or_default());
     if let Some(explanation) = &command.explanation {
@@ -231,8 +217,8 @@ fn check_leaving(state: &State, command: &ReplaceInstance) -> Result<Instance, R
     Ok(instance.clone())
 }
 
-/// At this very log index, as for a launch. A host that owes an eviction takes
-/// nothing in, so the instance cannot meet its own remains.
+/// Checks capacity at this log index, as for a launch. A host with a pending eviction accepts no
+/// instances, so an instance never meets its own leftovers.
 fn check_new_host(
     state: &State,
     command: &ReplaceInstance,
@@ -252,7 +238,8 @@ fn check_new_host(
     }
 }
 
-/// The old host's word that nothing is left. Called for each part of a report.
+/// Completes an eviction when the old host reports the instance as deleted. Called for each
+/// instance in a report.
 pub(crate) fn observe(
     state: &mut State,
     node: NodeId,

@@ -1,5 +1,5 @@
-//! Commands that people run in containers. The state keeps nothing of them but an event:
-//! who ran which program is in the audit before it begins.
+//! Audits commands that users run in containers. The state keeps only an event, which records the
+//! caller and the program before it starts.
 
 use minicbor::{Decode, Encode};
 use nube_types::{InstanceId, ProjectId};
@@ -12,14 +12,13 @@ use crate::state::State;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NoteExec {
-    /// Owner; another project's instance is absent.
+    /// Another project's instance is not found.
     #[n(0)]
     pub project: ProjectId,
-    /// The container.
     #[n(1)]
     pub instance: InstanceId,
-    /// The program without its arguments: everybody in the project reads the audit, and
-    /// arguments may hold passwords.
+    /// The program without its arguments: all project members can read the audit log, and arguments
+    /// may contain passwords.
     #[n(2)]
     pub program: String,
 }

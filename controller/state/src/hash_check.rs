@@ -1,17 +1,15 @@
-//! Replicas check through the log whether their states are still equal (A4). Each
-//! replica remembers the hash of its state at certain indexes, called marks. The leader
-//! writes its hash into the log, and a replica that has another hash for the same index
-//! must end.
+//! Replicas check through the log that their states are still equal (A4). Each replica remembers
+//! the hash of its state at certain indexes, called marks. The leader writes its hash into the log,
+//! and a replica with another hash for the same index must exit.
 //!
 //! ```text
 //!  entries … 999 │ 1000 …        CheckStateHash{1000, hash} … │ 2000 …
-//!     mark(1000) ┘ of what          compared with mark(1000)
-//!     all entries below did
+//!     mark(1000) ┘ state after      compared with mark(1000)
+//!     all earlier entries
 //! ```
 //!
-//! Marks are not part of the state: they are not stored, not hashed, and in no
-//! snapshot. A replica that was restarted after a mark cannot compare that one. It
-//! skips the comparison, and the next mark comes soon.
+//! Marks are not part of the state: they are not stored, hashed or included in snapshots. A replica
+//! that restarted after a mark skips that comparison.
 
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
@@ -22,11 +20,10 @@ use crate::command::Command;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 
-/// Number of marks that are kept, one per thousand entries. A mark may be compared
-/// later by as many entries, which is more than can wait to be written.
+/// Number of marks kept, one per thousand entries. Together they span more entries than can be
+/// waiting to be written.
 const MARKS_MAX: usize = 128;
 
-/// The content of [`Command::CheckStateHash`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CheckStateHash {
     /// The hash is that of the state after all entries below this index.
@@ -45,9 +42,7 @@ pub struct Divergence {
     pub index: u64,
     /// Index of the entry with the leader's hash.
     pub entry: u64,
-    /// The hash of this replica.
     pub own: [u8; 32],
-    /// The hash of the leader.
     pub leader: [u8; 32],
 }
 

@@ -1,8 +1,7 @@
-//! Images: names and digests of stored files. The bytes live in the object
-//! store; here is what they are and who uses them.
+//! Images: the names and digests of stored files. The files themselves are in the object store.
 //!
-//! Images of one name in one project are versions of one another. Each is an image of its
-//! own, with files, an id and a place on the bill; the plain name means the newest.
+//! Images with the same name in one project are versions of each other. Each has its own files and
+//! id and is billed separately. The plain name refers to the newest.
 
 pub(crate) mod command;
 pub(crate) mod offer;
@@ -37,32 +36,31 @@ pub struct Blob {
     pub size_bytes: u64,
 }
 
-/// An image that was made for clones and never used: their launch was refused, or its
-/// controller died before it. Shorter takes it from a launch that is under way.
+/// How long an unused image for clones is kept, such as after a refused launch or a controller
+/// crash. A shorter time could remove it from a launch in progress.
 const UNUSED_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// How a disk image is stored; always said, never probed.
+/// The format of a disk image. It is always declared and never probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum DiskFormat {
-    /// Plain bytes.
     #[n(0)]
     Raw,
     /// QEMU copy-on-write without references to other files.
     #[n(1)]
     Qcow2,
-    /// No disk: an archive of a root file system, for containers.
+    /// An archive of a root file system, for containers.
     #[n(2)]
     Rootfs,
-    /// The same of a single application, with a file that says what runs.
+    /// A root file system archive of one application, with a file that specifies its command.
     #[n(3)]
     Application,
-    /// A disc that installs a system on an empty disk.
+    /// Installation media that install a system on an empty disk.
     #[n(4)]
     Cd,
 }
 
-/// Where an image's guests look for their name, keys and user-data.
+/// Where an image's guests get their host name, keys and user-data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Datasource {
@@ -81,7 +79,6 @@ pub enum Datasource {
     NoCloudNet,
 }
 
-/// What starts an image's disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Firmware {
@@ -95,14 +92,12 @@ pub enum Firmware {
 }
 
 impl Firmware {
-    /// What nearly all images have, and none writes down.
     pub(crate) fn is_bios(&self) -> bool {
         *self == Self::Bios
     }
 }
 
-/// A port that an application's image says it listens on. It is told to people, and opens
-/// nothing.
+/// A port that an application image declares. It is informational and opens nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ExposedPort {
     /// TCP or UDP.
@@ -113,45 +108,40 @@ pub struct ExposedPort {
     pub port: u16,
 }
 
-/// What an instance did with its disk when that was copied.
+/// The state of an instance's disk when it was copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum DiskUse {
-    /// The image is no copy, or older than this note.
+    /// The image is not a copy, or predates this field.
     #[default]
     #[n(0)]
     Unknown,
-    /// It ran, and its file systems were held still.
+    /// The instance was running with its file systems frozen.
     #[n(1)]
     AtRest,
-    /// It ran, and the copy is as a power cut would leave the disk.
+    /// The instance was running, so the copy is only crash-consistent.
     #[n(2)]
     WrittenTo,
-    /// It did not run.
+    /// The instance was not running.
     #[n(3)]
     Off,
 }
 
 impl DiskUse {
-    /// What uploaded images have, and none writes down.
     pub(crate) fn is_unknown(&self) -> bool {
         *self == Self::Unknown
     }
 }
 
-/// One image.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Image {
-    /// Its id.
     #[n(0)]
     pub id: ImageId,
-    /// When it was registered.
     #[n(1)]
     pub created_at: TimestampMs,
     /// Log index of the last change.
     #[n(2)]
     pub revision: u64,
-    /// All that was registered.
     #[n(3)]
     pub spec: RegisterImage,
     /// Every project may launch from it.
@@ -160,8 +150,8 @@ pub struct Image {
     /// Projects that may launch from it.
     #[cbor(n(5), skip_if = "Vec::is_empty")]
     pub shares: Vec<Share>,
-    /// Counts the versions of a name: the newest has the highest. Absent: the first one.
-    /// Times cannot tell them apart, for many entries may have the same.
+    /// Orders the versions of a name: the newest has the highest, the first has `None`. Timestamps
+    /// cannot do this, because entries may share one.
     #[n(6)]
     pub edition: Option<u32>,
 }
@@ -190,19 +180,16 @@ impl crate::Resource for Image {
 }
 
 impl Image {
-    /// The image's name.
     #[must_use]
     pub fn name(&self) -> &Name {
         &self.spec.name
     }
 
-    /// Every stored file it needs.
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let boot = self.spec.kernel.iter().chain(self.spec.initrd.iter());
         std::iter::once(&self.spec.disk).chain(boot)
     }
 
-    /// What is launched from it shares its host's kernel.
     #[must_use]
     pub fn is_for_containers(&self) -> bool {
         matches!(
@@ -211,14 +198,14 @@ impl Image {
         )
     }
 
-    /// What its files take, as it is billed.
+    /// The billed size of its files.
     #[must_use]
     pub fn stored(&self) -> Mib {
         let sizes = self.blobs().map(|blob| blob.size_bytes);
         Mib(sizes.fold(0, u64::saturating_add).div_ceil(1024 * 1024))
     }
 
-    /// The root disk a type must offer at least.
+    /// The smallest root disk that an instance of it can have.
     #[must_use]
     pub fn disk_min(&self) -> Mib {
         let virtual_mib = self.spec.virtual_size_bytes.div_ceil(1024 * 1024);
@@ -226,7 +213,7 @@ impl Image {
     }
 }
 
-/// What an image's source says about its guests. Nothing is refused because of it.
+/// Hints about guests from the image's source. They never cause a refusal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Hints {
     /// For a launch without a type; 0 if unknown.
@@ -266,8 +253,8 @@ pub fn versions<'a>(
     of_project(state, project).filter(move |image| image.spec.name == *name)
 }
 
-/// The place of a new image among the versions of its name. One that is called like an
-/// older version, or not at all, is refused: the name alone would tell them apart.
+/// The edition of a new image among the versions of its name. If the name exists, an empty or
+/// duplicate version is refused, because it would not identify the image.
 pub fn edition(
     state: &State,
     project: ProjectId,
@@ -303,14 +290,14 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
         shares: Vec::new(),
         edition,
     };
-    // What clones rest on is a part of their disks.
+    // An image for clones or a snapshot is not billed as an image.
     if command.clones_of.is_none() {
         let size = image.stored().0;
         usage::hold(state, image.id, project, nube_billing::IMAGE, size);
     }
     let files: Vec<Blob> = image.blobs().cloned().collect();
     state.images.put(image);
-    // They do not wait for an image any more.
+    // These uploads now belong to an image.
     state.projects.update(&project, |project| {
         project
             .uploads
@@ -319,7 +306,7 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
     Ok(Outcome::Image(command.id))
 }
 
-/// Refuses what uploading an image's files and registering it would refuse.
+/// Dry run of uploading an image's files and registering it.
 pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
     let mut state = state.clone();
     let files = command.kernel.iter().chain(&command.initrd);
@@ -334,7 +321,7 @@ pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
     register(&mut state, command).map(drop)
 }
 
-/// What was made for clones or a snapshot goes with the last of them.
+/// Removes images for clones or a snapshot once nothing uses them.
 pub(crate) fn expire(state: &mut State) {
     let is_over = |image: &&Image| {
         image.spec.clones_of.is_some()
@@ -361,7 +348,7 @@ pub(crate) fn delete(
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct DeleteImageVersions {
-    /// Owner of the image; to other projects it is absent.
+    /// Another project's image is not found.
     #[n(0)]
     pub project: ProjectId,
     /// Any version: the others are found by its name.
@@ -397,7 +384,7 @@ fn remove(state: &mut State, id: ImageId) {
     state.images.remove(&id);
 }
 
-/// Refuses what machines or a snapshot rest on: a host may have to fetch it again.
+/// Refuses an image that instances or a snapshot use: a host may have to fetch it again.
 fn check_unused(state: &State, image: &Image) -> Result<(), Refusal> {
     let (kind, name) = (Kind::Image, image.spec.name.clone());
     let all = state.derived.image_use.get(&image.id).copied();

@@ -1,6 +1,6 @@
-//! Instances: the record, its states, and where each part of its life is:
-//! `launch` (creation), `wish` (what owners ask), `observe` (what agents see),
-//! `resize` (other sizes), `life` (deadlines, and the end of deletes).
+//! The instance record and its states. `launch` creates instances, `power` changes their desired
+//! state, `observe` applies agents' reports, `resize` changes their size, and `life` enforces
+//! deadlines and finishes deletes.
 //!
 //! ```text
 //!            launch
@@ -10,7 +10,7 @@
 //!              ▲                │  │            │       ▼
 //!              │ start          │  └─► failed ◄─┘    stopping ──► stopped
 //!              └────────────────┴──────────┴────────────┴────────────┘
-//!   any state ── delete ──► deleting ── report, or host silent ──► deleted
+//!   any state ── delete ──► deleting ── report, or host unreachable ──► deleted
 //! ```
 
 pub(crate) mod command;
@@ -34,53 +34,50 @@ use crate::resource::owned_resource;
 use crate::state::State;
 use crate::{load_balancer, network, resource};
 
-/// What the owner wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum DesiredState {
-    /// Switched on.
     #[n(0)]
     Running,
-    /// Switched off; disk and address stay.
+    /// The disk and address are kept.
     #[n(1)]
     Stopped,
-    /// Gone. Never changes to another wish.
+    /// Final: it never changes to another desired state.
     #[n(2)]
     Deleted,
 }
 
-/// What is so, as committed.
+/// The observed state, as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum InstanceState {
-    /// Placed; the host has not begun. Owner: agent. Exit: report or deadline.
+    /// Placed, but the host has not started on it. Ends by a report or the deadline.
     #[n(0)]
     Pending,
-    /// The host prepares and boots it. Owner: agent. Exit: report or deadline.
+    /// The host is preparing and booting it. Ends by a report or the deadline.
     #[n(1)]
     Starting,
-    /// It runs and is billed.
+    /// Billed, unless it is paused.
     #[n(2)]
     Running,
-    /// It goes down. Owner: agent. Exit: report or deadline.
+    /// Shutting down. Ends by a report or the deadline.
     #[n(3)]
     Stopping,
-    /// Off.
     #[n(4)]
     Stopped,
-    /// The host cleans up. Owner: agent. Exit: report, silent host or deadline.
+    /// The host is cleaning up. Ends by a report, an unreachable host or the deadline.
     #[n(5)]
     Deleting,
-    /// Gone for its owner. The host may still owe the clean-up.
+    /// Deleted from the owner's point of view. The host may still owe the cleanup.
     #[n(6)]
     Deleted,
-    /// It could not start, or ended badly.
+    /// It could not start, or it crashed.
     #[n(7)]
     Failed,
 }
 
 impl InstanceState {
-    /// Somebody owes the next step: there is a deadline.
+    /// Whether the state waits for the agent, and so has a deadline.
     #[must_use]
     pub fn is_transitional(self) -> bool {
         matches!(
@@ -89,7 +86,6 @@ impl InstanceState {
         )
     }
 
-    /// As people read it.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -105,26 +101,25 @@ impl InstanceState {
     }
 }
 
-/// How far a starting instance has come.
+/// Progress of a starting instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum InstanceStage {
-    /// Not begun, or of no meaning.
+    /// Not started, or not applicable.
     #[n(0)]
     None,
     /// The image is fetched and checked.
     #[n(1)]
     Image,
-    /// Disk, seed and port are made.
+    /// The disk, seed and port are being created.
     #[n(2)]
     Prepare,
-    /// The machine process starts.
+    /// The instance's process is starting.
     #[n(3)]
     Boot,
-    /// It runs.
     #[n(4)]
     Running,
-    /// It runs, and continued from a kept moment of its image instead of booting.
+    /// Running after a resume from the image's boot snapshot.
     #[n(5)]
     Continued,
     /// QEMU has paused it because the host's disk is full. It is not billed meanwhile.
@@ -132,7 +127,7 @@ pub enum InstanceStage {
     Paused,
 }
 
-/// What becomes of an instance whose host is lost.
+/// What happens to an instance whose host is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum HostFailurePolicy {
@@ -140,97 +135,84 @@ pub enum HostFailurePolicy {
     #[default]
     #[n(0)]
     Keep,
-    /// It runs under a lease only. When that is surely over it begins anew, with
-    /// a new disk, on another host.
+    /// It runs only under a lease. Once that has certainly expired, it starts on another host with
+    /// a new disk.
     #[n(1)]
     Replace,
 }
 
-/// One rented machine.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Instance {
-    /// Its id.
     #[n(0)]
     pub id: InstanceId,
-    /// Owner and payer.
     #[n(1)]
     pub project: ProjectId,
-    /// Unique among the project's living instances; the host name.
+    /// Unique among the project's undeleted instances. Also the guest's host name.
     #[n(2)]
     pub name: Name,
-    /// Name of its type; what the price book prices.
+    /// Also its resource name in the price book.
     #[n(3)]
     pub instance_type: String,
-    /// What it boots.
     #[n(4)]
     pub image: ImageId,
-    /// What the owner wants.
     #[n(5)]
     pub desired: DesiredState,
-    /// What is so.
     #[n(6)]
     pub state: InstanceState,
-    /// How far it has come.
     #[n(7)]
     pub stage: InstanceStage,
-    /// Why, for people.
+    /// Human-readable reason for the state.
     #[n(8)]
     pub reason: String,
-    /// Of its type.
     #[n(9)]
     pub vcpus: u32,
-    /// Of its type.
     #[n(10)]
     pub memory: Mib,
-    /// Its disk: at least its type's.
+    /// At least that of its type.
     #[n(11)]
     pub disk: Mib,
-    /// Its host.
     #[n(12)]
     pub node: NodeId,
-    /// How often it was placed.
+    /// Increases with each placement.
     #[n(13)]
     pub epoch: PlacementEpoch,
-    /// Its network.
     #[n(14)]
     pub network: NetworkId,
-    /// IPv4 address there.
+    /// IPv4 address in `network`.
     #[n(15)]
     pub address: u32,
     /// From a counter: never used twice.
     #[cbor(n(16), with = "minicbor::bytes")]
     pub mac: [u8; 6],
-    /// Who may log in; texts of these keys were copied at launch.
+    /// These keys were copied to `authorized_keys` at launch.
     #[n(17)]
     pub ssh_keys: Vec<SshKeyId>,
     /// OpenSSH lines: guests keep keys that are deleted later.
     #[n(18)]
     pub authorized_keys: Vec<String>,
-    /// What the guest presents; known before it boots.
+    /// The guest's SSH host key, known before it boots.
     #[n(19)]
     pub ssh_host_public_key: String,
-    /// Sealed; opened only for its host.
+    /// Encrypted; decrypted only for its host.
     #[cbor(n(20), with = "minicbor::bytes")]
     pub user_data_sealed: Vec<u8>,
-    /// Checked labels.
     #[n(21)]
     pub labels: Labels,
-    /// When it was created.
     #[n(22)]
     pub created_at: TimestampMs,
     /// When `state` last changed; deadlines count from here.
     #[n(23)]
     pub state_changed_at: TimestampMs,
-    /// Wishes so far.
+    /// Increases with each change of the desired state.
     #[n(24)]
     pub generation: u64,
-    /// The newest wish the host fulfilled.
+    /// The newest generation that the host has applied.
     #[n(25)]
     pub applied_generation: u64,
-    /// Reboots wished so far.
+    /// Reboots requested so far.
     #[n(26)]
     pub reboot_count: u64,
-    /// Skip the power button for the current wish.
+    /// Skip the graceful shutdown for the current generation.
     #[n(27)]
     pub force: bool,
     /// Billed runs so far; the newest may be open.
@@ -246,24 +228,23 @@ pub struct Instance {
     /// Login user of the image.
     #[n(31)]
     pub user: String,
-    /// What becomes of it when its host is lost.
     #[n(32)]
     pub on_host_failure: HostFailurePolicy,
-    /// What its owner asked of the host: asked again when it is replaced.
+    /// The owner's placement constraints, which apply again when it is replaced.
     #[n(33)]
     pub needs: HostNeeds,
-    /// Rules of its port, in order of ids; none: the project's default group.
+    /// In id order; empty for the project's default group.
     #[n(34)]
     pub security_groups: Vec<SecurityGroupId>,
-    /// The type that it has from its next start or reboot on.
+    /// The type that takes effect at the next start or reboot.
     #[n(35)]
     pub next_type: Option<InstanceType>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes);
 
-/// Of one that a host still has to clean up, the project has no use; but it holds an
-/// address of the project's network.
+/// A deleted instance that awaits cleanup uses no quota, but still holds an address in the
+/// project's network.
 fn takes(instance: &Instance) -> Option<ProjectUse> {
     let kept = instance.reserved();
     let used = match instance.state {
@@ -279,13 +260,13 @@ fn takes(instance: &Instance) -> Option<ProjectUse> {
 }
 
 impl Instance {
-    /// Its place is reserved: capacity, address and name directory of the host.
+    /// Whether its capacity and address are still reserved.
     #[must_use]
     pub fn holds_place(&self) -> bool {
         self.state != InstanceState::Deleted || self.host_owes_cleanup
     }
 
-    /// The last of its billed runs is open.
+    /// Whether its last billed run is open.
     #[must_use]
     pub fn is_metered(&self, state: &State) -> bool {
         state
@@ -300,14 +281,13 @@ impl Instance {
     }
 }
 
-/// A project's living instance of this name.
 #[must_use]
 pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Instance> {
     let id = state.derived.names.get(&(project, Name::new(name).ok()?))?;
     state.instances.get(id)
 }
 
-/// The project's instance with this id, unless it is to be deleted.
+/// The project's instance with this id, unless its deletion was requested.
 pub(crate) fn living(
     state: &State,
     project: ProjectId,
@@ -320,8 +300,7 @@ pub(crate) fn living(
     Ok(instance)
 }
 
-/// Writes a changed record and keeps every derived index in step with it. The
-/// only way an instance changes after its creation.
+/// Stores an instance and updates every derived index. All changes to instances go through here.
 pub(crate) fn store(state: &mut State, mut instance: Instance) {
     let before = state.instances.get(&instance.id).cloned();
     if before.as_ref() == Some(&instance) {
@@ -331,13 +310,14 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if before.as_ref().is_none_or(|b| b.state != instance.state) {
         instance.state_changed_at = state.time;
     }
-    // Of a host that is gone nobody waits for a word.
+    // A removed host will never confirm the cleanup.
     instance.host_owes_cleanup &= !crate::trust::is_stranded(state, &instance);
     instance.revision = state.index;
     if let Some(before) = &before {
         state.derived.forget_instance(before);
     }
-    // A disk that has grown is no new wish, and its host must know for the next start.
+    // Growing a disk does not change the generation, but the host needs the size for the next
+    // start.
     let action = |b: &Instance| (b.generation, b.epoch, b.node, b.holds_place(), b.disk);
     if before.as_ref().map(action) != Some(action(&instance)) {
         let left = before.as_ref().map_or(instance.node, |before| before.node);
@@ -372,12 +352,12 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     state.instances.put(instance);
 }
 
-/// What hosts of its network, and what points at it, must know of a change.
+/// Marks the instance's network as changed if the change affects its hosts or load balancers.
 fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     let port = |i: &Instance| (i.holds_place(), i.node, i.epoch, i.security_groups.clone());
     if before.map(port) != Some(port(instance)) {
         network::touch(state, instance.network);
-        // Nothing of the network may be left there that would tell it so.
+        // The old host may have no port left in the network, so notify it directly.
         if let Some(before) = before {
             state.derived.node_networks.insert(before.node, state.index);
         }

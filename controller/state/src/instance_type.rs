@@ -1,8 +1,8 @@
 //! Instance types: the sizes on offer. Prices are in the price book.
 //!
-//! Machines and containers have families of their own, because they cost differently, and
-//! so that a line of the bill says which it was. A type of the other family is refused and
-//! not exchanged for its like: nobody pays for what he has not named.
+//! VMs and containers have separate families, because they cost differently and a bill must show
+//! which was used. A type of the wrong family is refused instead of substituted, so that users pay
+//! only for the type that they named.
 
 use minicbor::{Decode, Encode};
 use nube_types::Mib;
@@ -12,22 +12,18 @@ use crate::outcome::Refusal;
 use crate::state::State;
 use crate::table::Record;
 
-/// One size.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InstanceType {
-    /// As `n1.micro`; the resource in the price book.
+    /// For example `n1.micro`. Also the resource name in the price book.
     #[n(0)]
     pub name: String,
-    /// Virtual CPUs.
     #[n(1)]
     pub vcpus: u32,
-    /// Guest memory.
     #[n(2)]
     pub memory: Mib,
-    /// Root disk.
     #[n(3)]
     pub disk: Mib,
-    /// For containers; the others are for machines.
+    /// Otherwise it is for VMs.
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub for_containers: bool,
 }
@@ -60,20 +56,20 @@ pub fn default_types() -> Vec<InstanceType> {
     [family("n1", false), family("c1", true)].concat()
 }
 
-/// The types that an image's guests may have, if they are large enough.
+/// The types of the image's family. Some may be too small for it.
 pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'a InstanceType> {
     let for_containers = image.is_for_containers();
     let types = state.instance_types.iter();
     types.filter(move |size| size.for_containers == for_containers)
 }
 
-/// Refuses a type that an image's guests cannot have.
+/// Refuses a type of the wrong family or with too little memory for the image.
 pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Refusal> {
     let (own, name) = (&size.name, image.name());
     let rule = if size.for_containers != image.is_for_containers() {
         let (of, makes) = match size.for_containers {
-            true => ("containers", "machines"),
-            false => ("machines", "containers"),
+            true => ("containers", "VMs"),
+            false => ("VMs", "containers"),
         };
         let like = for_image(state, image)
             .filter(|other| other.vcpus >= size.vcpus && other.memory >= size.memory)

@@ -1,6 +1,6 @@
-//! What must be true of the state at every log index (numbers as in
-//! ARCHITECTURE.md). Tests and simulations call this after each entry; it costs
-//! a walk over everything, so a live controller calls it only when asked.
+//! Checks the invariants that hold at every log index (numbered as in
+//! docs/development/invariants.md). Tests and simulations call this after each entry. It scans the
+//! whole state, so a live controller calls it only on request.
 
 mod networks;
 
@@ -23,8 +23,8 @@ pub fn broken(state: &State) -> Vec<String> {
     found
 }
 
-/// The same without writing a snapshot and reading it back, which takes most of the time. A
-/// simulator that looks after each entry does that less often: it would find the same later.
+/// Like [`broken`], but without the snapshot round trip, which takes most of the time. A simulator
+/// can run that less often, because it would find the same problems later.
 #[must_use]
 pub fn broken_in_place(state: &State) -> Vec<String> {
     let mut found = Vec::new();
@@ -40,7 +40,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     found
 }
 
-/// C9: a snapshot has its file, and says whose disk that was.
+/// C9: every snapshot has an image that names its source instance.
 fn snapshots(state: &State, found: &mut Vec<String>) {
     for snapshot in state.snapshots.iter() {
         let image = state.images.get(&snapshot.image());
@@ -51,7 +51,7 @@ fn snapshots(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// A7: a name means one member, a token one newcomer of its own role, and both
+/// A7: member names are unique, a token admits one host or controller of its own role, and both
 /// tables are bounded.
 fn membership(state: &State, found: &mut Vec<String>) {
     let mut names = BTreeSet::new();
@@ -64,7 +64,7 @@ fn membership(state: &State, found: &mut Vec<String>) {
         }
     }
     let removed = state.members.len() - crate::member::present(state).count();
-    // The newest number is kept in any case.
+    // The highest id is always kept.
     if removed > MEMBERS_REMOVED_KEPT + 1 || state.join_tokens.len() > JOIN_TOKENS_MAX {
         found.push("A7: more tombstones or join tokens than are kept".to_owned());
     }
@@ -81,13 +81,13 @@ fn membership(state: &State, found: &mut Vec<String>) {
             }
         };
         if !fits || !bound.insert((token.role, &token.name)) {
-            found.push(format!("A7: the join token of `{}` is not one", token.name));
+            found.push(format!("A7: the join token of `{}` is invalid", token.name));
         }
     }
 }
 
-/// C2: reserved never exceeds what a node offers, unless its agent came back with
-/// less; then nothing is added (see `Node::oversold`).
+/// C2: reservations never exceed a node's capacity, unless its agent reconnected with less. Then
+/// nothing is added (see `Node::oversold`).
 fn capacity(state: &State, found: &mut Vec<String>) {
     for node in state.nodes.iter() {
         let used = state.node_use(node.facts.id);
@@ -100,9 +100,8 @@ fn capacity(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C1: an instance runs on one host. What it left is told to go, with an epoch
-/// that is over; a fenced host is silent, and nothing that may be replaced is
-/// billed there.
+/// C1: an instance runs on one host. Its evictions have older epochs. A fenced host is unreachable,
+/// and no replaceable instance is billed there.
 fn placement(state: &State, found: &mut Vec<String>) {
     for eviction in state.evictions.iter() {
         let now = state.instances.get(&eviction.instance);
@@ -127,7 +126,7 @@ fn placement(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// H: wish and state fit each other, so that each instance has a way on.
+/// H: the desired and observed states are consistent, so that every instance can make progress.
 fn life(state: &State, found: &mut Vec<String>) {
     use InstanceState as S;
     for instance in state.instances.iter() {
@@ -148,8 +147,8 @@ fn life(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C3: no MAC or living name twice, nor a version of an image; a public name is one
-/// project's. Addresses are in `networks`.
+/// C3: MACs, names of undeleted instances and image versions are unique, and a public image name
+/// belongs to one project. Addresses are checked in `networks`.
 fn uniqueness(state: &State, found: &mut Vec<String>) {
     let (mut macs, mut names) = (BTreeSet::new(), BTreeSet::new());
     for instance in state.instances.iter() {
@@ -183,7 +182,7 @@ fn uniqueness(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// D2: runs are disjoint and in order, and what is metered is what runs or is held.
+/// D2: runs are disjoint and in order, and exactly what runs or is allocated is metered.
 fn usage(state: &State, found: &mut Vec<String>) {
     let mut previous: Option<&UsageInterval> = None;
     for interval in state.usage.iter() {
@@ -264,7 +263,7 @@ fn derived(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// A5: the bytes of a snapshot lead to the same state and the same bytes.
+/// A5: decoding a snapshot gives the same state, which encodes to the same bytes.
 fn reads_back(state: &State, found: &mut Vec<String>) {
     let bytes = codec::encode_snapshot(state);
     match codec::decode_snapshot(&bytes) {
@@ -278,7 +277,7 @@ fn reads_back(state: &State, found: &mut Vec<String>) {
                 .iter()
                 .any(|of| used(&copy, of) != used(state, of))
             {
-                found.push("A5: what a project has is not what was counted".to_owned());
+                found.push("A5: a project's usage differs from a recount".to_owned());
             }
         }
         Ok(_) => found.push("A5: a snapshot that was read back has other bytes".to_owned()),

@@ -1,5 +1,4 @@
-//! What separates a guest from others: offered by hosts, asked for by launches, demanded by
-//! projects.
+//! Isolation levels, which hosts offer and which launches and projects require.
 
 use minicbor::{Decode, Encode};
 
@@ -7,10 +6,10 @@ use minicbor::{Decode, Encode};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Isolation {
-    /// Nothing (emulation).
+    /// Emulation, which is not a security boundary.
     #[n(0)]
     None,
-    /// A kernel that is shared, with users of its own (containers).
+    /// A shared kernel with separate user ids (containers).
     #[n(2)]
     SharedKernel,
     /// Hardware virtualisation.
@@ -19,7 +18,6 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    /// As people write it.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {

@@ -1,19 +1,17 @@
-//! The replicated state machine: what the cloud knows, and the only code that
-//! changes it.
+//! The replicated state machine: the cluster's state, and the only code that changes it.
 //!
-//! Reading order: `command` (what may be asked), `outcome` (what is answered),
-//! `state` (what is kept), `apply` (the one way in), then one file per noun.
+//! Reading order: `command`, `outcome`, `tables` and `state`, `apply`, then one module per
+//! resource.
 //!
 //! ```text
-//!  Envelope{request, at, command} ──► apply ──► noun::… ──► Table::put/remove
-//!                                       │                        │
-//!                                    Outcome                 Change (for the store)
+//!  Envelope{request, at, command} ──► apply ──► resource module ──► Table::put/remove
+//!                                       │                               │
+//!                                    Outcome                  Change (for the store)
 //! ```
 //!
-//! Laws: no clock, randomness, float, hash map, thread or I/O; ids, time and
-//! entropy come in with the command. Anything a client can influence ends in a
-//! [`Refusal`]; a broken invariant panics, because a diverged replica is worse
-//! than a dead one. Called by `controller::machine` only.
+//! The crate uses no clock, randomness, floats, hash maps, threads or I/O. Ids, time and entropy
+//! come with the command. Bad client input ends in a [`Refusal`]. A broken invariant panics,
+//! because a diverged replica is worse than a dead one.
 
 #![forbid(unsafe_code)]
 

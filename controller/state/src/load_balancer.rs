@@ -1,5 +1,4 @@
-//! Load balancers: listeners, which instances are targets, and what their hosts
-//! say of them.
+//! Load balancers: their listeners, targets and target health.
 
 mod change;
 pub(crate) mod command;
@@ -22,13 +21,12 @@ pub(crate) use change::{create, delete, drain, forget_target};
 use health::forget_verdicts;
 pub(crate) use health::{forget_of_instance, report};
 
-/// Where it accepts connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Listener {
     /// TCP or UDP.
     #[n(0)]
     pub protocol: Protocol,
-    /// Its own port; unique with the protocol.
+    /// Unique together with the protocol.
     #[n(1)]
     pub port: u16,
     /// Port of the targets.
@@ -36,51 +34,44 @@ pub struct Listener {
     pub target_port: u16,
 }
 
-/// How targets are judged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct HealthCheck {
-    /// TCP port that must accept.
+    /// TCP port that must accept connections.
     #[n(0)]
     pub port: u16,
     /// 1 to 300 seconds.
     #[n(1)]
     pub interval_ms: u32,
-    /// Equal answers in a row that change the verdict.
+    /// Number of consecutive equal results that change a target's health.
     #[n(2)]
     pub threshold: u8,
 }
 
-/// One load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LoadBalancer {
-    /// Its id.
     #[n(0)]
     pub id: LoadBalancerId,
-    /// Its owner.
     #[n(1)]
     pub project: ProjectId,
     /// Unique in the project.
     #[n(2)]
     pub name: Name,
-    /// Where its targets are.
     #[n(3)]
     pub network: NetworkId,
-    /// IPv4 address of its own there; given and released like an instance's.
+    /// IPv4 address in `network`, allocated and released like an instance's.
     #[n(4)]
     pub address: u32,
     /// At least one.
     #[n(5)]
     pub listeners: Vec<Listener>,
-    /// Living instances of the network that carry all of these are targets.
+    /// Undeleted instances in the network with all of these labels are targets.
     #[n(6)]
     pub target_labels: Labels,
-    /// How targets are judged.
     #[n(7)]
     pub health_check: HealthCheck,
     /// Targets that get no new connections.
     #[n(8)]
     pub draining: Vec<InstanceId>,
-    /// When it was made.
     #[n(9)]
     pub created_at: TimestampMs,
     /// Log index of the last change.
@@ -90,22 +81,17 @@ pub struct LoadBalancer {
 
 owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name);
 
-/// What a target's host says of it.
+/// A target's health, as reported by its host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TargetHealth {
-    /// Of which load balancer.
     #[n(0)]
     pub load_balancer: LoadBalancerId,
-    /// Which target.
     #[n(1)]
     pub instance: InstanceId,
-    /// It accepts connections.
     #[n(2)]
     pub healthy: bool,
-    /// For people.
     #[n(3)]
     pub reason: String,
-    /// Since when.
     #[n(4)]
     pub since: TimestampMs,
 }
@@ -117,16 +103,15 @@ impl Record for TargetHealth {
     }
 }
 
-/// A target as people and hosts see it.
+/// A target as the API and the hosts see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetView {
-    /// Which.
     pub instance: InstanceId,
-    /// `healthy`, `unhealthy`, `draining`, or `unknown` until the first verdict.
+    /// `healthy`, `unhealthy`, `draining`, or `unknown` until the first report.
     pub state: &'static str,
-    /// New connections may come to it.
+    /// Whether it gets new connections.
     pub takes_new: bool,
-    /// Why not, for people.
+    /// Human-readable reason for the state.
     pub reason: String,
 }
 
@@ -134,19 +119,18 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a L
     of_project(state, project).find(|balancer| balancer.name.as_str() == name)
 }
 
-/// A project's load balancers in order of ids.
+/// A project's load balancers in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &LoadBalancer> {
     let all = (project, LoadBalancerId(0))..=(project, LoadBalancerId(u64::MAX));
     let ids = state.derived.network.balancers.range(all);
     ids.filter_map(|(_, id)| state.load_balancers.get(id))
 }
 
-/// A network's load balancers in order of ids.
+/// A network's load balancers in id order.
 pub fn of_network(state: &State, network: NetworkId) -> impl Iterator<Item = &LoadBalancer> {
     network::load_balancers(state, network).filter_map(|id| state.load_balancers.get(&id))
 }
 
-/// Living, in the network, and with all of the labels.
 pub(crate) fn is_target(balancer: &LoadBalancer, instance: &Instance) -> bool {
     let carries = |(key, value)| instance.labels.get(key) == Some(value);
     instance.network == balancer.network
@@ -164,7 +148,7 @@ fn target_instances<'a>(
         .take(TARGETS_PER_LOAD_BALANCER_MAX)
 }
 
-/// Its targets in order of addresses.
+/// Its targets in address order.
 #[must_use]
 pub fn targets(state: &State, balancer: &LoadBalancer) -> Vec<TargetView> {
     target_instances(state, balancer)
@@ -187,7 +171,7 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     let (word, reason) = match (draining, &obstacle, verdict) {
         (true, _, _) => ("draining", String::new()),
         (false, Some(why), _) => ("unhealthy", why.clone()),
-        (false, None, None) => ("unknown", "no verdict of its host yet".to_owned()),
+        (false, None, None) => ("unknown", "no health check result yet".to_owned()),
         (false, None, Some(verdict)) if healthy => ("healthy", verdict.reason.clone()),
         (false, None, Some(verdict)) => ("unhealthy", verdict.reason.clone()),
     };
@@ -199,8 +183,8 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     }
 }
 
-/// The host that answers for its elastic address: the reachable one with the
-/// lowest id among those of healthy targets, or else of any.
+/// The host that announces the elastic address: the reachable host with the lowest id among those
+/// with a healthy target, or else among those with any target.
 #[must_use]
 pub fn announcer(state: &State, balancer: &LoadBalancer) -> Option<NodeId> {
     let (mut healthy, mut any) = (None::<NodeId>, None::<NodeId>);

@@ -1,9 +1,8 @@
-//! Controllers of the cell: number, addresses, name. Consensus decides who votes;
-//! this table says who should be there and where each is reached. The leader's
-//! loop brings both together.
+//! The cluster's controllers: their ids, addresses and names. Raft decides who votes; this table
+//! lists who should be a member and where to reach it. The leader reconciles the two.
 //!
-//! Numbers are never used again: a recycled one could vote twice in one term.
-//! A removed member stays as a tombstone, so that every replica can tell it.
+//! Ids are never reused, because a reused id could vote twice in one term. A removed member stays
+//! as a tombstone, so that every replica recognises it.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX, MEMBERS_REMOVED_KEPT};
@@ -15,22 +14,21 @@ use crate::resource;
 use crate::state::State;
 use crate::table::Record;
 
-/// One controller, present or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Member {
-    /// Its number in consensus and in its certificate.
+    /// Its id in Raft and in its certificate.
     #[n(0)]
     pub id: u64,
     /// `host:port` where peers and clients reach it.
     #[n(1)]
     pub address: String,
-    /// `host:port` where agents reach it; absent when it is the same.
+    /// `host:port` where agents reach it; `None` if it equals `address`.
     #[n(2)]
     pub agent_address: Option<String>,
-    /// Of the token it joined by; the first members have none.
+    /// From its join token; the initial members have none.
     #[n(3)]
     pub name: Option<Name>,
-    /// When it was removed; its number and certificate are void from then on.
+    /// Its id and certificate are revoked from this time on.
     #[n(4)]
     pub removed_at: Option<TimestampMs>,
     /// Log index of the last change.
@@ -46,73 +44,66 @@ impl Record for Member {
 }
 
 impl Member {
-    /// Where agents reach it.
     #[must_use]
     pub fn for_agents(&self) -> &str {
         self.agent_address.as_deref().unwrap_or(&self.address)
     }
 }
 
-/// See [`crate::Command::RegisterMembers`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RegisterMembers {
-    /// All of the first members at once: a number handed out between two of them
-    /// would be one of theirs.
+    /// All initial members at once. Otherwise a join in between could be assigned one of their ids.
     #[n(0)]
     pub members: Vec<NewMember>,
 }
 
-/// A member of the first hour, as its config file says.
+/// An initial member, from the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewMember {
-    /// Its number.
     #[n(0)]
     pub id: u64,
     /// `host:port` for peers and clients.
     #[n(1)]
     pub address: String,
-    /// `host:port` for agents, when it is another.
+    /// `host:port` for agents, if different.
     #[n(2)]
     pub agent_address: Option<String>,
 }
 
-/// See [`crate::Command::RemoveMember`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RemoveMember {
-    /// Which.
     #[n(0)]
     pub id: u64,
-    /// Who votes, as the leader knew when it wrote this entry.
+    /// The voters when the leader proposed this entry.
     #[n(1)]
     pub voters: Vec<u64>,
-    /// Those of them that it did not hear. Liveness comes in with the command,
-    /// as time does.
+    /// The voters that the leader could not reach. Like time, liveness comes with the command.
     #[n(2)]
     pub silent: Vec<u64>,
 }
 
-/// Members that are not removed, in order of number.
+/// Members that are not removed, in id order.
 pub fn present(state: &State) -> impl Iterator<Item = &Member> {
     state.members.iter().filter(|m| m.removed_at.is_none())
 }
 
-/// The member was removed and may not take part any more. False for one that
-/// this replica has not heard of: it may lag behind.
+/// Whether the member was removed. False for an id that this replica does not know yet, because it
+/// may be lagging.
 #[must_use]
 pub fn is_removed(state: &State, id: u64) -> bool {
     match state.members.get(&id) {
         Some(member) => member.removed_at.is_some(),
-        // Old tombstones are dropped; their numbers lie below the newest.
+        // Old tombstones are dropped; their ids are below the newest.
         None => id < newest_id(state),
     }
 }
 
-/// The highest number ever given; zero before the first members are known.
+/// The highest id ever assigned; zero before the initial members are registered.
 pub(crate) fn newest_id(state: &State) -> u64 {
     state.members.iter().next_back().map_or(0, |m| m.id)
 }
 
-/// `host:port` of printable characters: it is dialled and shown, nothing else.
+/// Checks for a printable `host:port`. The address is only dialled and displayed.
 pub fn check_address(address: &str) -> Result<(), Refusal> {
     let fine = address.rsplit_once(':').is_some_and(|(host, port)| {
         let legal = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
@@ -127,11 +118,11 @@ pub fn check_address(address: &str) -> Result<(), Refusal> {
     })
 }
 
-/// Checks that one more may come; its number.
+/// Checks that another member may join, and returns its id.
 pub(crate) fn next_id(state: &State, name: &Name) -> Result<u64, Refusal> {
     let newest = newest_id(state);
     if newest == 0 {
-        let text = "not ready: its first members are not written down yet";
+        let text = "not ready: its initial members are not registered yet";
         return Err(Refusal::Initialisation(text.to_owned()));
     }
     if present(state).any(|member| member.name.as_ref() == Some(name)) {
@@ -140,13 +131,13 @@ pub(crate) fn next_id(state: &State, name: &Name) -> Result<u64, Refusal> {
             name: name.clone(),
         });
     }
-    resource::check_room("controllers in a cell", present(state).count(), MEMBERS_MAX)?;
+    resource::check_room("controllers", present(state).count(), MEMBERS_MAX)?;
     Ok(newest + 1)
 }
 
 pub(crate) fn register(state: &mut State, command: &RegisterMembers) -> Result<Outcome, Refusal> {
     if !state.members.is_empty() {
-        // Two leaders of one election may both have looked before the first.
+        // Two successive leaders may both have proposed this.
         return Ok(Outcome::Done);
     }
     for member in &command.members {
@@ -202,13 +193,13 @@ pub(crate) fn remove(state: &mut State, command: &RemoveMember) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-/// The rest must have a quorum that answers, or the cell stops with the removal.
+/// The remaining voters must have a reachable quorum, or the removal would stop the cluster.
 fn check_quorum(state: &State, command: &RemoveMember) -> Result<(), Refusal> {
     let id = command.id;
     if !command.voters.contains(&id) {
         return Ok(());
     }
-    // Others may be on their way out.
+    // Other voters may be removed already.
     let stays = |voter: &&u64| **voter != id && !is_removed(state, **voter);
     let rest = command.voters.iter().filter(stays);
     let silent: Vec<String> = rest
@@ -230,7 +221,7 @@ fn check_quorum(state: &State, command: &RemoveMember) -> Result<(), Refusal> {
     Err(Refusal::QuorumAtRisk(text))
 }
 
-/// Drops the oldest tombstones beyond what is kept; never the newest number.
+/// Drops the oldest tombstones beyond the limit, but never the highest id.
 fn forget_old(state: &mut State) {
     let newest = newest_id(state);
     let removed: Vec<u64> = state

@@ -1,8 +1,8 @@
-//! Networks: private address space of projects. Each has a default one, made with
-//! it. `allocate` hands out addresses, `index` knows what is where.
+//! Networks: the private address spaces of projects. Each project is created with a default
+//! network. `allocate` assigns addresses, and `index` holds the derived indexes.
 //!
-//! Addresses and MACs are handed out in the entry that creates their owner. A
-//! MAC comes from a counter and is never used twice.
+//! Addresses and MACs are assigned in the entry that creates their owner. MACs come from a counter
+//! and are never reused.
 
 mod allocate;
 pub(crate) mod command;
@@ -29,45 +29,41 @@ pub(crate) use allocate::{Ask, allocate, expire, release, usable, waits_until};
 pub use index::Holder;
 pub(crate) use index::{tell_hosts, touch, touch_group, touch_host};
 
-/// What a project's first network, and a network's first subnet, are called.
+/// The name of a project's first network and of a network's first subnet.
 pub const DEFAULT: &str = "default";
 
-/// Elastic addresses wait under this id, which no network has.
+/// The id under which elastic addresses are quarantined. No network has it.
 pub(crate) const PUBLIC: NetworkId = NetworkId(0);
-/// VXLAN has room for this many (RFC 7348).
+/// The largest VXLAN network identifier (RFC 7348).
 const NUMBER_MAX: u32 = (1 << 24) - 1;
 
-/// One network with its first subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Network {
-    /// Its id.
     #[n(0)]
     pub id: NetworkId,
-    /// Its owner.
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the cell; names devices and namespaces on hosts.
+    /// Unique in the cluster; names devices and namespaces on hosts.
     #[n(2)]
     pub number: u32,
-    /// First address of the subnet.
+    /// First address of the first subnet.
     #[n(3)]
     pub base: u32,
-    /// Length of its prefix.
     #[n(4)]
     pub prefix_length: u8,
-    /// Where the search for a free address goes on.
+    /// Where the next search for a free address starts.
     #[n(5)]
     pub next_offset: u32,
-    /// Unique in the project; absent: `default`, made with the project.
+    /// Unique in the project; `None` for the default network.
     #[n(6)]
     pub name: Option<Name>,
     /// It has no internet gateway.
     #[n(7)]
     pub isolated: bool,
-    /// When it was made; 0: with its project.
+    /// 0 for the default network.
     #[n(8)]
     pub created_at: TimestampMs,
-    /// Log index of the last change; 0: none since it was made with its project.
+    /// Log index of the last change; 0 for an unchanged default network.
     #[n(9)]
     pub revision: u64,
 }
@@ -77,7 +73,7 @@ impl Record for Network {
     fn key(&self) -> NetworkId {
         self.id
     }
-    /// The default network goes with its project.
+    /// The default network is deleted with its project.
     fn takes(&self) -> Option<ProjectUse> {
         (!self.is_default()).then(ProjectUse::default)
     }
@@ -100,41 +96,35 @@ impl crate::Resource for Network {
 }
 
 impl Network {
-    /// What it is called.
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_ref().map_or(DEFAULT, Name::as_str)
     }
 
-    /// The address that the host answers for.
+    /// The host responds on this address.
     #[must_use]
     pub fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from(self.base + 1)
     }
 
-    /// Its first subnet.
     #[must_use]
     pub fn range(&self) -> Ipv4Prefix {
         Ipv4Prefix::around(Ipv4Addr::from(self.base), self.prefix_length)
     }
 
-    /// Made with its project.
     #[must_use]
     pub fn is_default(&self) -> bool {
         self.name.is_none()
     }
 }
 
-/// An address that waits before it is given again.
+/// An address in quarantine before it is reused.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReleasedAddress {
-    /// Of which network.
     #[n(0)]
     pub network: NetworkId,
-    /// The address.
     #[n(1)]
     pub address: u32,
-    /// Since when it is free.
     #[n(2)]
     pub released_at: TimestampMs,
 }
@@ -147,13 +137,12 @@ impl Record for ReleasedAddress {
 }
 
 impl ReleasedAddress {
-    /// Caches and leases may still know its last owner.
+    /// Whether it is still in quarantine: caches and leases may refer to its last owner.
     pub(crate) fn waits(&self, now: TimestampMs) -> bool {
         now.since_ms(self.released_at) < ADDRESS_QUARANTINE_MS
     }
 }
 
-/// The network that is made with a project.
 pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) -> Network {
     Network {
         id,
@@ -169,38 +158,37 @@ pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) ->
     }
 }
 
-/// A project's networks in order of ids.
+/// A project's networks in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Network> {
     let all = (project, NetworkId(0))..=(project, NetworkId(u64::MAX));
     let ids = state.derived.network.networks.range(all);
     ids.filter_map(|(_, id)| state.networks.get(id))
 }
 
-/// The network of launches that name none.
+/// The network for launches that specify none.
 #[must_use]
 pub fn default_of(state: &State, project: ProjectId) -> Option<&Network> {
     of_project(state, project).find(|network| network.is_default())
 }
 
-/// A project's network of this name.
 #[must_use]
 pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Network> {
     of_project(state, project).find(|network| network.name() == name)
 }
 
-/// The project's network with this id; another project's is absent.
+/// Another project's network is not found.
 pub(crate) fn find(state: &State, project: ProjectId, id: NetworkId) -> Result<&Network, Refusal> {
     resource::owned(state, project, &id)
 }
 
-/// Who holds addresses of a network, in order of addresses.
+/// The holders of a network's addresses, in address order.
 pub fn holders(state: &State, id: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Holder)> {
     let all = (id, 0)..=(id, u32::MAX);
     let held = state.derived.addresses.range(all);
     held.map(|((_, address), holder)| (Ipv4Addr::from(*address), *holder))
 }
 
-/// Instances with a port in it, in order of addresses.
+/// Instances with a port in it, in address order.
 pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance> {
     holders(state, id).filter_map(|(_, holder)| match holder {
         Holder::Instance(id) => state.instances.get(&id),
@@ -208,7 +196,7 @@ pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance
     })
 }
 
-/// Load balancers in it, in order of ids.
+/// Load balancers in it, in id order.
 pub(crate) fn load_balancers(
     state: &State,
     id: NetworkId,
@@ -218,14 +206,13 @@ pub(crate) fn load_balancers(
     ids.map(|(_, id)| *id)
 }
 
-/// How many instances have a port in it.
 #[must_use]
 pub fn port_count(state: &State, id: NetworkId) -> u32 {
     let ports = state.derived.network.ports.get(&id);
     ports.copied().unwrap_or_default()
 }
 
-/// What holds an address, for people.
+/// Describes the holder of an address for error messages.
 pub(crate) fn holder_text(state: &State, holder: Holder) -> String {
     let instance = |id: InstanceId| state.instances.get(&id).map(|i| i.name.to_string());
     match holder {
@@ -245,8 +232,7 @@ pub(crate) fn put(state: &mut State, network: Network) {
     state.networks.put(network);
 }
 
-/// An id that neither a network nor a subnet has: the first subnet has its
-/// network's digits.
+/// Whether no network or subnet has these digits. A first subnet shares its network's.
 pub(crate) fn id_is_free(state: &State, digits: u64) -> bool {
     digits != PUBLIC.0
         && state.networks.get(&NetworkId(digits)).is_none()
@@ -331,7 +317,7 @@ pub(crate) fn delete(
     Ok(Outcome::Done)
 }
 
-/// Takes away a network with its subnets.
+/// Removes a network and its subnets.
 pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
     let subnets: Vec<SubnetId> = subnet::further(state, id).map(|s| s.id).collect();
     for subnet in subnets {

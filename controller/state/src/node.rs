@@ -1,5 +1,5 @@
-//! Nodes: compute hosts. Facts come from their agents; liveness from the
-//! leader; what is used is derived from the instances placed there.
+//! Nodes, the API resource for compute hosts. Agents report the facts, the leader reports liveness,
+//! and usage is derived from the instances placed there.
 
 pub(crate) mod command;
 
@@ -18,48 +18,43 @@ use crate::table::Record;
 use crate::trust::{self, Trust};
 use crate::{event, network, overlay, resource};
 
-/// More unknown things than this are not listed one by one.
+/// Limit on the unknown objects that are stored per host.
 const UNKNOWN_LISTED_MAX: usize = 20;
-/// Drivers that a host may name; there are a handful in the world.
+/// Limit on the drivers that a host may report; only a few exist.
 const DRIVERS_MAX: usize = 16;
 
-/// How guests run there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Accelerator {
-    /// Emulation.
     #[n(0)]
     Tcg,
-    /// Hardware virtualisation.
     #[n(1)]
     Kvm,
 }
 
-/// What an agent says of its host.
+/// What an agent reports about its host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeFacts {
     /// From the agent's certificate.
     #[n(0)]
     pub id: NodeId,
-    /// Unique in the cell.
+    /// Unique in the cluster.
     #[n(1)]
     pub name: Name,
     /// Failure domain.
     #[n(2)]
     pub zone: String,
-    /// Grows with each start of the agent.
+    /// Increases with each start of the agent.
     #[n(3)]
     pub agent_epoch: u64,
     /// Changes with each boot of the host.
     #[n(4)]
     pub boot_id: String,
-    /// Of the agent.
     #[n(5)]
     pub agent_version: String,
     /// Of QEMU.
     #[n(6)]
     pub hypervisor_version: String,
-    /// Of the host.
     #[n(7)]
     pub kernel_version: String,
     /// Cores for guests.
@@ -74,73 +69,70 @@ pub struct NodeFacts {
     /// For guests.
     #[n(11)]
     pub disk: Mib,
-    /// What works there.
     #[n(12)]
     pub accelerator: Accelerator,
-    /// Why not a better one.
+    /// Why no better accelerator is available.
     #[n(13)]
     pub accelerator_reason: String,
-    /// What it guarantees.
+    /// The isolation that its VMs get.
     #[n(14)]
     pub isolation: Isolation,
-    /// As `qemu`.
+    /// For example `qemu`.
     #[n(15)]
     pub drivers: Vec<String>,
     /// Checked labels.
     #[n(16)]
     pub labels: Labels,
-    /// Found there and explained by nothing.
+    /// Objects on the host that the agent cannot account for.
     #[n(17)]
     pub unknown: Vec<String>,
-    /// IPv4 address that other hosts send networks' packets to; absent: none.
+    /// IPv4 address to which other hosts send overlay traffic.
     #[n(18)]
     pub overlay_address: Option<u32>,
-    /// Its packets count under this key only; see `overlay.rs`.
+    /// The public key that authenticates its overlay traffic; see `overlay.rs`.
     #[cbor(n(19), with = "minicbor::bytes")]
     pub overlay_key: Option<[u8; 32]>,
-    /// The key that will take its place.
+    /// The key that will replace `overlay_key`.
     #[cbor(n(20), with = "minicbor::bytes")]
     pub overlay_key_next: Option<[u8; 32]>,
 }
 
-/// One host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Node {
-    /// As the agent said.
+    /// As reported by the agent, limited by `trust`.
     #[n(0)]
     pub facts: NodeFacts,
-    /// The leader hears its agent.
+    /// The leader is in contact with its agent.
     #[n(1)]
     pub reachable: bool,
     /// An operator took it out of placement.
     #[n(2)]
     pub drained: bool,
-    /// The last committed proof of life.
+    /// The last committed heartbeat.
     #[n(3)]
     pub last_seen: TimestampMs,
-    /// Of the last report that counted, under `facts.agent_epoch`.
+    /// Sequence number of the last accepted report in `facts.agent_epoch`.
     #[n(4)]
     pub last_sequence: u64,
     /// Log index of the last change.
     #[n(5)]
     pub revision: u64,
-    /// Since when the leader hears its agent: deadlines do not run in silence.
+    /// When it last became reachable. Deadlines do not run while it is unreachable.
     #[n(6)]
     pub reachable_since: TimestampMs,
-    /// Its agent came back with less than was promised here already. True exactly
-    /// as long as what is reserved exceeds the facts.
+    /// Its agent reconnected with less capacity than is reserved. True exactly while reservations
+    /// exceed the facts.
     #[n(7)]
     pub oversold: bool,
-    /// Given by operators; they win over those of the agent.
+    /// Set by operators; they override the agent's labels.
     #[n(8)]
     pub operator_labels: Option<Labels>,
     /// How often it was fenced (see `eviction.rs`).
     #[n(9)]
     pub fence_epoch: u64,
-    /// Fenced, and its agent has not answered since.
+    /// Fenced, and its agent has not reconnected since.
     #[n(10)]
     pub fenced: bool,
-    /// How far it is believed.
     #[n(11)]
     pub trust: Trust,
 }
@@ -163,7 +155,7 @@ impl crate::Resource for Node {
     fn revision(&self) -> u64 {
         self.revision
     }
-    /// The name of a host that was removed may mean another one.
+    /// Skips removed hosts, whose names may be reused.
     fn by_name<'a>(state: &'a State, _: Option<ProjectId>, name: &str) -> Option<&'a Self> {
         state.hosts().find(|node| node.facts.name.as_str() == name)
     }
@@ -172,16 +164,11 @@ impl crate::Resource for Node {
 /// What the instances placed on a node reserve.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeUse {
-    /// How many.
     pub instances: u32,
-    /// Virtual CPUs.
     pub vcpus: u32,
-    /// Guest memory.
     pub memory: Mib,
-    /// Root disks.
     pub disk: Mib,
-    /// Instances that left and are not cleared away; what they take is in the
-    /// sums above, they are not among `instances`.
+    /// Pending evictions. Their sizes are in the sums above, but they do not count as `instances`.
     pub evictions: u32,
 }
 
@@ -236,7 +223,7 @@ impl Node {
         }
     }
 
-    /// The agent's labels, and the operators' over them.
+    /// The agent's labels, overridden by the operators'.
     #[must_use]
     pub fn labels(&self) -> Labels {
         let mut labels = self.facts.labels.clone();
@@ -244,7 +231,7 @@ impl Node {
         labels
     }
 
-    /// Virtual CPUs that may be promised: cores times the overcommit.
+    /// Virtual CPUs that may be reserved: cores times the overcommit ratio.
     #[must_use]
     pub fn vcpus_promised_max(&self) -> u64 {
         u64::from(self.facts.vcpus) * u64::from(self.facts.vcpu_overcommit_percent) / 100
@@ -258,9 +245,8 @@ impl Node {
             || used.disk > self.facts.disk
     }
 
-    /// Notes a sign of life. Until the first report of a new agent counts, it
-    /// proves only the agent: which guests ended in between is not told yet, and
-    /// their end must be dated by the last proof before (see `observe`).
+    /// Records a heartbeat. It is ignored until a restarted agent's first report, because guests
+    /// that exited in between must be dated by the earlier heartbeat (see `observe`).
     pub(crate) fn prove(&mut self, at: TimestampMs) {
         if self.last_sequence > 0 {
             self.last_seen = self.last_seen.max(at);
@@ -272,8 +258,8 @@ impl Node {
             if !self.reachable {
                 self.reachable_since = now;
             }
-            // What was not replaced yet is its own again, and needs another
-            // fence before anybody else may start it.
+            // Instances that were not replaced yet belong to this host again. Replacing them needs
+            // a new fence.
             self.fenced = false;
         }
         self.reachable = reachable;
@@ -294,7 +280,7 @@ impl Node {
         }
         if used.evictions > 0 {
             let count = used.evictions;
-            return Some(format!("it still has to clear away {count} that left it"));
+            return Some(format!("it must first clean up {count} evicted instances"));
         }
         lack(
             "vcpus",
@@ -315,15 +301,15 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
         rule,
     })?;
     let mut node = match state.nodes.get(&facts.id) {
-        // A hello of an agent that was replaced since: it says nothing new.
+        // A stale handshake from an agent that has restarted since.
         Some(known) if known.facts.agent_epoch > facts.agent_epoch => return Ok(Outcome::Done),
-        // `last_seen` stays: what was found dead after a restart was proven
-        // alive only by the agent before it.
+        // Keep `last_seen`: guests that are found dead after a restart were last seen running by
+        // the previous agent.
         Some(known) => known.clone(),
         None => new(state, facts)?,
     };
     if node.trust.gone {
-        let why = "it was removed for ever; join it anew under another identity".to_owned();
+        let why = "it was removed permanently; join it again as a new host".to_owned();
         return Err(Refusal::Fence {
             node: facts.id,
             why,
@@ -351,11 +337,11 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
 
 fn new(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
     resource::check_room("nodes", state.nodes.len(), NODES_MAX)?;
-    // What it claims is not its own yet.
+    // Its overlay claims are not checked yet.
     Ok(Node::new(overlay::without(facts.clone()), state.time))
 }
 
-/// An agent's texts are for people and as short as people read.
+/// Truncates an agent's texts, which are only displayed.
 fn bounded_facts(facts: &NodeFacts) -> NodeFacts {
     NodeFacts {
         zone: bounded(&facts.zone),
@@ -375,7 +361,6 @@ fn bounded_facts(facts: &NodeFacts) -> NodeFacts {
     }
 }
 
-/// What was found on a host, cut to a length that people read.
 pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
     unknown
         .iter()
@@ -384,7 +369,7 @@ pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// Called when a place was given back or became smaller: an oversold host may fit again.
+/// Called when a reservation shrinks or ends: the host may no longer be oversold.
 pub(crate) fn settle(state: &mut State, id: NodeId) {
     let used = state.node_use(id);
     let settled = |node: &Node| node.oversold && !node.exceeded_by(&used);
@@ -468,7 +453,7 @@ pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<O
     Ok(Outcome::Done)
 }
 
-/// A text for people, cut at a character boundary.
+/// Truncates a text to `REASON_BYTES_MAX` at a character boundary.
 pub(crate) fn bounded(text: &str) -> String {
     let mut end = text.len().min(REASON_BYTES_MAX);
     while !text.is_char_boundary(end) {

@@ -1,5 +1,5 @@
-//! Revocation of operator certificates. Each has a number in its name: the second of its
-//! issue in the upper 32 bits, and random ones below. Those of the first releases have none,
+//! Revocation of operator certificates. Each has a number in its name: the time of issue in seconds
+//! in the upper 32 bits, and random bits below. Certificates of the first releases have no number,
 //! which counts as zero.
 
 use minicbor::{Decode, Encode};
@@ -23,7 +23,7 @@ pub struct Revoked {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RevokeOperatorCertificates {
-    /// Number of the caller's certificate; absent for an access key.
+    /// Number of the caller's certificate; `None` for an access key.
     #[n(0)]
     pub except: Option<u64>,
 }

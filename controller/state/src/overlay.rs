@@ -1,7 +1,7 @@
-//! How hosts find each other for packets between guests: an address to send to, and the
-//! keys that prove who sent. Both belong to the first host that named them, until it names
-//! others, is removed or installed anew. So a host can neither draw another one's packets
-//! to itself nor speak for it.
+//! Overlay addresses and keys of hosts: where to send packets between guests, and how to
+//! authenticate their sender. Each belongs to the first host that claimed it, until that host
+//! claims others, is removed or is reinstalled. So a host can neither attract another's traffic nor
+//! impersonate it.
 
 use nube_types::NodeId;
 
@@ -10,19 +10,17 @@ use crate::reason::Reason;
 use crate::state::State;
 use crate::{event, network};
 
-/// What no two hosts may have.
+/// An overlay address or key, which must be unique among hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// An overlay address.
     Address(u32),
     /// A public key, in use or announced.
     Key([u8; 32]),
 }
 
-/// All that a host claims.
 pub(crate) fn claims(facts: &NodeFacts) -> impl Iterator<Item = Claim> {
     let address = facts.overlay_address.map(Claim::Address);
-    // A host may say that the next key is the one it has.
+    // A host may report its current key as the next one.
     let next = facts.overlay_key_next;
     let next = next.filter(|next| facts.overlay_key != Some(*next));
     let keys = [facts.overlay_key, next].into_iter().flatten();
@@ -37,7 +35,7 @@ pub fn holder<'a>(state: &'a State, facts: &NodeFacts) -> Option<&'a Node> {
     others.next().and_then(|holder| state.nodes.get(holder))
 }
 
-/// A host whose networks end at it.
+/// The facts without overlay address and keys, which disconnects the host from the overlay.
 pub(crate) fn without(facts: NodeFacts) -> NodeFacts {
     NodeFacts {
         overlay_address: None,
@@ -47,7 +45,7 @@ pub(crate) fn without(facts: NodeFacts) -> NodeFacts {
     }
 }
 
-/// Called before a host's facts change: claims follow, and other hosts hear of it.
+/// Called before a host's facts change. Updates the claims and notifies other hosts.
 pub(crate) fn settle(state: &mut State, before: &NodeFacts, after: &NodeFacts) {
     let (old, new): (Vec<Claim>, Vec<Claim>) = (claims(before).collect(), claims(after).collect());
     if old == new {
@@ -62,7 +60,7 @@ pub(crate) fn settle(state: &mut State, before: &NodeFacts, after: &NodeFacts) {
     network::touch_host(state, after.id);
 }
 
-/// An operator has to tell two hosts apart that claim the same.
+/// Records an event, because an operator must resolve conflicting claims.
 pub(crate) fn note_conflict(state: &mut State, said: &NodeFacts, believed: &NodeFacts) {
     if said.overlay_address == believed.overlay_address {
         return;
@@ -74,7 +72,6 @@ pub(crate) fn note_conflict(state: &mut State, said: &NodeFacts, believed: &Node
     }
 }
 
-/// The index, from the table alone.
 pub(crate) fn rebuild(state: &State) -> imbl::OrdMap<Claim, NodeId> {
     let nodes = state.nodes.iter();
     nodes

@@ -1,5 +1,5 @@
-//! Why an instance is where it is: the answer that its launch was given, kept
-//! as long as the instance. It was computed outside; here it is only bounded.
+//! Placement constraints, and the scheduler's explanation of each placement. An explanation is
+//! computed outside the state machine, truncated here, and kept as long as its instance.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::VERDICTS_KEPT_MAX;
@@ -10,22 +10,22 @@ use crate::node::{Accelerator, bounded};
 use crate::state::State;
 use crate::table::Record;
 
-/// What an owner asks of a host beyond room.
+/// An owner's requirements for a host, other than capacity.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HostNeeds {
     /// Only hosts of this zone.
     #[n(0)]
     pub zone: Option<String>,
-    /// At least this one.
+    /// The minimum accelerator.
     #[n(1)]
     pub accelerator: Option<Accelerator>,
-    /// At least this much.
+    /// The minimum isolation.
     #[n(2)]
     pub isolation: Option<Isolation>,
     /// Prefer full hosts to empty ones.
     #[n(3)]
     pub pack: Option<bool>,
-    /// Boot, also where it could continue from a kept moment of its image.
+    /// Perform a full boot even if the VM could resume from a boot snapshot.
     #[n(4)]
     pub cold: Option<bool>,
 }
@@ -37,30 +37,29 @@ impl HostNeeds {
     }
 }
 
-/// The scheduler's answer for one instance.
+/// The scheduler's explanation for one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Explanation {
-    /// The log index of the view that was judged.
+    /// Log index of the state that the scheduler used.
     #[n(0)]
     pub revision: u64,
     /// Prefer full hosts to empty ones.
     #[n(1)]
     pub pack: bool,
-    /// The chosen host first; the best known part of `hosts_total`.
+    /// The chosen host first. May be truncated; see `hosts_total`.
     #[n(2)]
     pub hosts: Vec<HostVerdict>,
-    /// How many were judged.
+    /// The number of hosts evaluated.
     #[n(3)]
     pub hosts_total: u32,
-    /// How many of them fitted.
+    /// The number of hosts that fit.
     #[n(4)]
     pub hosts_fitting: u32,
 }
 
-/// What was thought of one host.
+/// The scheduler's evaluation of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct HostVerdict {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
     /// Higher wins; 0 for those that did not fit.
@@ -69,18 +68,15 @@ pub struct HostVerdict {
     /// One word, as `memory`; empty when it fitted.
     #[n(2)]
     pub refused_for: String,
-    /// The same with numbers.
+    /// The refusal in detail, with numbers.
     #[n(3)]
     pub reason: String,
 }
 
-/// One instance's answer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Placement {
-    /// Whose.
     #[n(0)]
     pub instance: InstanceId,
-    /// The answer.
     #[n(1)]
     pub explanation: Explanation,
 }

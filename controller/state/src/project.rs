@@ -1,7 +1,6 @@
-//! Projects: who owns, who pays, and how much of each may exist at once. Use is
-//! counted in the entry that creates or deletes (see `Record::takes`), so
-//! a quota cannot drift from what is there. And what separates their instances from
-//! others at least: containers can be refused here.
+//! Projects, which own and pay for resources, with their quotas and minimum isolation. Usage is
+//! counted in the entry that creates or deletes a resource (see `Record::takes`), so it cannot
+//! drift from the records.
 
 pub(crate) mod command;
 
@@ -22,35 +21,32 @@ use crate::{network, resource, security_group};
 /// The most that may exist at once. `u64::MAX` is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Quota {
-    /// Not deleted, whatever their state.
+    /// Instances that are not deleted, in any state.
     #[n(0)]
     pub instances: u64,
-    /// Sum over those.
+    /// Sum over those instances.
     #[n(1)]
     pub vcpus: u64,
-    /// Sum over those.
+    /// Sum over those instances.
     #[n(2)]
     pub memory_mib: u64,
-    /// Sum over those.
+    /// Sum over those instances.
     #[n(3)]
     pub disk_mib: u64,
-    /// Registered keys.
     #[n(4)]
     pub ssh_keys: u64,
-    /// Registered images.
     #[n(5)]
     pub images: u64,
-    /// Elastic addresses. Absent, as in records of the first version: see
-    /// [`Quota::addresses_max`].
+    /// Elastic addresses. `None` in records of the first version; see [`Quota::addresses_max`].
     #[n(6)]
     pub addresses: Option<u64>,
-    /// Files of images, and those on their way. Absent: see [`Quota::image_mib_max`].
+    /// Image files and pending uploads. For `None`, see [`Quota::image_mib_max`].
     #[n(7)]
     pub image_mib: Option<u64>,
 }
 
 impl Quota {
-    /// For the default project: whoever owns the cell owns it.
+    /// For the default project, which belongs to the cluster's owner.
     pub const UNLIMITED: Self = Self {
         instances: u64::MAX,
         vcpus: u64::MAX,
@@ -61,7 +57,7 @@ impl Quota {
         addresses: None,
         image_mib: None,
     };
-    /// For a new project that names none: a small team.
+    /// For a project created without a quota; sized for a small team.
     pub const DEFAULT: Self = Self {
         instances: 50,
         vcpus: 100,
@@ -73,7 +69,7 @@ impl Quota {
         image_mib: None,
     };
 
-    /// Where none is set: five, as in EC2, or no limit where nothing is limited.
+    /// Defaults to five, as in EC2, or to no limit if instances are unlimited.
     #[must_use]
     pub fn addresses_max(&self) -> u64 {
         let unlimited = self.instances == u64::MAX;
@@ -81,7 +77,7 @@ impl Quota {
             .unwrap_or(if unlimited { u64::MAX } else { 5 })
     }
 
-    /// Where none is set: 20 GiB, or no limit where nothing is limited.
+    /// Defaults to 20 GiB, or to no limit if instances are unlimited.
     #[must_use]
     pub fn image_mib_max(&self) -> u64 {
         let unlimited = self.instances == u64::MAX;
@@ -90,19 +86,15 @@ impl Quota {
     }
 }
 
-/// One project.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Project {
-    /// Its id.
     #[n(0)]
     pub id: ProjectId,
-    /// Unique in the cell.
+    /// Unique in the cluster.
     #[n(1)]
     pub name: Name,
-    /// The most it may have.
     #[n(2)]
     pub quota: Quota,
-    /// When it was made.
     #[n(3)]
     pub created_at: TimestampMs,
     /// Log index of the last change.
@@ -111,10 +103,10 @@ pub struct Project {
     /// Files that no image refers to yet.
     #[n(5)]
     pub uploads: Vec<Upload>,
-    /// What separates its instances from others at least, as its own admins say.
+    /// The minimum isolation of its instances, set by the project's admins.
     #[n(6)]
     pub isolation_min: Option<Isolation>,
-    /// The same, as admins of the cell say: its own cannot go below that.
+    /// The minimum set by cluster admins, which the project's admins cannot lower.
     #[n(7)]
     pub isolation_min_binding: Option<Isolation>,
 }
@@ -127,8 +119,8 @@ impl Project {
         stricter.unwrap_or(Isolation::None)
     }
 
-    /// What the host of an image's guests must guarantee. Containers have the same on every
-    /// host, and are refused where that is not enough.
+    /// The isolation that a host must offer for this image. Containers have the same isolation on
+    /// every host, and are refused if that is not enough.
     pub fn isolation_of_host(&self, image: &Image) -> Result<Isolation, Refusal> {
         let min = self.isolation();
         match image.is_for_containers() {
@@ -162,16 +154,13 @@ impl crate::Resource for Project {
     }
 }
 
-/// What something takes of its project's quota, or everything together.
+/// The quota usage of one record or of a whole project.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProjectUse {
-    /// How many that are not deleted.
+    /// Instances that are not deleted.
     pub instances: u64,
-    /// Virtual CPUs.
     pub vcpus: u64,
-    /// Guest memory.
     pub memory_mib: u64,
-    /// Disks.
     pub disk_mib: u64,
 }
 
@@ -194,28 +183,24 @@ impl ProjectUse {
     }
 }
 
-/// One row of the question whether a launch fits: also what a preview shows.
+/// One resource of a quota check, as shown in a preview.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuotaRow {
-    /// As in [`Quota`].
+    /// A field name of [`Quota`].
     pub resource: &'static str,
-    /// The most.
     pub limit: u64,
-    /// What exists.
     pub used: u64,
-    /// What is asked for.
     pub asked: u64,
 }
 
 impl QuotaRow {
-    /// It fits.
     #[must_use]
     pub fn fits(&self) -> bool {
         self.used.saturating_add(self.asked) <= self.limit
     }
 }
 
-/// What `count` instances of a size would take of a project's quota.
+/// The quota rows for `count` more instances of a size.
 #[must_use]
 pub fn quota_rows(
     state: &State,
@@ -247,7 +232,6 @@ pub fn quota_rows(
     ]
 }
 
-/// Refuses what does not fit.
 pub(crate) fn check(rows: &[QuotaRow]) -> Result<(), Refusal> {
     match rows.iter().find(|row| !row.fits()) {
         None => Ok(()),
@@ -255,7 +239,6 @@ pub(crate) fn check(rows: &[QuotaRow]) -> Result<(), Refusal> {
     }
 }
 
-/// The refusal of a row that does not fit.
 #[must_use]
 pub fn exceeded(row: &QuotaRow) -> Refusal {
     Refusal::QuotaExceeded {
@@ -266,7 +249,7 @@ pub fn exceeded(row: &QuotaRow) -> Refusal {
     }
 }
 
-/// One more of a kind that is counted by a scan.
+/// Checks the quota for one more resource of a kind that is counted by a scan.
 pub(crate) fn check_one_more(
     state: &State,
     project: ProjectId,
@@ -283,12 +266,10 @@ pub(crate) fn check_one_more(
     }])
 }
 
-/// The project, which must be there.
 pub(crate) fn find(state: &State, project: ProjectId) -> Result<&Project, Refusal> {
     resource::get(state, &project)
 }
 
-/// By name.
 #[must_use]
 pub fn by_name<'a>(state: &'a State, name: &Name) -> Option<&'a Project> {
     state.projects.get(state.derived.project_names.get(name)?)
@@ -305,7 +286,7 @@ pub(crate) fn put(state: &mut State, project: Project) {
 pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outcome, Refusal> {
     resource::check_room("projects", state.projects.len(), PROJECTS_MAX)?;
     resource::check_name(by_name(state, &command.name).into_iter(), &command.name)?;
-    // The digits of a project are its default group's as well.
+    // A project's id shares its digits with its default security group.
     let taken = state.projects.get(&command.id).is_some()
         || !network::id_is_free(state, command.network.0)
         || state
@@ -315,7 +296,7 @@ pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outco
     if taken {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
-    // Never a number that some host may still have a namespace of.
+    // Numbers are never reused: a host may still have a namespace with an old one.
     state.network_number_max += 1;
     let number = state.network_number_max;
     network::put(
@@ -387,7 +368,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         });
     }
     drop(tables);
-    // What was made with it goes with it.
+    // The default group and network are deleted with the project.
     security_group::forget_default(state, id);
     if let Some(network) = network::default_of(state, id).map(|network| network.id) {
         network::forget(state, id, network);

@@ -80,7 +80,7 @@ impl Reason<'_> {
     }
 }
 
-/// What stands in the place of each `{placeholder}`, if the text has the template's form.
+/// The value of each `{placeholder}`, if the text matches the template.
 fn fields<'a>(template: &str, text: &'a str) -> Option<Vec<&'a str>> {
     let mut literals = template.split(['{', '}']).step_by(2).peekable();
     let mut rest = text.strip_prefix(literals.next()?)?;

@@ -1,7 +1,6 @@
-//! Remembered requests: the same id again returns the first outcome.
+//! Request deduplication: repeating a request id returns the first outcome.
 //!
-//! Only outcomes with an effect are remembered: a refusal changed nothing, so
-//! asking again is as good as asking first.
+//! Refusals are not remembered. They changed nothing, so a retry is safe.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{REQUEST_REMEMBERED_MS, REQUESTS_REMEMBERED_MAX};
@@ -12,19 +11,15 @@ use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
 
-/// One remembered request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RememberedRequest {
-    /// Project, id and parameters.
     #[n(0)]
     pub request: Request,
-    /// What was answered.
     #[n(1)]
     pub outcome: Outcome,
-    /// When.
     #[n(2)]
     pub at: TimestampMs,
-    /// Log index of the effect; the order in which they are forgotten.
+    /// Log index of the effect, which orders their removal.
     #[n(3)]
     pub index: u64,
 }
@@ -67,7 +62,7 @@ pub(crate) fn remember(state: &mut State, request: Request, outcome: Outcome) {
     }
 }
 
-/// Forgets what is older than a day. Bounded work per call.
+/// Removes requests older than a day. Bounded work per call.
 pub(crate) fn expire(state: &mut State) {
     const AT_ONCE: usize = 1_000;
     let is_old = |key: (ProjectId, RequestId)| {

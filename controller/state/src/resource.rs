@@ -1,5 +1,5 @@
-//! What records that people know have in common: a kind, an id, an owner, a name.
-//! Refusals about them are made here, so that all nouns refuse in the same words.
+//! What all API resources have in common: a kind, an id, an owner and a name. Common refusals are
+//! built here, so that they are worded the same for every resource.
 
 use std::fmt;
 
@@ -9,27 +9,25 @@ use crate::outcome::{Kind, Refusal};
 use crate::state::State;
 use crate::table::Record;
 
-/// A record that people know by its id or name.
+/// A record that users refer to by id or name.
 pub trait Resource: Record<Key: fmt::Display> {
-    /// What it is called.
     const KIND: Kind;
-    /// Whose it is; `None`: the cell's.
+    /// The owner; `None` for the cluster.
     fn project(&self) -> Option<ProjectId>;
     /// Unique among its kind and owner; empty where there are no names.
     fn name(&self) -> &str;
-    /// The log index at which it last changed in a way that people see.
+    /// Log index of the last change that is visible to users.
     fn revision(&self) -> u64;
-    /// The owner's living one of this name. Looks at all that there are, unless a noun
-    /// has an index and says so.
+    /// The owner's undeleted resource with this name. The default implementation scans the table.
     fn by_name<'a>(state: &'a State, owner: Option<ProjectId>, name: &str) -> Option<&'a Self> {
         let mut all = Self::table(state).iter();
         all.find(|one| one.project() == owner && one.name() == name)
     }
 }
 
-/// [`Record`] and [`Resource`] for what a project owns, if it has the usual fields: `id`,
-/// `project`, `name` and `revision`. `by_name` finds a project's own by an index; `takes`
-/// says what one takes of the project, which otherwise is nothing but to be there.
+/// Implements [`Record`] and [`Resource`] for a project's resource with the fields `id`, `project`,
+/// `name` and `revision`. `by_name` is an indexed lookup. `takes` returns the quota usage; by
+/// default a record uses no quota but prevents the project's deletion.
 macro_rules! owned_resource {
     (@takes $one:ident) => { Some($crate::project::ProjectUse::default()) };
     (@takes $one:ident $takes:ident) => { $takes($one) };
@@ -68,7 +66,6 @@ macro_rules! owned_resource {
 
 pub(crate) use owned_resource;
 
-/// The refusal for a noun that is not there.
 pub(crate) fn absent<N: Resource>(id: &N::Key) -> Refusal {
     Refusal::NotFound {
         kind: N::KIND,
@@ -81,12 +78,11 @@ pub(crate) fn name_of<'a, N: Resource + 'a>(state: &'a State, id: &N::Key) -> &'
     N::table(state).get(id).map_or("", Resource::name)
 }
 
-/// The noun with this id.
 pub(crate) fn get<'a, N: Resource>(state: &'a State, id: &N::Key) -> Result<&'a N, Refusal> {
     N::table(state).get(id).ok_or_else(|| absent::<N>(id))
 }
 
-/// The project's noun with this id: another project's is absent.
+/// Another project's resource is not found.
 pub(crate) fn owned<'a, N: Resource>(
     state: &'a State,
     project: ProjectId,
@@ -110,7 +106,7 @@ pub(crate) fn check_name<'a, N: Resource + 'a>(
     Ok(())
 }
 
-/// Refuses an id that was drawn before.
+/// Refuses an id that is in use.
 pub(crate) fn check_id<N: Resource>(state: &State, id: &N::Key) -> Result<(), Refusal> {
     match N::table(state).get(id) {
         None => Ok(()),
@@ -118,7 +114,7 @@ pub(crate) fn check_id<N: Resource>(state: &State, id: &N::Key) -> Result<(), Re
     }
 }
 
-/// Refuses one more where there are as many as there may be.
+/// Refuses one more if `count` has reached `max`.
 pub(crate) fn check_room(what: &str, count: usize, max: usize) -> Result<(), Refusal> {
     if count < max {
         return Ok(());

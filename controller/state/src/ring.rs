@@ -1,10 +1,9 @@
-//! The newest things of many owners, with one bound for all. Whoever has most makes room
-//! for what is new, from his oldest on: one who floods forgets his own past, and the
-//! others keep theirs.
+//! A bounded collection that many owners use. When it is full, the owner with the most entries
+//! loses its oldest first, so a flood does not displace other owners' entries.
 
 use imbl::{OrdMap, OrdSet};
 
-/// What is kept, by owner and in order. A clone is cheap.
+/// Entries by owner and key. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rings<O: Ord + Clone, K: Ord + Clone, V: Clone> {
     rings: OrdMap<O, Ring<K, V>>,
@@ -29,7 +28,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Default for Rings<O, K, V> {
 }
 
 impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
-    /// Adds something that was not there. Its weight counts towards the bound.
+    /// Adds an entry whose key must be new. Its weight counts towards the bound.
     pub fn put(&mut self, owner: &O, key: K, value: V, weight: usize) {
         let mut ring = self.take_out(owner);
         ring.items.insert(key, (value, weight));
@@ -37,7 +36,6 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         self.put_back(owner, ring);
     }
 
-    /// Removes what is there.
     pub fn remove(&mut self, owner: &O, key: &K) {
         let mut ring = self.take_out(owner);
         if let Some((_, weight)) = ring.items.remove(key) {
@@ -46,7 +44,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         self.put_back(owner, ring);
     }
 
-    /// The oldest thing of whoever has most.
+    /// The oldest entry of the owner with the greatest weight.
     #[must_use]
     pub fn next_out(&self) -> Option<(&O, &K, &V)> {
         let (_, owner) = self.by_weight.get_max()?;
@@ -54,7 +52,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         Some((owner, key, value))
     }
 
-    /// The oldest thing of each.
+    /// The oldest entry of each owner.
     pub fn oldest(&self) -> impl Iterator<Item = (&O, &K, &V)> {
         self.rings.iter().filter_map(|(owner, ring)| {
             let (key, (value, _)) = ring.items.get_min()?;
@@ -62,7 +60,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         })
     }
 
-    /// What one owner has from a key on, oldest first.
+    /// One owner's entries from a key on, oldest first.
     pub fn from<'a>(
         &'a self,
         owner: &O,
@@ -73,7 +71,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         items.map(|(key, (value, _))| (key, value))
     }
 
-    /// Of all together.
+    /// The total weight of all owners.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.weight
@@ -103,7 +101,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn who_floods_forgets_his_own() {
+    fn a_flood_displaces_only_its_own_entries() {
         let mut rings = Rings::default();
         for at in 0..3 {
             rings.put(&"quiet", at, (), 1);

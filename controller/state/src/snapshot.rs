@@ -1,11 +1,11 @@
-//! Snapshots: what an instance's disk held at one moment, to go back to.
+//! Disk snapshots: point-in-time copies that an instance can be restored to.
 //!
-//! The file, and all that a machine made of it needs, are an image with the same digits
-//! as the snapshot. It counts towards the project's images, and it goes with the snapshot
-//! or, later, with the last machine that rests on it: so a delete is never refused.
+//! The data is an image whose id has the same digits as the snapshot's. It counts towards the
+//! project's images. It is removed with the snapshot or, later, with the last instance based on it,
+//! so a delete is never refused.
 //!
-//! Restoring places the instance anew on its own host, for a new placement begins with a
-//! new disk. Hosts, the ledger and deadlines treat it like every other placement.
+//! Restoring gives the instance a new placement on the same host, because a new placement starts
+//! with a new disk. Hosts, the ledger and deadlines treat it like any other placement.
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
@@ -24,22 +24,19 @@ use crate::resource::{name_of, owned_resource};
 use crate::state::State;
 use crate::{Kind, resource, trust, usage};
 
-/// One snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Snapshot {
     /// Its image has the same digits.
     #[n(0)]
     pub id: SnapshotId,
-    /// Its owner.
     #[n(1)]
     pub project: ProjectId,
     /// Unique in the project.
     #[n(2)]
     pub name: Name,
-    /// Whose disk it was; that instance may be gone.
+    /// The source instance, which may no longer exist.
     #[n(3)]
     pub instance: InstanceId,
-    /// When it was made.
     #[n(4)]
     pub created_at: TimestampMs,
     /// Log index of the last change.
@@ -57,16 +54,14 @@ impl Snapshot {
     }
 }
 
-/// See [`crate::Command::CreateSnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CreateSnapshot {
     /// Unique in the project.
     #[n(0)]
     pub name: Name,
-    /// Whose disk it was.
     #[n(1)]
     pub instance: InstanceId,
-    /// The image of the disk. The snapshot takes owner and digits from it.
+    /// The image of the disk. The snapshot takes its owner and id digits from it.
     #[n(2)]
     pub image: RegisterImage,
 }
@@ -86,7 +81,7 @@ pub fn of_image(state: &State, image: ImageId) -> Option<&Snapshot> {
 pub(crate) fn create(state: &mut State, command: &CreateSnapshot) -> Result<Outcome, Refusal> {
     let project = command.image.project;
     resource::check_name(of_project(state, project), &command.name)?;
-    // It may have been deleted while its disk was copied: then this is all that is left.
+    // The instance may have been deleted during the copy, so this may be its only remaining data.
     resource::owned::<Instance>(state, project, &command.instance)?;
     let image = RegisterImage {
         clones_of: Some(command.instance),
@@ -131,8 +126,8 @@ pub(crate) fn restore(
             advice: "launch another one from the snapshot's image".to_owned(),
         });
     };
-    // What a container's own disk held is a part of its image from now on, and the disk is
-    // at least as large as that, as after a launch.
+    // A container's written data is now part of its image, and the disk must be at least as large
+    // as the image, as after a launch.
     let before = instance.clone();
     let needed = state.images.get(&image).map_or(Mib(0), Image::disk_min);
     instance.disk = instance.disk.max(needed);
@@ -141,13 +136,13 @@ pub(crate) fn restore(
     instance.image = image;
     instance.epoch = PlacementEpoch(epoch);
     instance.generation += 1;
-    // The host has fulfilled nothing of this placement.
+    // The host has applied nothing of this placement yet.
     instance.applied_generation = 0;
     instance.stage = InstanceStage::None;
     if instance.desired == DesiredState::Running {
         instance.take_next_type();
         instance.state = InstanceState::Pending;
-        // It may have been pending for long: the host has the whole time again.
+        // It may have been pending already, so restart the deadline.
         instance.state_changed_at = state.time;
         instance.reason.clear();
     }
@@ -164,7 +159,7 @@ pub(crate) fn delete(
     let image = resource::owned::<Snapshot>(state, project, &id)?.image();
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     state.snapshots.remove(&id);
-    // Machines that rest on the file keep it; it goes with the last of them.
+    // The image stays while instances are based on it.
     if !state.derived.image_use.contains_key(&image) {
         state.images.remove(&image);
     }

@@ -1,5 +1,5 @@
-//! The state's indexes, which are derived from its tables (`tables.rs`), and its
-//! first entry. Cloning is cheap: views for reads and snapshots are clones.
+//! The indexes that are derived from the state's tables (`tables.rs`), and the first log entry.
+//! Cloning the state is cheap, so views for reads and snapshots are clones.
 
 use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
@@ -21,10 +21,9 @@ use crate::table::{Change, Record};
 
 pub use crate::tables::State;
 
-/// Which cluster this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Cluster {
-    /// Drawn at bootstrap.
+    /// Generated at bootstrap.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub id: [u8; 16],
     /// When its first entry was applied.
@@ -33,11 +32,11 @@ pub struct Cluster {
     /// The project `default`.
     #[n(2)]
     pub default_project: ProjectId,
-    /// The log index that a backup brought: access keys from before sleep. Absent for a
-    /// cell that began by itself.
+    /// The log index of the backup that it was restored from. Access keys from before are
+    /// suspended.
     #[n(3)]
     pub restored_at: Option<u64>,
-    /// See `version.rs`; absent for version 0.
+    /// See `version.rs`; `None` for version 0.
     #[n(4)]
     pub version: Option<u32>,
     #[n(5)]
@@ -47,34 +46,31 @@ pub struct Cluster {
 /// Indexes over the tables.
 #[derive(Debug, Clone, Default)]
 pub struct Derived {
-    /// Living instances by name.
+    /// Undeleted instances by name.
     pub names: OrdMap<(ProjectId, Name), InstanceId>,
-    /// Instances by owner, deleted ones too while they are visible: a page
-    /// begins at its first instance, whatever else is in the cell.
+    /// Instances by owner, including deleted ones that are still visible, so that paging does not
+    /// scan other projects.
     pub owned: OrdSet<(ProjectId, InstanceId)>,
-    /// Who holds an address.
     pub addresses: OrdMap<(NetworkId, u32), Holder>,
-    /// See `network/index.rs`.
     pub network: NetworkIndex,
-    /// Log index of the last change in a network with a port on a node: its agent
-    /// must hear. After a restart it is the index of the restart, or newer.
+    /// Log index of the last change in a network with a port on the node, which its agent must
+    /// receive. After a restart it is the index of the restart, or newer.
     pub node_networks: OrdMap<NodeId, u64>,
     /// Which host has an overlay address or key.
     pub overlay: OrdMap<Claim, NodeId>,
-    /// Networks that the entry under way changed; empty between entries.
+    /// Networks changed by the current entry; empty between entries.
     pub(crate) touched: OrdSet<NetworkId>,
-    /// What is placed where (places that are held).
+    /// Instances with reserved capacity, by node.
     pub placed: OrdSet<(NodeId, InstanceId)>,
-    /// What hosts have to clear away of instances that left.
+    /// Pending evictions, by node.
     pub owed: OrdSet<(NodeId, InstanceId)>,
     /// Sums over `placed` and `owed`.
     pub node_use: OrdMap<NodeId, NodeUse>,
-    /// Log index of the last new wish or place on a node: its agent must hear.
-    /// After a restart it is the newest change there, which is never older.
+    /// Log index of the last change to a node's desired state, which its agent must receive. After
+    /// a restart it is the newest revision of its instances, which is never older.
     pub desired_revision: OrdMap<NodeId, u64>,
-    /// Projects by name.
     pub project_names: OrdMap<Name, ProjectId>,
-    /// How many living instances were made of an image.
+    /// The number of undeleted instances of each image.
     pub image_use: OrdMap<ImageId, u64>,
     /// Instances with a deadline.
     pub transitional: OrdSet<InstanceId>,
@@ -201,7 +197,6 @@ impl Derived {
 }
 
 impl State {
-    /// What is reserved on a node.
     #[must_use]
     pub fn node_use(&self, node: NodeId) -> NodeUse {
         self.derived
@@ -211,14 +206,14 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// What a project has of what its quota limits.
+    /// A project's quota usage.
     #[must_use]
     pub fn project_use(&self, project: ProjectId) -> ProjectUse {
         let taken = self.tables().map(|(_, table)| table.taken(project).used);
         taken.fold(ProjectUse::default(), ProjectUse::plus)
     }
 
-    /// Instances whose place on a node is held, in id order.
+    /// Instances with reserved capacity on a node, in id order.
     pub fn instances_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.derived
             .placed
@@ -226,7 +221,7 @@ impl State {
             .filter_map(|(_, id)| self.instances.get(id))
     }
 
-    /// What a node has to clear away, in order of instances.
+    /// A node's pending evictions, in instance order.
     pub fn evictions_on(&self, node: NodeId) -> impl Iterator<Item = &Eviction> {
         self.derived
             .owed
@@ -239,13 +234,13 @@ impl State {
         self.nodes.iter().filter(|node| !node.trust.gone)
     }
 
-    /// A project's instances in id order, from behind `after` on.
+    /// A project's instances in id order, starting after `after`.
     pub fn instances_of(
         &self,
         project: ProjectId,
         after: Option<InstanceId>,
     ) -> impl Iterator<Item = &Instance> {
-        // Behind the last id there is nothing.
+        // No id follows the highest one.
         let begin = after.map_or(Some(0), |after| after.0.checked_add(1));
         let ids = begin.map(|begin| {
             let all = (project, InstanceId(begin))..=(project, InstanceId(u64::MAX));
@@ -292,7 +287,6 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         state,
         network::default_network(command.network, command.project, 1),
     );
-    // The project of whoever made the cell.
     let default = Project {
         id: command.project,
         name: Name::new("default").expect("a host name"),
@@ -309,7 +303,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InitCluster {
-    /// Drawn at bootstrap; in every certificate and message.
+    /// Generated at bootstrap; included in every certificate and message.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub cluster_id: [u8; 16],
     /// The project `default`.
@@ -318,8 +312,8 @@ pub struct InitCluster {
     /// Its network.
     #[n(2)]
     pub network: NetworkId,
-    /// The price book names addresses and traffic. Cells of the first version
-    /// began without.
+    /// Whether the price book includes addresses, traffic and storage. False in clusters of the
+    /// first version.
     #[n(3)]
     pub network_prices: bool,
 }

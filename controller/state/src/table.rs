@@ -1,10 +1,8 @@
-//! A table of records: ordered, cheap to copy as a view, hashed as it changes.
+//! An ordered table of records that is cheap to clone and hashed incrementally.
 //!
-//! Four things happen in the same place so that they cannot drift: the record
-//! changes, the table's digest changes, what a project has is counted, and the change is
-//! noted for the store.
-//! The digest is a sum over hashed records (order does not matter), so equal
-//! contents give equal digests whatever way they came about.
+//! Each write updates the record, the table's digest, the project's usage and the list of changes
+//! for the store, so that they cannot drift apart. The digest is a sum of record hashes, so equal
+//! contents give equal digests regardless of their history.
 
 use std::sync::Arc;
 
@@ -15,52 +13,45 @@ use nube_types::{KeyBytes, ProjectId};
 use crate::project::ProjectUse;
 use crate::state::State;
 
-/// What the list in `tables.rs` says of a record.
+/// Implemented by the list in `tables.rs`.
 pub trait Listed: Sized {
-    /// Names the table in the store and in snapshots. Never reused.
+    /// Identifies the table in the store and in snapshots. Never reused.
     const TABLE: u8;
-    /// Where a state keeps such records.
     fn table(state: &State) -> &Table<Self>
     where
         Self: Record;
-    /// Whose it is, for those who watch it.
+    /// The project that may watch it.
     fn owner(&self) -> Option<ProjectId> {
         None
     }
 }
 
-/// Something a table holds.
 pub trait Record: Listed + Clone + Encode<()> + for<'b> Decode<'b, ()> {
-    /// What it is found by.
     type Key: Ord + Clone + KeyBytes;
-    /// The key of this record; never changes while the record lives.
+    /// Must not change while the record exists.
     fn key(&self) -> Self::Key;
-    /// What it takes of its owner's quota. A project cannot be deleted while something is
-    /// taken of it, be it nothing that has a quota.
+    /// The record's quota usage. Any `Some`, even an empty one, prevents the project's deletion.
     fn takes(&self) -> Option<ProjectUse> {
         None
     }
 }
 
-/// What the records of a table take of one project.
+/// One project's usage in one table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// How many take something.
     pub records: u64,
-    /// The sum of it.
     pub used: ProjectUse,
 }
 
-/// One changed record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Where the store keeps it.
+    /// The key in the store.
     pub key: Vec<u8>,
-    /// The record now; absent when it was removed.
+    /// The new record; `None` if it was removed.
     pub value: Option<Vec<u8>>,
-    /// The removed record, for those who must be told whose it was.
+    /// The removed record, so that watchers can determine its owner.
     pub removed: Option<Vec<u8>>,
-    /// The project whose people may watch it.
+    /// The project that may watch it.
     pub owner: Option<ProjectId>,
 }
 
@@ -85,13 +76,11 @@ impl<R: Record> Default for Table<R> {
 }
 
 impl<R: Record> Table<R> {
-    /// The record of a key.
     #[must_use]
     pub fn get(&self, key: &R::Key) -> Option<&R> {
         self.records.get(key).map(Arc::as_ref)
     }
 
-    /// Adds or replaces a record.
     pub fn put(&mut self, record: R) {
         let key = record.key();
         let store_key = store_key::<R>(&key);
@@ -115,7 +104,6 @@ impl<R: Record> Table<R> {
         });
     }
 
-    /// Removes a record, if it is there.
     pub fn remove(&mut self, key: &R::Key) {
         if let Some(old) = self.records.remove(key) {
             let store_key = store_key::<R>(key);
@@ -131,7 +119,7 @@ impl<R: Record> Table<R> {
         }
     }
 
-    /// Changes a record in place. Returns false when it is absent.
+    /// Changes a record in place. Returns false if it does not exist.
     pub fn update(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) -> bool {
         let Some(mut record) = self.get(key).cloned() else {
             return false;
@@ -158,25 +146,21 @@ impl<R: Record> Table<R> {
             .map(|(key, record)| (store_key::<R>(key), encode(record.as_ref())))
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// True when there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// The digest of the contents.
     #[must_use]
     pub fn digest(&self) -> [u64; 4] {
         self.digest
     }
 
-    /// What a project has here.
     #[must_use]
     pub fn taken(&self, project: ProjectId) -> Taken {
         self.taken.get(&project).copied().unwrap_or_default()

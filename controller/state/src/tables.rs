@@ -1,6 +1,6 @@
-//! The lists of all kinds and of all tables. One line makes a table's field in [`State`], its place in
-//! snapshots, in the store and in hashes, its count in the figures and, with
-//! `watched`, its records' place among what people may watch.
+//! The lists of all kinds and all tables. One line defines a table's field in [`State`] and
+//! includes it in snapshots, the store, hashes and metrics. `watched` also makes its records
+//! available to watches.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ use crate::watched::watched;
 
 macro_rules! kinds {
     ($($number:tt: $kind:ident $word:literal;)*) => {
-        /// The kind of thing that a refusal, an event or a change is about.
+        /// The kind of resource that a refusal, an event or a change is about.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
         #[cbor(index_only)]
         pub enum Kind {
@@ -45,7 +45,7 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// As the contract names it.
+            /// Its name in the API.
             #[must_use]
             pub fn word(self) -> &'static str {
                 match self {
@@ -56,7 +56,7 @@ macro_rules! kinds {
     };
 }
 
-// Numbers are never used again.
+// Numbers are never reused.
 kinds! {
     0: Instance "instance";
     1: Image "image";
@@ -78,7 +78,7 @@ kinds! {
     17: Snapshot "snapshot";
 }
 
-/// Changes of what people watch say whose it is.
+/// Watched records report their owner.
 macro_rules! owner {
     (watched) => {
         fn owner(&self) -> Option<ProjectId> {
@@ -111,7 +111,7 @@ macro_rules! tables {
                 [$(&mut self.$field as &mut dyn StoredTable),*].into_iter()
             }
 
-            /// The table of a number; none that this version knows: a newer one's.
+            /// `None` for a table of a newer version.
             pub(crate) fn table_mut(&mut self, number: u8) -> Option<&mut dyn StoredTable> {
                 match number {
                     $($number => Some(&mut self.$field),)*
@@ -132,33 +132,33 @@ macro_rules! tables {
     };
 }
 
-// Numbers are never used again. A new table takes the next one and comes last.
+// Numbers are never reused. A new table takes the next one and comes last.
 tables! {
-    /// Everything the cloud knows.
+    /// The replicated state of the cluster.
     #[derive(Debug, Clone, Default)]
     pub struct State {
         /// Log index of the last applied entry.
         pub index: u64,
         /// Replicated time: never goes back.
         pub time: TimestampMs,
-        /// Absent until the first entry.
+        /// `None` until the first entry.
         pub cluster: Option<Cluster>,
-        /// MACs handed out so far.
+        /// The number of MACs assigned so far.
         pub mac_count: u64,
-        /// Log index of the last change that a placement rests on: hosts, what is
-        /// reserved there, quotas. A preview made since then still holds.
+        /// Log index of the last change that affects placement: hosts, reservations or quotas. A
+        /// preview made since then is still valid.
         pub placement_revision: u64,
-        /// The highest network number given.
+        /// The highest network number assigned.
         pub network_number_max: u32,
-        /// Events of an owner below this index are forgotten; absent: none is.
+        /// An owner's events below this index were dropped. No entry if none was.
         pub events_forgotten: BTreeMap<Option<ProjectId>, u64>,
         /// Prices, effective-dated, append-only.
         pub prices: PriceBook,
-        /// What the entry under way has to tell; empty between entries.
+        /// Events of the current entry; empty between entries.
         pub(crate) notes: Vec<Note>,
         /// Never stored, never hashed: rebuilt from the tables.
         pub derived: Derived,
-        /// Never stored, never hashed: this replica's own memory. See `hash_check.rs`.
+        /// Never stored, never hashed: local to this replica. See `hash_check.rs`.
         pub marks: Marks,
     }
     1: ssh_keys: SshKey, watched;

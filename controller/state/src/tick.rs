@@ -7,18 +7,15 @@ use crate::{Outcome, Refusal, State, image, instance, join_token, network, reque
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Tick {
-    /// Nodes that proved themselves, and when (leader's clock).
+    /// Nodes' heartbeats, by the leader's clock.
     #[n(0)]
     pub seen: Vec<NodeSeen>,
 }
 
-/// A node was alive at this instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct NodeSeen {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// When.
     #[n(1)]
     pub at: TimestampMs,
 }

@@ -1,9 +1,8 @@
-//! Traffic between instances and the internet: what hosts reported, and the
-//! ledger of it.
+//! Internet traffic of instances: the reported counters and the ledger.
 //!
-//! Hosts report totals that grow within a placement, so a report may be lost,
-//! repeated or late. The growth since the last one is put into the ledger row of
-//! the day and price version that hold when it is committed.
+//! Hosts report totals that only increase within a placement, so a report may be lost, repeated or
+//! late. The increase since the last report goes into the ledger row for the day and price version
+//! at the time of the commit.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +18,6 @@ use crate::trust::Allowance;
 /// The newest totals of one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TrafficCounter {
-    /// Whose.
     #[n(0)]
     pub instance: InstanceId,
     /// The placement that the totals below belong to.
@@ -53,7 +51,6 @@ pub struct TrafficUsage {
     /// Whose.
     #[n(0)]
     pub instance: InstanceId,
-    /// Who pays.
     #[n(1)]
     pub project: ProjectId,
     /// Days since the epoch.
@@ -101,9 +98,8 @@ pub(crate) fn report(state: &mut State, command: &ReportTraffic) -> Result<Outco
     Ok(Outcome::Done)
 }
 
-/// Reports of an instance that left this host, or is gone for its owner, may still
-/// be on their way; so may those of an earlier placement here, which a restored snapshot
-/// has ended.
+/// Accepts late reports for an instance that left this host or was deleted, and for an earlier
+/// placement here that a snapshot restore ended.
 fn had_placement(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool {
     let Some(instance) = state.instances.get(&totals.instance) else {
         return false;
@@ -113,7 +109,7 @@ fn had_placement(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool 
         || left.is_some_and(|left| left.epoch == totals.epoch)
 }
 
-/// `left`: bytes out and in that may still count.
+/// `left`: the remaining allowance in bytes, outbound and inbound.
 fn note(
     state: &mut State,
     totals: &InstanceTraffic,
@@ -129,7 +125,7 @@ fn note(
         bytes_out: 0,
         bytes_in: 0,
     });
-    // A later placement has reported: this one's rest is lost.
+    // A later placement has reported, so the rest of this one's traffic is lost.
     if totals.epoch < counter.epoch {
         return;
     }
@@ -171,14 +167,14 @@ fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
         first_index: index,
         last_index: index,
     });
-    // The counter, which is the sum of all rows, has room for both.
+    // Cannot overflow: the counter, which is the sum of all rows, did not.
     row.bytes_out += bytes_out;
     row.bytes_in += bytes_in;
     row.last_index = index;
     state.traffic_usage.put(row);
 }
 
-/// The ledger has rows of an instance with this id.
+/// Whether the ledger has rows for this instance id.
 pub(crate) fn is_known(state: &State, id: InstanceId) -> bool {
     let mut rows = state.traffic_usage.range_from((id, (0, 0)));
     rows.next().is_some_and(|row| row.instance == id)
@@ -186,10 +182,9 @@ pub(crate) fn is_known(state: &State, id: InstanceId) -> bool {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReportTraffic {
-    /// Who reports; only what is placed there counts.
+    /// Only instances that are or were placed on this node count.
     #[n(0)]
     pub node: NodeId,
-    /// Totals.
     #[n(1)]
     pub instances: Vec<InstanceTraffic>,
 }
@@ -197,10 +192,8 @@ pub struct ReportTraffic {
 /// Totals of one placement of one instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct InstanceTraffic {
-    /// Which.
     #[n(0)]
     pub instance: InstanceId,
-    /// Of which placement.
     #[n(1)]
     pub epoch: PlacementEpoch,
     /// To the internet.

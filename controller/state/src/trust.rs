@@ -1,6 +1,6 @@
-//! How far a host is believed, and how it is dismissed. An operator says how large it
-//! may be and what it may offer; its agent may only say less. One installation speaks
-//! for a host: joining anew dismisses the one before, whatever keys it still has.
+//! Limits on what a host is trusted to report, and host removal. An operator sets upper bounds on
+//! its capacity and features; its agent can only report less. One installation represents a host:
+//! joining again revokes the previous one, whatever keys it still has.
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
@@ -18,8 +18,7 @@ use crate::reason::Reason;
 use crate::state::State;
 use crate::{event, overlay, resource, usage};
 
-/// What a host may say of itself at most. What no operator named is bounded by the
-/// first greeting.
+/// Upper bounds on a host's facts. Those that no operator set come from the first handshake.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Ceiling {
     /// Cores for guests.
@@ -31,19 +30,17 @@ pub struct Ceiling {
     /// For guests.
     #[n(2)]
     pub disk: Option<Mib>,
-    /// The best one.
     #[n(3)]
     pub accelerator: Option<Accelerator>,
-    /// The strongest one.
     #[n(4)]
     pub isolation: Option<Isolation>,
-    /// Virtual CPUs for each core; never named by an operator.
+    /// Never set by an operator.
     #[n(5)]
     pub vcpu_overcommit_percent: Option<u32>,
 }
 
 impl Ceiling {
-    /// What is not bounded yet is bounded by this.
+    /// Fills unset bounds from these facts.
     fn learn(&mut self, facts: &NodeFacts) {
         self.vcpus.get_or_insert(facts.vcpus);
         self.memory.get_or_insert(facts.memory);
@@ -74,58 +71,54 @@ impl Ceiling {
     }
 }
 
-/// What is believed of a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Trust {
-    /// The installation that speaks for it: see [`installation`]. Zero: the only one
-    /// that there ever was.
+    /// The current installation; see [`installation`]. Zero if the host never joined by token.
     #[n(0)]
     pub installation: u64,
-    /// Absent for hosts that came with the cell: they are its owner's own machines.
+    /// `None` for hosts that were set up with the cluster, which its owner controls.
     #[n(1)]
     pub ceiling: Option<Ceiling>,
-    /// Removed for ever. The record stays for what still refers to it.
+    /// Removed permanently. The record stays because others still refer to it.
     #[n(2)]
     pub gone: bool,
-    /// What its link can carry is counted up to here.
+    /// Its link's traffic allowance is used up to this time.
     #[n(3)]
     pub traffic_until: TimestampMs,
-    /// Its last report of traffic was more than its link carries.
+    /// Its last traffic report exceeded its link's capacity.
     #[n(4)]
     pub boasts: bool,
 }
 
-/// See [`crate::Command::RemoveNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RemoveNode {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// Also while its agent answers: it is somebody else's now.
+    /// Remove it even if its agent is connected, such as when the host is compromised.
     #[n(1)]
     pub force: bool,
 }
 
-/// The number of an installation, from the hash of the key that it joined with. It
-/// stands in its certificate, and in those that this one renews.
+/// The number of an installation, from the hash of the key that it joined with. It is in the
+/// installation's certificate and in all renewals.
 #[must_use]
 pub fn installation(public_key_hash: &[u8; 32]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *public_key_hash;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Whether this installation speaks for the host now.
+/// Whether this installation currently represents the host.
 #[must_use]
 pub fn is_current(state: &State, node: NodeId, installation: u64) -> bool {
     let Some(node) = state.nodes.get(&node) else {
-        // It was drawn for one newcomer, which has not greeted yet.
+        // The id belongs to one new host, which has not registered yet.
         return true;
     };
     let trust = &node.trust;
     !trust.gone && (trust.installation == 0 || trust.installation == installation)
 }
 
-/// What the state makes of a greeting.
+/// The facts of a handshake, without conflicting overlay claims and limited by the ceiling.
 #[must_use]
 pub fn believed(state: &State, node: Option<&Node>, facts: NodeFacts) -> NodeFacts {
     let facts = match overlay::holder(state, &facts) {
@@ -138,15 +131,15 @@ pub fn believed(state: &State, node: Option<&Node>, facts: NodeFacts) -> NodeFac
     }
 }
 
-/// Called with each greeting that counts.
+/// Called for each accepted handshake.
 pub(crate) fn learn(node: &mut Node, facts: &NodeFacts) {
     if let Some(ceiling) = &mut node.trust.ceiling {
         ceiling.learn(facts);
     }
 }
 
-/// A new installation speaks for the host from now on. One that is new has a record
-/// before its first greeting: what it may say is known by then.
+/// Makes a new installation the current one. A new host gets a record before its first handshake,
+/// so that its ceiling applies from the start.
 pub(crate) fn admit(
     state: &mut State,
     id: NodeId,
@@ -157,7 +150,7 @@ pub(crate) fn admit(
     let known = state.nodes.get(&id).cloned();
     let mut node = known.unwrap_or_else(|| unseen(id, name.clone(), state.time));
     if node.trust.installation != installation {
-        // Keys of the one before open nothing any more.
+        // Revoke the previous installation's overlay keys.
         dismiss_keys(state, &mut node);
     }
     node.trust.installation = installation;
@@ -166,14 +159,14 @@ pub(crate) fn admit(
     state.nodes.put(node);
 }
 
-/// Other hosts take nothing more from it, as soon as they hear of this entry.
+/// Other hosts reject its overlay traffic as soon as they receive this change.
 fn dismiss_keys(state: &mut State, node: &mut Node) {
     let without = overlay::without(node.facts.clone());
     overlay::settle(state, &node.facts, &without);
     node.facts = without;
 }
 
-/// One that may join and has not greeted yet.
+/// A host that was admitted but has not connected yet.
 fn unseen(id: NodeId, name: Name, now: TimestampMs) -> Node {
     let facts = NodeFacts {
         id,
@@ -201,8 +194,8 @@ fn unseen(id: NodeId, name: Name, now: TimestampMs) -> Node {
     Node::new(facts, now)
 }
 
-/// An operator says that the host never comes back. What may be replaced is, as soon as
-/// no lease can be in force there; what is left of all else are its bills.
+/// Removes a host permanently. Its replaceable instances are replaced once no lease can be valid
+/// there. Of the others, only the usage records remain.
 pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome, Refusal> {
     let id = command.node;
     let node = state.nodes.get(&id).filter(|node| !node.trust.gone);
@@ -227,7 +220,7 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-/// Nobody clears anything away there any more.
+/// Drops the host's evictions, which it will never complete.
 fn forget_debts(state: &mut State, node: NodeId) {
     let owed = state.evictions.iter().filter(|owed| owed.node == node);
     let owed: Vec<_> = owed.cloned().collect();
@@ -244,7 +237,7 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
         return instance::store(state, instance);
     }
     if instance.on_host_failure == HostFailurePolicy::Replace {
-        // Where a stop was taken back, the fence of the host does the rest.
+        // If a start superseded the stop, fencing the host does the rest.
         if (instance.desired, instance.state) == (DesiredState::Stopped, InstanceState::Stopping) {
             instance::life::conclude_stop(&mut instance);
             return instance::store(state, instance);
@@ -262,13 +255,13 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     instance::store(state, instance);
 }
 
-/// Whether nothing can ever run on the instance's host again.
+/// Whether the instance's host was removed.
 pub(crate) fn is_stranded(state: &State, instance: &Instance) -> bool {
     let host = state.nodes.get(&instance.node);
     host.is_some_and(|host| host.trust.gone)
 }
 
-/// Ends a run because its owner asks for that. On a host that is gone it had ended before.
+/// Ends a run at the owner's request. On a removed host, it ends at the last heartbeat.
 pub(crate) fn end_run(state: &mut State, instance: &Instance, why: EndReason) {
     let (at, why) = match is_stranded(state, instance) {
         true => {
@@ -280,12 +273,12 @@ pub(crate) fn end_run(state: &mut State, instance: &Instance, why: EndReason) {
     usage::close(state, instance.id, at, why);
 }
 
-/// What a host's link can have carried in each direction and was not counted yet. The
-/// rest of a report counts later: totals grow, so that nothing is lost, and a host that
-/// lies bills no more than its link carries.
+/// The bytes that a host's link could have carried in each direction since they were last counted.
+/// Any excess in a report is counted later: totals only increase, so nothing is lost, and a lying
+/// host cannot bill more than its link carries.
 pub(crate) struct Allowance {
     node: NodeId,
-    /// Up to this instant the link's bytes are used up.
+    /// The allowance is used up to this time.
     used_until: TimestampMs,
     bytes: u64,
     most: u64,
@@ -307,12 +300,11 @@ impl Allowance {
         }
     }
 
-    /// One direction of a report.
     pub(crate) fn direction(&self) -> u64 {
         self.bytes
     }
 
-    /// How much of this growth counts now.
+    /// Returns how much of this increase is counted now.
     pub(crate) fn grant(&mut self, left: &mut u64, growth: u64) -> u64 {
         let granted = growth.min(*left);
         *left -= granted;
@@ -321,7 +313,7 @@ impl Allowance {
         granted
     }
 
-    /// What was not used is over, but for the time of one report: hosts may be late.
+    /// Unused allowance expires, except for one report interval, because hosts may be late.
     pub(crate) fn settle(self, state: &mut State) {
         let used = self.used_until.0 + self.most.div_ceil(LINK_BYTES_PER_MS);
         let kept = state.time.0.saturating_sub(TRAFFIC_REPORT_MS);

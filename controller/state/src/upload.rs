@@ -1,6 +1,6 @@
-//! Files on their way to an image: room is reserved before the first byte comes, and
-//! counts towards the project's quota together with the files of its images. Whatever no
-//! image refers to ends by itself, and the file with it.
+//! Uploads of image files. Space is reserved before the first byte arrives, and counts towards the
+//! project's quota together with its images. An upload that no image refers to expires, and its
+//! file is removed.
 
 use std::collections::BTreeMap;
 
@@ -17,26 +17,24 @@ use crate::state::State;
 /// One file that no image refers to yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Upload {
-    /// What was announced.
+    /// The announced digest and size.
     #[n(0)]
     pub file: Blob,
-    /// It came, and its digest was right.
+    /// The file arrived, and its digest matched.
     #[n(1)]
     pub stored: bool,
-    /// Forgotten from here on.
+    /// Expiry time.
     #[n(2)]
     pub until: TimestampMs,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NoteUpload {
-    /// Who uploads.
     #[n(0)]
     pub project: ProjectId,
-    /// What.
     #[n(1)]
     pub file: Blob,
-    /// It is there; before that, room is asked for.
+    /// `false` reserves space; `true` records that the file has arrived.
     #[n(2)]
     pub stored: bool,
 }
@@ -46,7 +44,7 @@ fn waiting(project: &Project, now: TimestampMs) -> impl Iterator<Item = &Upload>
     uploads.filter(move |upload| now < upload.until)
 }
 
-/// Bytes of a project's image files, each counted once, with those that are announced.
+/// Total bytes of a project's image files and pending uploads, each file counted once.
 #[must_use]
 pub fn bytes(state: &State, project: &Project) -> u64 {
     let images = image::of_project(state, project.id).flat_map(image::Image::blobs);
@@ -57,7 +55,7 @@ pub fn bytes(state: &State, project: &Project) -> u64 {
         .fold(0, |sum, size| sum.saturating_add(*size))
 }
 
-/// The file, if this project has uploaded it itself: who only knows a digest has nothing.
+/// The file, if this project uploaded it. Knowing a digest alone gives no access.
 #[must_use]
 pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blob> {
     let known = state.projects.get(&project)?;
@@ -67,7 +65,7 @@ pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blo
     files.find(|file| file.sha256 == *sha256).cloned()
 }
 
-/// Digests of all files that somebody refers to or has announced: all others may go.
+/// Digests of all referenced or announced files. All other files may be deleted.
 #[must_use]
 pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let images = state.images.iter().flat_map(image::Image::blobs);
@@ -77,8 +75,7 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     files.map(|file| file.sha256).collect()
 }
 
-/// The files that came: those of images, and those that wait for theirs. Every controller
-/// keeps a copy of each.
+/// The files of images and of finished uploads. Every controller keeps a copy of each.
 #[must_use]
 pub fn stored(state: &State) -> Vec<Blob> {
     let images = state.images.iter().flat_map(image::Image::blobs);
@@ -91,8 +88,7 @@ pub fn stored(state: &State) -> Vec<Blob> {
     sizes.into_iter().map(file).collect()
 }
 
-/// A digest has one size. Whoever announces a file that the project has, with another
-/// one, would have it counted as that.
+/// Refuses another size for a digest that the project already has, which would falsify its usage.
 fn check_size(state: &State, project: &Project, file: &Blob) -> Result<(), Refusal> {
     match owned(state, project.id, &file.sha256) {
         Some(known) if known.size_bytes != file.size_bytes => Err(Refusal::Invalid {
@@ -118,7 +114,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
     let same = |upload: &Upload| upload.file.sha256 == command.file.sha256;
     let at = project.uploads.iter().position(same);
     let known = at.map(|at| project.uploads.remove(at));
-    // An image has it already: it needs no more room.
+    // A file that an image already has needs no more space.
     let is_counted = image::of_project(state, project.id)
         .flat_map(image::Image::blobs)
         .any(|file| *file == command.file);
@@ -128,7 +124,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
     if command.stored && !is_counted && !is_reserved {
         return Err(Refusal::Invalid {
             field: "blob".to_owned(),
-            rule: "the room reserved for it was given back; upload it again".to_owned(),
+            rule: "its reservation has expired; upload it again".to_owned(),
         });
     }
     if project.uploads.len() >= UPLOADS_PER_PROJECT_MAX {

@@ -1,6 +1,5 @@
-//! The usage ledger: intervals opened and closed by the very entries that
-//! change the state, and beside them the transitions they came from, so that a
-//! second implementation can check the first.
+//! The usage ledger. Intervals are opened and closed by the entries that change the state. The
+//! transitions are stored too, so that a second implementation can verify the intervals.
 
 use nube_billing::{EndReason, Subject, Transition, TransitionKind, UsageInterval};
 use nube_types::{ProjectId, TimestampMs};
@@ -48,7 +47,7 @@ pub fn newest(state: &State, subject: Subject) -> Option<&UsageInterval> {
     runs.take_while(|run| run.subject == subject).last()
 }
 
-/// From this entry on there is so much of it: MiB of storage, or 1 address.
+/// Meters `size` from this entry on: MiB of storage, or 1 for an address.
 pub(crate) fn hold(
     state: &mut State,
     subject: impl Into<Subject>,
@@ -94,8 +93,7 @@ pub(crate) fn meter_storage(state: &mut State) {
     }
 }
 
-/// Closes the open run of a subject, if there is one, at an instant that is not later
-/// than now.
+/// Closes the subject's open run, if any, at `at` or now, whichever is earlier.
 pub(crate) fn close(
     state: &mut State,
     subject: impl Into<Subject>,

@@ -1,14 +1,13 @@
-//! Changed records, read back for those who watch: which nouns are shown, and
-//! whose they are.
+//! Decodes changed records for watches, and determines their kind and owner.
 
 use nube_types::ProjectId;
 
 use crate::event::Event;
 use crate::table::{Change, Listed};
 
-/// Makes [`Watched`] of the tables that are marked `watched`.
+/// Generates [`Watched`] from the tables that are marked `watched`.
 macro_rules! watched {
-    // One more that is watched, one more that is not, and then all of them.
+    // The arms select a watched table, skip another one, and generate the code.
     ([$($chosen:tt)*] $field:ident: $record:ident, watched; $($rest:tt)*) => {
         watched! { [$($chosen)* $field: $record,] $($rest)* }
     };
@@ -23,7 +22,6 @@ macro_rules! watched {
         }
 
         impl Watched {
-            /// All that there are.
             pub const KINDS: &[$crate::Kind] = &[$(<$record as $crate::Resource>::KIND),*];
 
             pub(crate) fn decode(table: u8, bytes: &[u8]) -> Option<Self> {
@@ -41,7 +39,6 @@ macro_rules! watched {
                     $(.chain(state.$field.iter().cloned().map(|one| Self::$record(Box::new(one)))))*
             }
 
-            /// What it is.
             #[must_use]
             pub fn kind(&self) -> $crate::Kind {
                 match self {
@@ -49,7 +46,6 @@ macro_rules! watched {
                 }
             }
 
-            /// Its id as text.
             #[must_use]
             pub fn id(&self) -> String {
                 match self {
@@ -57,7 +53,7 @@ macro_rules! watched {
                 }
             }
 
-            /// Whose it is; `None`: the cell's.
+            /// The owner; `None` for the cluster.
             #[must_use]
             pub fn project(&self) -> Option<nube_types::ProjectId> {
                 match self {
@@ -65,8 +61,8 @@ macro_rules! watched {
                 }
             }
 
-            /// The log index at which it last changed in a way that people see; a
-            /// record is also written for what only the control plane needs.
+            /// Log index of the last change that is visible to users. Records are also written for
+            /// internal changes.
             #[must_use]
             pub fn revision(&self) -> u64 {
                 match self {
@@ -81,20 +77,20 @@ pub(crate) use watched;
 
 pub use crate::tables::Watched;
 
-/// The project whose past it belongs to. Old events that make room are no news.
+/// The project whose watch history the change belongs to. `None` when an old event is dropped.
 #[must_use]
 pub fn owner(change: &Change) -> Option<ProjectId> {
     let makes_room = change.value.is_none() && change.key.first() == Some(&Event::TABLE);
     change.owner.filter(|_| !makes_room)
 }
 
-/// A change that may be watched: the record now, or the one that was removed.
+/// The new or removed record of a watchable change, and whether it was removed.
 #[must_use]
 pub fn read(change: &Change) -> Option<(Watched, bool)> {
     let removed = change.value.is_none();
     let bytes = change.value.as_ref().or(change.removed.as_ref())?;
     let record = Watched::decode(*change.key.first()?, bytes)?;
-    // Old events that make room are no news.
+    // Dropping an old event is not reported.
     let is_news = !removed || !matches!(record, Watched::Event(_));
     is_news.then_some((record, removed))
 }

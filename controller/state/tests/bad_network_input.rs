@@ -1,5 +1,4 @@
-//! Whatever is wrong about networks is a refusal that names what is wrong, and
-//! changes nothing: one row for each.
+//! Invalid network commands are refused with a message that names the problem, and change nothing.
 
 mod fixture;
 
@@ -19,9 +18,9 @@ const WEB: InstanceId = InstanceId(1);
 const DB: InstanceId = InstanceId(2);
 const SPARE: InstanceId = InstanceId(3);
 
-/// A network `lab` (10.9.0.0/24, 172.16.0.0/28) with `web` at 10.9.0.9 and `db`, a
-/// closed network `dark` with `spare`, groups 40 and 41 (named by 40), addresses 50
-/// (at `web`), 51 (at load balancer 60) and 52.
+/// A network `lab` (10.9.0.0/24, 172.16.0.0/28) with `web` at 10.9.0.9 and `db`, an isolated
+/// network `dark` with `spare`, groups 40 and 41 (referenced by 40), and addresses 50 (on `web`),
+/// 51 (on load balancer 60) and 52.
 fn furnished() -> TestCluster {
     let mut cluster = TestCluster::with_nodes(&[NODE]);
     cluster.done(fixture::project(OTHER, "other", None));
@@ -76,7 +75,7 @@ fn balancer(id: u64, text: &str, change: impl Fn(&mut CreateLoadBalancer)) -> Co
     Command::CreateLoadBalancer(command)
 }
 
-/// Not what it says, and not what it does.
+/// Checks that each command is refused with the expected text and has no effect.
 fn refused(cluster: &mut TestCluster, rows: Vec<(&str, Command)>) {
     for (says, command) in rows {
         let (hash, text) = (codec::state_hash(&cluster.state), format!("{command:?}"));
@@ -328,7 +327,7 @@ fn rules_and_groups() {
         ("at most 5", net::set_groups(WEB, &[40, 41, 40, 41, 40, 41])),
     ];
     refused(&mut cluster, rows);
-    // A rule that is there already changes nothing, whatever its id.
+    // Adding an existing rule changes nothing, whatever its id.
     let hash = codec::state_hash(&cluster.state);
     cluster.done(rule(40, 77, Any, (0, 0), net::from_group(41)));
     assert_eq!(codec::state_hash(&cluster.state), hash);
@@ -352,7 +351,7 @@ fn ten_thousand_rules() {
             .get(&SecurityGroupId(41))
             .is_some_and(|g| g.rules.len() == 120)
         {
-            // Without the walk over the whole state after each.
+            // Apply directly, to skip the invariant check after each command.
             let envelope = nube_state::Envelope {
                 request: None,
                 at: at_ms(0),
@@ -409,7 +408,7 @@ fn elastic_addresses() {
         ),
         ("address `a50` exists", net::address(53, "a50")),
         ("exists", net::address(50, "new")),
-        // Twice, in each way.
+        // Either the address or the target is already associated.
         (
             "198.18.7.0 points at instance `web` already",
             net::associate(50, WEB, false),
@@ -447,7 +446,7 @@ fn elastic_addresses() {
         &mut cluster,
         vec![("no free elastic address", net::address(54, "new"))],
     );
-    // It waits before it is given again.
+    // A released address is quarantined.
     cluster.done(net::release(53));
     refused(
         &mut cluster,
@@ -588,7 +587,7 @@ fn reports_of_unknown_hosts_and_projects_in_use() {
             "not found",
             net::health(NodeId(9), vec![net::verdict(60, WEB, 1, true)]),
         ),
-        // Ids of another project's things are as absent as those that never were.
+        // Another project's resources are not found, like those that never existed.
         ("not found", Command::DeleteNetwork(OTHER, NetworkId(20))),
         ("not found", Command::DeleteSubnet(OTHER, SubnetId(30))),
         (

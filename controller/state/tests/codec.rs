@@ -1,7 +1,6 @@
-//! Persistent bytes: what is written today must be read, and written the same
-//! way, for ever. `tests/golden/*.hex` holds each form; `UPDATE_EXPECT=1 cargo
-//! test` writes new ones, and a changed line is a broken upgrade unless `FORMAT`
-//! was raised. Damaged bytes are refused, never guessed and never a panic.
+//! Stored encodings must stay readable and stable. `tests/golden/*.hex` holds each one, and
+//! `UPDATE_EXPECT=1 cargo test` rewrites them. A changed line breaks upgrades unless `FORMAT` was
+//! raised. Damaged bytes are refused without a panic.
 
 #![expect(
     clippy::disallowed_methods,
@@ -37,14 +36,13 @@ use fixture::{
 
 const NODE: NodeId = NodeId(1);
 
-/// One of each: those that are listed here, and those that their nouns' tests record.
+/// One command of each kind: those listed here, and those that other tests record.
 fn commands() -> Vec<(&'static str, Command)> {
     let recorded = fixture::recorded::all().into_iter();
     let recorded = recorded.map(|command| ("recorded", command));
     listed().into_iter().chain(recorded).collect()
 }
 
-/// By name.
 fn listed() -> Vec<(&'static str, Command)> {
     let mut report = fixture::report(NODE, 3, 4, Vec::new());
     let mut seen = observed(InstanceId(5), InstanceState::Stopped, 6);
@@ -198,7 +196,7 @@ fn listed() -> Vec<(&'static str, Command)> {
     all.map(named).collect()
 }
 
-/// In the order of their numbers, with each optional field that came with them.
+/// In order of command number, with their optional fields set.
 fn about_networks() -> Vec<Command> {
     let instance = InstanceId(5);
     let mut balancer = net::balancer(60, "front");
@@ -261,8 +259,7 @@ fn in_network() -> Command {
     })
 }
 
-/// A launch that asks for much, and keeps the first field of the later ones at
-/// its default.
+/// A launch with placement constraints, whose preceding optional field keeps its default.
 fn needy() -> Command {
     Command::LaunchInstances(LaunchInstances {
         needs: HostNeeds {
@@ -380,7 +377,7 @@ fn lost_state() -> State {
     cluster.state
 }
 
-/// A state with a row in every table that came with networks.
+/// A state with a row in every network table.
 fn networked_state() -> State {
     let mut cluster = TestCluster::with_nodes(&[NODE]);
     cluster.done(net::network(20, "lab", net::range("10.9.0.0/24")));
@@ -631,7 +628,7 @@ fn a_snapshot_with_lost_hosts_has_its_bytes() {
         "snapshot_lost.hex",
         &(hash + &with_hash("snapshot", &bytes)),
     );
-    // What is owed is part of what is known.
+    // Evictions are part of the state hash.
     let mut forgetful = state.clone();
     forgetful.evictions = nube_state::Table::default();
     assert_ne!(codec::state_hash(&forgetful), codec::state_hash(&state));
@@ -649,7 +646,7 @@ fn a_snapshot_with_networks_has_its_bytes() {
         "snapshot_networks.hex",
         &(hash + &with_hash("snapshot", &bytes)),
     );
-    // Each of the tables is part of what is known.
+    // Each of these tables is part of the state hash.
     let whole = codec::state_hash(&state);
     let without: [fn(&mut State); 8] = [
         |state| state.subnets = nube_state::Table::default(),
@@ -668,7 +665,7 @@ fn a_snapshot_with_networks_has_its_bytes() {
     }
 }
 
-/// One state has one form: no table is written empty or in another place.
+/// A state has one encoding: tables are never written empty or out of order.
 #[test]
 fn only_tables_with_records_are_written_and_in_order() {
     let bytes = codec::encode_snapshot(&State::default());
@@ -753,7 +750,7 @@ fn cut_or_longer_bytes_are_refused() {
     assert!(codec::decode_outcome(&bytes).is_err());
 }
 
-/// Each of these bytes with each bit turned, and with each extreme value.
+/// Copies of the bytes with one bit flipped or one byte inverted, at every position.
 fn damaged(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
     let masks = (0..8).map(|bit| 1_u8 << bit).chain([0xff]);
     let with = |position: usize, mask: u8| {
@@ -809,12 +806,12 @@ fn no_damage_panics(state: &State) {
 }
 
 #[test]
-fn the_hash_is_of_what_is_known_and_not_of_which_cluster_knows_it() {
+fn the_state_hash_omits_the_cluster_identity() {
     let (mut state, hash) = (full_state(), codec::state_hash(&full_state()));
     state.cluster.as_mut().expect("initialised").id = [0xee; 16];
     state.members = nube_state::Table::default();
     state.join_tokens = nube_state::Table::default();
-    assert_eq!(codec::state_hash(&state), hash, "a restored cell");
+    assert_eq!(codec::state_hash(&state), hash, "a restored cluster");
     state.cluster.as_mut().expect("initialised").created_at.0 += 1;
     assert_ne!(codec::state_hash(&state), hash, "another history");
 }
@@ -854,8 +851,8 @@ fn rows_are_bound(state: &State) {
 
 #[test]
 fn a_field_of_a_newer_version_stops_the_reader() {
-    // The tick with one field more, as a newer version would write it: CBOR
-    // readers skip what they do not know, and replicas must not.
+    // A tick with an extra field, as a newer version would write it. CBOR decoders skip unknown
+    // fields, and replicas must not.
     let mut tick = envelope(fixture::tick());
     tick.source = None;
     let bytes = codec::encode_envelope(&tick);
@@ -868,7 +865,7 @@ fn a_field_of_a_newer_version_stops_the_reader() {
     assert_says_newer(&refused);
 }
 
-/// A8: whoever stops must learn that a newer version is needed here.
+/// A8: the error must state that a newer version is needed.
 fn assert_says_newer(error: &CodecError) {
     let text = error.to_string();
     assert!(text.contains(env!("CARGO_PKG_VERSION")), "{text}");
@@ -911,7 +908,7 @@ fn a_snapshot_of_a_newer_version_stops_the_reader() {
     let mut longer = bytes.clone();
     longer.push(0x80);
     assert_says_newer(&codec::decode_snapshot(&longer).expect_err("something more"));
-    // One singleton more: the array of eight becomes one of nine.
+    // An extra singleton: the array of eight becomes one of nine.
     let eight = bytes
         .iter()
         .position(|byte| *byte == 0x88)

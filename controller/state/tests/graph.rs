@@ -1,6 +1,5 @@
-//! The state graph: every state is reached by a story, every transitional one
-//! has a deadline and an exit that ticks alone reach, and delete is accepted
-//! everywhere.
+//! The instance state graph: every state is reachable, every transitional state has a deadline that
+//! ticks alone enforce, and delete is accepted in every state.
 
 mod fixture;
 
@@ -26,8 +25,8 @@ const ALL: [InstanceState; 8] = [
     InstanceState::Failed,
 ];
 
-/// A cell whose only instance is in this state. The match is complete: a new
-/// state does not compile before it has a story here.
+/// A cluster whose only instance is in this state. The match is exhaustive, so a new state needs a
+/// scenario here.
 fn cluster_in(state: InstanceState) -> TestCluster {
     cluster_in_with(state, launch_one(ID, NODE))
 }
@@ -88,7 +87,7 @@ fn ticks_alone_leave_every_transitional_state_at_its_deadline_and_not_before() {
         let exit = cluster.instance(ID).state;
         assert!(!exit.is_transitional(), "{state:?} became {exit:?}");
         let told = exit == InstanceState::Deleted || !cluster.instance(ID).reason.is_empty();
-        assert!(told, "{state:?} became {exit:?} without a word");
+        assert!(told, "{state:?} became {exit:?} without a reason");
     }
 }
 
@@ -133,7 +132,7 @@ fn delete_of_a_silent_host_ends_at_once_in_every_state() {
         cluster.done(action(ID, PowerAction::Delete, false));
         let instance = cluster.instance(ID);
         assert_eq!(instance.state, InstanceState::Deleted, "from {state:?}");
-        // Only a confirmed delete gives the place back.
+        // Only a confirmed delete releases the capacity and address.
         assert_eq!(instance.host_owes_cleanup, state != InstanceState::Deleted);
         assert_eq!(instance.holds_place(), state != InstanceState::Deleted);
         cluster.pass(2 * DELETED_KEPT_MS);
@@ -144,8 +143,8 @@ fn delete_of_a_silent_host_ends_at_once_in_every_state() {
     }
 }
 
-/// Nobody can tell what is so on a silent host: its deadlines wait, and begin
-/// anew when it is back. Deletes do not wait (above).
+/// Deadlines are suspended while a host is unreachable, and restart when it returns. Deletes do not
+/// wait (see above).
 #[test]
 fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
     let mut checked = 0;
@@ -173,8 +172,7 @@ fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
     assert_eq!(checked, 3, "pending, starting, stopping");
 }
 
-/// The list of states is the enum's: what any event leads to is in it, and each
-/// is told apart by its word.
+/// `ALL` is complete: every event leads to a state in it, and each state has a distinct name.
 #[test]
 fn no_event_leads_out_of_the_list_of_states() {
     let words: std::collections::BTreeSet<_> = ALL.iter().map(|state| state.word()).collect();
@@ -255,7 +253,7 @@ fn addresses_go_round_and_wait_before_they_are_given_again() {
     }
     let waiting = cluster.apply(None, launch_one(InstanceId(4), NODE));
     assert_eq!(waiting, nube_state::Refusal::NoAddress.into());
-    // No tick forgot the quarantine: its end counts, not the sweep.
+    // The quarantine ends on time, even without a tick that removes its record.
     cluster.now_ms += 60_000;
     let three = [5, 6, 7].map(|id| fixture::new_instance(InstanceId(id), &format!("x-{id}"), NODE));
     let hash = nube_state::codec::state_hash(&cluster.state);
@@ -278,9 +276,9 @@ fn addresses_go_round_and_wait_before_they_are_given_again() {
     );
 }
 
-/// A host is lost in every state of a replaceable instance, and its end is asked
-/// for before, between and after the replacement: it always ends, billing too, and
-/// the lost host alone gives its place back.
+/// The host of a replaceable instance is lost in every state, and the delete comes before, during
+/// or after the replacement. The delete and the billing always end, and only the lost host's report
+/// releases its capacity.
 #[test]
 fn a_lost_host_leaves_no_state_without_an_end() {
     let other = NodeId(2);
@@ -305,7 +303,7 @@ fn a_lost_host_leaves_no_state_without_an_end() {
             let refused = matches!(outcome, nube_state::Outcome::Refused(_));
             assert_eq!(refused, stays, "{state:?} {delete_at}");
             delete(&mut cluster, 2);
-            // The host has cleared away what left, or never had it.
+            // The old host reports that the instance is gone.
             cluster.done(fixture::node(NODE, 2));
             let epoch_of_host = 1;
             let mut gone = observed(ID, InstanceState::Deleted, 99);
@@ -325,7 +323,7 @@ fn a_lost_host_leaves_no_state_without_an_end() {
     }
 }
 
-/// It may have waited for room longer than a start may take.
+/// It may have waited for capacity longer than the start deadline.
 #[test]
 fn a_replaced_instance_has_the_whole_time_on_its_new_host() {
     let other = NodeId(2);
@@ -347,7 +345,7 @@ fn a_replaced_instance_has_the_whole_time_on_its_new_host() {
     assert_eq!(cluster.instance(ID).state, InstanceState::Failed);
 }
 
-/// No instance is billed; images are there, and are.
+/// No instance is billed. Images still are.
 fn nothing_runs(state: &nube_state::State) -> bool {
     let runs = state.usage.iter();
     let mut runs = runs.filter(|run| run.subject.instance().is_some());

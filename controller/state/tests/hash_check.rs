@@ -28,7 +28,7 @@ fn apply_all(state: &mut State, entries: &[(u64, Envelope)]) {
     }
 }
 
-/// Two replicas after a small history, and an entry behind the first mark.
+/// Two replicas with the same short history.
 fn pair() -> (State, State) {
     let leader = TestCluster::with_nodes(&[NODE]).state;
     let mut follower = leader.clone();
@@ -50,7 +50,7 @@ fn equal_replicas_go_on_and_one_check_does_not_cause_the_next() {
     let mut index = EVERY - 1;
     let mut checks = 0;
     while index < 10 * EVERY + 5 {
-        // A cell in which nothing but ticks happens.
+        // An idle cluster, with only ticks.
         let command = match hash_check::due(&leader) {
             Some(check) => {
                 checks += 1;
@@ -84,7 +84,7 @@ fn a_replica_that_differs_is_found_in_whatever_it_differs() {
             let (index, envelope) = at(state, state.index + 1, members);
             apply(state, index, &envelope);
         }),
-        ("which cell it is", |state| {
+        ("the cluster id", |state| {
             state.cluster.as_mut().expect("initialised").id = [9; 16];
         }),
     ];
@@ -135,7 +135,7 @@ fn a_replica_that_was_restored_in_between_cannot_compare() {
     let entry = at(&leader, EVERY, fixture::tick());
     apply_all(&mut leader, &[entry]);
     let check = check_of(&leader);
-    // Restored behind the mark: neither its own hash nor the sender's is known.
+    // Restored from a snapshot after the mark, so it has no hash for that mark.
     let bytes = codec::encode_snapshot(&leader);
     let mut restored = codec::decode_snapshot(&bytes).expect("own bytes");
     assert_eq!(hash_check::due(&restored), None);

@@ -37,7 +37,7 @@ fn offers_are_recorded() {
     );
 }
 
-/// A cell with the project `bee` beside the default one, which has an image `debian`.
+/// A cluster with the project `bee` beside the default one, which has an image `debian`.
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::with_nodes(&[NODE]);
     cluster.done(fixture::project(OTHER, "bee", None));
@@ -73,23 +73,23 @@ fn refusal(outcome: Outcome) -> String {
     }
 }
 
-/// What a project means by a name, as the number of the image.
+/// The id of the image that a reference resolves to for a project.
 fn means(cluster: &TestCluster, project: ProjectId, reference: &str) -> Option<u64> {
     find(&cluster.state, project, reference).map(|image| image.id.0)
 }
 
 #[test]
-fn a_name_means_what_one_has_a_right_to() {
+fn a_name_resolves_only_to_permitted_images() {
     let mut cluster = cluster();
     let everything = ["debian", "default/debian", "debian@13", &IMAGE.to_string()];
     let seen = |cluster: &TestCluster| everything.map(|text| means(cluster, OTHER, text).is_some());
     assert_eq!(seen(&cluster), [false; 4]);
-    // A share gives no plain name: it could be one that somebody expects to be another's.
+    // A shared image has no plain name, which could shadow the one that the caller expects.
     cluster.done(offer(IMAGE, Some("bee"), true));
     assert_eq!(seen(&cluster), [false, true, false, true]);
     cluster.done(offer(IMAGE, None, true));
     assert_eq!(seen(&cluster), [true; 4]);
-    // The own one goes before a public one, which has its full name still.
+    // The project's own image wins over a public one, which keeps its full name.
     cluster.done(version(OTHER, 5, "debian", "mine"));
     assert_eq!(means(&cluster, OTHER, "debian"), Some(5));
     assert_eq!(means(&cluster, OTHER, "bee/debian"), Some(5));
@@ -107,7 +107,7 @@ fn a_name_means_what_one_has_a_right_to() {
 #[test]
 fn a_plain_name_means_the_newest_version() {
     let mut cluster = cluster();
-    // At the same moment: only their order tells them apart.
+    // Registered at the same time, so only their order distinguishes them.
     cluster.done(version(PROJECT, 9, "debian", "14"));
     cluster.done(version(PROJECT, 2, "debian", "a/b@c"));
     let known = ["debian", "debian@13", "debian@14", "debian@a/b@c"];
@@ -119,7 +119,7 @@ fn a_plain_name_means_the_newest_version() {
         let twin = cluster.apply(None, version(PROJECT, 7, "debian", known_as));
         assert_eq!(refusal(twin), "image `debian` exists already");
     }
-    // What is offered is a version: others go on with it until a newer one is offered.
+    // An offer covers one version: others keep using it until a newer one is offered.
     cluster.done(offer(ImageId(9), None, true));
     assert_eq!(means(&cluster, OTHER, "debian"), Some(9));
     assert_eq!(means(&cluster, OTHER, "debian@a/b@c"), None);
@@ -128,7 +128,7 @@ fn a_plain_name_means_the_newest_version() {
 }
 
 #[test]
-fn a_launch_looks_again_when_the_name_means_another_image() {
+fn a_launch_is_refused_when_the_image_name_is_stale() {
     let mut cluster = cluster();
     cluster.done(offer(IMAGE, None, true));
     cluster.done(launch_in(OTHER, 1, IMAGE, Some("debian")));
@@ -145,7 +145,7 @@ fn a_launch_looks_again_when_the_name_means_another_image() {
 #[test]
 fn a_share_is_with_one_project_and_not_with_its_name() {
     let mut cluster = cluster();
-    // Nobody learns from the answer that there is no such project.
+    // The response does not reveal whether the project exists.
     let there = cluster.done(offer(IMAGE, Some("bee"), true));
     assert_eq!(there, cluster.done(offer(IMAGE, Some("cow"), true)));
     cluster.done(fixture::project(ProjectId(3), "cow", None));
@@ -176,7 +176,7 @@ fn what_cannot_be_offered_is_refused_with_a_reason() {
     let outcome = cluster.apply(None, offer(SPARE, None, true));
     assert!(refusal(outcome).contains("made for clones"));
 
-    // A plain name means one image for all.
+    // Only one project may publish a name.
     cluster.done(version(OTHER, 5, "debian", "mine"));
     cluster.done(offer(IMAGE, None, true));
     let Command::OfferImage(mut theirs) = offer(ImageId(5), None, true) else {

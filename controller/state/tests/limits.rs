@@ -1,4 +1,4 @@
-//! Counts that are bounded in the entry that would exceed them.
+//! Limits on counts, each enforced in the entry that would exceed it.
 
 mod fixture;
 
@@ -98,7 +98,7 @@ fn the_oldest_request_is_forgotten_first() {
         };
         cluster.state.requests.put(row);
     }
-    // As after a restart: the order is found in the rows.
+    // As after a restart: the order is rebuilt from the rows.
     let mut state =
         codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     state.index = 1_000_000;
@@ -181,12 +181,13 @@ fn an_entry_is_never_applied_twice() {
         let index = state.index;
         apply(&mut state, index, &envelope)
     });
-    assert!(again.is_err(), "a caller that lost its place must stop");
+    assert!(again.is_err(), "a repeated index must panic");
 }
 
-/// Finding 13: who floods the audit wipes out his own past, and not what it says of keys.
+/// A project that floods the audit log loses only its own events, and keeps those about
+/// permissions.
 #[test]
-fn a_greedy_project_pushes_nobody_out_of_the_audit() {
+fn a_flood_of_events_spares_other_projects() {
     let mut cluster = large_cluster();
     let greedy = PROJECT;
     cluster.apply(Some(request(1, 1)), fixture::project(OTHER, "other", None));
@@ -213,7 +214,7 @@ fn a_greedy_project_pushes_nobody_out_of_the_audit() {
             ..first.clone()
         });
     }
-    // As after a restart: who has how many is found in the rows.
+    // As after a restart: the counts are rebuilt from the rows.
     let mut state =
         codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
     state.index = 1_000_000;
@@ -232,9 +233,9 @@ fn a_greedy_project_pushes_nobody_out_of_the_audit() {
     assert!(event::oldest(&state, Some(greedy)) > 1_000);
 }
 
-/// The same for answers that wait for a repetition.
+/// A project's flood of requests does not displace another project's remembered ones.
 #[test]
-fn a_greedy_project_makes_nobody_repeat_an_effect() {
+fn a_flood_of_requests_spares_other_projects() {
     let mut cluster = large_cluster();
     cluster.done(fixture::project(OTHER, "other", None));
     let quiet = Request {

@@ -1,7 +1,6 @@
-//! Random histories of one cell: owners that change their minds and repeat
-//! themselves, agents that lie, lag and restart, a leader whose clock jumps.
-//! After every entry all invariants hold; at the end two replicas, a snapshot in
-//! the middle, the store's rows and the bill all tell the same.
+//! Random histories of one cluster: owners that change and repeat their requests, agents that lie,
+//! lag and restart, and a leader whose clock jumps. All invariants hold after every entry. At the
+//! end, two replicas, a snapshot from the middle, the store's rows and the bill all agree.
 
 #![expect(
     clippy::disallowed_methods,
@@ -33,7 +32,7 @@ use proptest::test_runner::TestRunner;
 
 use fixture::{BEGIN_MS, IMAGE, KEY, NETWORK, TestCluster};
 
-// Few of each, so that stories meet.
+// Few of each, so that commands collide.
 const NODES: std::ops::Range<u64> = 1..3;
 const INSTANCES: std::ops::Range<u64> = 1..9;
 
@@ -45,7 +44,7 @@ fn instance() -> impl Strategy<Value = InstanceId> {
     INSTANCES.prop_map(InstanceId)
 }
 
-/// Mostly near the story, sometimes anywhere.
+/// Mostly near the start of the scenario, sometimes an extreme value.
 fn instant() -> impl Strategy<Value = TimestampMs> {
     prop_oneof![
         8 => (0..4_000_000_u64).prop_map(|ms| TimestampMs(BEGIN_MS + ms)),
@@ -132,7 +131,7 @@ fn hello() -> impl Strategy<Value = Command> {
 }
 
 fn new_instance() -> impl Strategy<Value = NewInstance> {
-    // Mostly a name of its own.
+    // Mostly a unique name.
     let text = prop::option::weighted(0.3, INSTANCES);
     (instance(), text, node()).prop_map(|(id, text, node)| {
         let text = format!("web-{}", text.unwrap_or(id.0));
@@ -187,7 +186,7 @@ fn action() -> impl Strategy<Value = Command> {
         .prop_map(|(id, action, force)| fixture::action(id, action, force))
 }
 
-/// A second project and two people in it, made, changed and unmade.
+/// Creates, changes and deletes projects, principals, roles and keys.
 fn tenancy() -> impl Strategy<Value = Command> {
     let project = || (1..4_u64).prop_map(ProjectId);
     let person = || (1..3_u64).prop_map(PrincipalId);
@@ -271,7 +270,7 @@ fn quota_and_audit_hold(
             | Command::ReportTraffic(_)
             | Command::ReportTargetHealth(_)
     );
-    // A newcomer has no request: what it got is told once.
+    // A join has no request id, and is audited once.
     let spent = |state: &State| {
         state
             .join_tokens
@@ -289,7 +288,7 @@ fn quota_and_audit_hold(
     Ok(())
 }
 
-/// Few secrets, keys and names, so that newcomers meet.
+/// Few secrets, keys and names, so that joins collide.
 fn membership() -> impl Strategy<Value = Command> {
     let role = prop_oneof![Just(JoinRole::Agent), Just(JoinRole::Controller)];
     let address = prop_oneof![
@@ -311,7 +310,7 @@ fn membership() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Hosts are lost and fenced, their instances begin anew; most guesses are wrong.
+/// Loses and fences hosts and replaces their instances. Most of these commands are refused.
 fn loss() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => (node(), 1..4_u64).prop_map(|(node, epoch)| fixture::fence(node, epoch)),
@@ -321,7 +320,7 @@ fn loss() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// As a leader would do it, all at once.
+/// The commands that a leader would propose for a lost host.
 fn lost_host() -> impl Strategy<Value = Vec<Command>> {
     (node(), 1..3_u64, 1..3_u32).prop_map(|(lost, fence, epoch)| {
         let other = NodeId(NODES.start + NODES.end - 1 - lost.0);
@@ -337,7 +336,7 @@ fn lost_host() -> impl Strategy<Value = Vec<Command>> {
     })
 }
 
-/// Of instances that are there or not, restored again and again.
+/// Creates, restores and deletes snapshots of instances that may not exist.
 fn snapshots() -> impl Strategy<Value = Command> {
     let id = || 5..8_u64;
     prop_oneof![
@@ -348,7 +347,7 @@ fn snapshots() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Versions of an image come and go, and other projects may launch from some.
+/// Registers, offers and deletes versions of an image.
 fn images() -> impl Strategy<Value = Command> {
     let id = || (1..4_u64).prop_map(ImageId);
     let with = prop::option::of(prop::sample::select(vec!["p1", "p2", "p3"]));
@@ -367,7 +366,7 @@ fn images() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What launches need goes seldom.
+/// Rarely picks id 1, so that the image and key that launches need are rarely deleted.
 fn mostly_two() -> impl Strategy<Value = u64> {
     prop_oneof![9 => Just(2_u64), 1 => Just(1)]
 }
@@ -390,7 +389,7 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (node(), any::<bool>(), instant())
             .prop_map(|(node, up, at)| fixture::reachable(node, up, at)),
         1 => (node(), any::<bool>()).prop_map(|(node, so)| Command::SetNodeDrained(node, so)),
-        // Nothing happens on a host any more that is gone: most histories keep theirs.
+        // A removed host accepts nothing more, so most histories keep theirs.
         1 => (node(), 0..12_u8).prop_map(|(node, so)| match so {
             0 => fixture::remove_node(node, true),
             _ => Command::SetNodeDrained(node, false),
@@ -416,7 +415,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A clock that mostly goes on, sometimes back, sometimes far.
+/// A clock that mostly advances, and sometimes goes back or jumps.
 fn step() -> impl Strategy<Value = i64> {
     prop_oneof![
         10 => 0..3_000_i64,
@@ -433,12 +432,12 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
     let entry = (step(), request, commands);
     let each = |(step, request, commands): (i64, Option<(u8, u8)>, Vec<Command>)| {
         let each = commands.into_iter().enumerate();
-        // A request is one command's.
+        // Only the first command gets the request id.
         each.map(move |(n, command)| (step, request.filter(|_| n == 0), command))
             .collect::<Vec<_>>()
     };
     prop::collection::vec(entry, 1..120).prop_map(move |entries| {
-        let mut now = i64::try_from(BEGIN_MS).expect("the story is in our time");
+        let mut now = i64::try_from(BEGIN_MS).expect("the start time fits");
         let mut sequence = 0;
         let envelope = |(step, request, mut command): (i64, Option<(u8, u8)>, Command)| {
             now += step;
@@ -466,7 +465,7 @@ fn begun() -> State {
     let mut cluster = TestCluster::with_nodes(&NODES.map(NodeId).collect::<Vec<_>>());
     networks::furnish(&mut cluster);
     let mut state = cluster.state;
-    // Eleven addresses, so that they go round.
+    // Eleven addresses, so that allocation wraps around.
     let small = state
         .networks
         .get(&NETWORK)
@@ -479,7 +478,7 @@ fn begun() -> State {
     state
 }
 
-/// Applies the rest of a history without looking.
+/// Applies entries through the codec, without checking invariants.
 fn replay(mut state: State, entries: &[Envelope]) -> State {
     for envelope in entries {
         let bytes = codec::encode_envelope(envelope);
@@ -515,8 +514,8 @@ fn bounded(state: &State) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// An agent touches what is placed on it and nothing else; a place is given back
-/// by the word of its own host only, or when that is gone for ever.
+/// An agent affects only instances placed on its host. Capacity is released only by that host's
+/// report or by its removal.
 fn agents_keep_to_themselves(
     before: &State,
     after: &State,
@@ -524,7 +523,7 @@ fn agents_keep_to_themselves(
 ) -> Result<(), TestCaseError> {
     let reporter = match command {
         Command::ReportInstances(report) => Some(report.node),
-        // They say nothing of what instances are.
+        // These reports must not change any instance.
         Command::ReportTraffic(_) | Command::ReportTargetHealth(_) => Some(NodeId(u64::MAX)),
         _ => None,
     };
@@ -541,9 +540,9 @@ fn agents_keep_to_themselves(
     Ok(())
 }
 
-/// C1: an instance is placed anew by a replacement, or where it is when a snapshot is
-/// restored. It changes its host by a replacement alone, and only from a fenced one;
-/// a host's remains go by its own word alone, or with the host for ever.
+/// C1: an instance gets a new placement only by a replacement or, on the same host, by a snapshot
+/// restore. It changes its host only by a replacement from a fenced one. An eviction ends only by
+/// the old host's report or its removal.
 fn hosts_change_by_replacement_alone(
     before: &State,
     after: &State,
@@ -578,7 +577,7 @@ fn hosts_change_by_replacement_alone(
     Ok(())
 }
 
-/// What the two rules about requests and refusals allow for one entry.
+/// Refused and repeated requests have no effect, and time and the ledger never go back.
 fn effect_is_fair(
     before: &State,
     after: &State,
@@ -596,7 +595,7 @@ fn effect_is_fair(
         prop_assert_eq!(same, &known.outcome == outcome);
     }
     prop_assert!(after.time >= before.time && after.time >= envelope.at);
-    // The ledger only grows, and a closed run is never written over.
+    // The ledger only grows, and a closed run is never overwritten.
     for interval in before.usage.iter() {
         let kept = after.usage.get(&(interval.subject, interval.run));
         prop_assert!(interval.is_open() && kept.is_some() || kept == Some(interval));
@@ -615,7 +614,7 @@ fn deletes_end(mut state: State) -> Result<(), TestCaseError> {
     for (id, project) in ids {
         let Command::ChangeInstance(mut command) = fixture::action(id, PowerAction::Delete, false)
         else {
-            unreachable!("a wish");
+            unreachable!("a power action");
         };
         command.project = project;
         let now = state.time;
@@ -727,7 +726,7 @@ fn every_command_takes_effect_somewhere() {
             *done += u32::from(codec::replica_hash(&state) != before);
         }
     }
-    // Keys sleep in restored cells alone: `tenancy.rs` confirms one there.
+    // Keys are suspended only in restored clusters; `tenancy.rs` confirms one there.
     let confirm = networks::number(&Command::ConfirmAccessKey(AccessKeyId(1)));
     for number in (28..=codec::COMMAND_MAX).filter(|number| *number != confirm) {
         let (all, done) = effects.get(&number).copied().unwrap_or_default();

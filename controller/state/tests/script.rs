@@ -1,9 +1,9 @@
-//! Stories as text: `tests/script/*.txt` hold commands, `----`, and what came of
-//! them: the outcome and every row that changed. `UPDATE_EXPECT=1 cargo test`
-//! writes the files anew; read the difference before you commit it.
+//! Scripted scenarios: `tests/script/*.txt` hold commands, each followed by `----`, its outcome and
+//! every row that changed. `UPDATE_EXPECT=1 cargo test` rewrites the files; review the diff before
+//! you commit it.
 //!
 //! ```text
-//! @12 stop web force request=1 params=a     @ seconds since the story began
+//! @12 stop web force request=1 params=a     @ seconds since the start
 //! ----
 //! done
 //! i1 web: stopping, wants stopped, …        + new, - gone, otherwise changed
@@ -11,7 +11,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "stories are files, compared and rewritten"
+    reason = "scenarios are files, compared and rewritten"
 )]
 
 mod fixture;
@@ -45,20 +45,20 @@ fn every_scenario_goes_as_written() {
     let mut count = 0;
     for entry in std::fs::read_dir(&dir).expect("the folder is part of the source") {
         let path = entry.expect("the folder can be read").path();
-        let text = std::fs::read_to_string(&path).expect("stories are text");
-        let played = play(&text);
+        let text = std::fs::read_to_string(&path).expect("scenarios are text");
+        let actual = run_script(&text);
         count += 1;
         if update {
-            std::fs::write(&path, &played).expect("the source can be written");
-        } else if played != text {
+            std::fs::write(&path, &actual).expect("the source can be written");
+        } else if actual != text {
             wrong.push(format!(
                 "{}:\n{}",
                 path.display(),
-                difference(&text, &played)
+                difference(&text, &actual)
             ));
         }
     }
-    assert!(count > 10, "stories are missing");
+    assert!(count > 10, "scenarios are missing");
     assert!(
         wrong.is_empty(),
         "UPDATE_EXPECT=1 accepts these:\n{}",
@@ -66,24 +66,24 @@ fn every_scenario_goes_as_written() {
     );
 }
 
-fn difference(text: &str, played: &str) -> String {
-    let (old, new): (Vec<_>, Vec<_>) = (text.lines().collect(), played.lines().collect());
+fn difference(text: &str, actual: &str) -> String {
+    let (old, new): (Vec<_>, Vec<_>) = (text.lines().collect(), actual.lines().collect());
     let first = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
     let show = |lines: &[&str]| {
         lines[first.saturating_sub(8).min(lines.len())..(first + 6).min(lines.len())].join("\n  ")
     };
     format!(
-        "line {}\nwritten:\n  {}\nplayed:\n  {}",
+        "line {}\nwritten:\n  {}\nactual:\n  {}",
         first + 1,
         show(&old),
         show(&new)
     )
 }
 
-/// The same text with the outcomes that are so.
-fn play(text: &str) -> String {
+/// Runs a script and returns it with the actual outcomes.
+fn run_script(text: &str) -> String {
     let mut scenario = Scenario::default();
-    let mut played = String::new();
+    let mut actual = String::new();
     let mut answers = false;
     for line in text.lines() {
         if answers {
@@ -92,18 +92,18 @@ fn play(text: &str) -> String {
                 continue;
             }
         }
-        let _ = writeln!(played, "{line}");
+        let _ = writeln!(actual, "{line}");
         if line == "----" {
-            played.push_str(&scenario.answer());
+            actual.push_str(&scenario.answer());
             answers = true;
         } else if !line.is_empty() && !line.starts_with('#') {
             line.clone_into(&mut scenario.line);
         }
     }
-    played
+    actual
 }
 
-/// A cell, and the names that its script gives to things.
+/// A cluster, and the names that its script gives to resources.
 #[derive(Default)]
 struct Scenario {
     cluster: TestCluster,
@@ -184,7 +184,7 @@ impl Scenario {
         });
         let command = self.command(&words);
         let outcome = self.cluster.apply(request, command);
-        // A name means its newest instance; a refused launch leaves it alone.
+        // A name refers to its newest instance; a refused launch does not change that.
         let created =
             |(_, id): &(String, InstanceId)| self.cluster.state.instances.get(id).is_some();
         self.instances.extend(self.asked.drain(..).filter(created));
@@ -262,7 +262,7 @@ impl Scenario {
                 };
                 fixture::join_token(words.number("secret", 1) as u8, role, words.word(2))
             }
-            // `join 7 secret=1 at=c4:7000`: a newcomer whose key is 7.
+            // `join 7 secret=1 at=c4:7000`: joins with key 7.
             "join" => fixture::redeem(
                 words.number("secret", 1) as u8,
                 number(words.word(1)) as u8,
@@ -276,7 +276,7 @@ impl Scenario {
                 words.number("epoch", 1) as u32,
                 node_id(words.word(3)),
             ),
-            // `snapshot 70 before web needs=2048`: MiB of the disk that it is put back to
+            // `snapshot 70 before web needs=2048`: `needs` is the disk size in MiB
             "snapshot" => {
                 let (id, whose) = (number(words.word(1)), self.instance(words.word(3)));
                 self.images.insert(format!("snapshot-{id}"), ImageId(id));
@@ -313,7 +313,7 @@ impl Scenario {
         }
     }
 
-    /// Ids of these are numbers of the story's own.
+    /// Scripts refer to network resources by numeric id.
     fn network_command(&self, words: &Words<'_>) -> Command {
         let (first, second) = (words.word(1), words.word(2));
         let instance = |text: &str| self.instance(text);
@@ -368,7 +368,7 @@ impl Scenario {
                 });
                 net::health(node_id(first), verdicts.collect())
             }
-            other => panic!("`{other}` is no command of a story"),
+            other => panic!("`{other}` is not a script command"),
         }
     }
 
@@ -544,7 +544,7 @@ fn shown_outcome(outcome: &Outcome) -> String {
         Outcome::Image(id) => format!("image {}\n", id.0),
         Outcome::Project(id) => format!("project {}\n", id.0),
         Outcome::Principal(_) | Outcome::AccessKey(_) => {
-            unreachable!("stories of tenants are in tenancy.rs")
+            unreachable!("tenancy tests are in tenancy.rs")
         }
         Outcome::Network(id) => format!("network {}\n", id.0),
         Outcome::Subnet(id) => format!("subnet {}\n", id.0),
@@ -625,7 +625,7 @@ fn rows(state: &State) -> BTreeMap<String, String> {
             _ => "open".to_owned(),
         };
         let (kind, number) = match usage.subject {
-            // Every story has an image: its end alone says something.
+            // Every scenario has an image, so only the end of its run is shown.
             Subject::Image(_) if usage.is_open() => continue,
             Subject::Instance(id) => ("i", id.0),
             Subject::Address(id) => ("address ", id.0),
@@ -693,7 +693,7 @@ fn shown_image(image: &Image) -> String {
     row
 }
 
-/// The default network is shown when something was changed about it.
+/// The default network is shown only once it has changed.
 fn network_rows(state: &State, rows: &mut BTreeMap<String, String>) {
     for network in state.networks.iter().filter(|n| n.revision > 0) {
         let isolated = if network.isolated { ", closed" } else { "" };
@@ -752,7 +752,7 @@ fn network_rows(state: &State, rows: &mut BTreeMap<String, String>) {
         rows.insert(key, row);
     }
     for (node, index) in &state.derived.node_networks {
-        // Who hears of this entry.
+        // The hosts that are notified of this entry.
         if *index == state.index {
             rows.insert(format!("told n{}", node.0), format!("at {index}"));
         }

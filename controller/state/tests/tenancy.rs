@@ -1,5 +1,4 @@
-//! Tenants: projects and what they may have, people and what they may do, keys
-//! and how long, and the record that each mutation leaves.
+//! Tenancy: projects and quotas, principals and roles, access keys, and audit records.
 
 mod fixture;
 
@@ -35,7 +34,7 @@ fn launch_as(id: u64) -> Command {
     Command::LaunchInstances(command)
 }
 
-/// A node with room for more than any quota here.
+/// A node with more capacity than any quota here.
 fn roomy() -> TestCluster {
     let mut cluster = TestCluster::with_nodes(&[]);
     let mut facts = fixture::facts(NODE, 1);
@@ -78,7 +77,7 @@ fn exactly_as_many_as_the_quota_says() {
         }
     }
     assert_eq!(made, 10);
-    // A delete makes room at once: its owner has it no more.
+    // The quota is released when the delete finishes.
     cluster.done(fixture::action(InstanceId(1), PowerAction::Delete, false));
     assert_eq!(cluster.state.project_use(PROJECT).instances, 10);
     let gone = fixture::observed(InstanceId(1), InstanceState::Deleted, 2);
@@ -131,10 +130,10 @@ fn a_project_and_the_cluster_can_refuse_what_shares_its_host_s_kernel() {
         cluster.done(fixture::isolation(PROJECT, min, binding));
         let refused = refusal(place(&mut cluster, container.0, container.1));
         assert!(matches!(refused, Refusal::SharesKernel { .. }));
-        // This host only emulates machines.
+        // This host only emulates VMs.
         let refused = refusal(place(&mut cluster, machine.0, machine.1));
         assert!(matches!(refused, Refusal::StalePlacement { .. }));
-        // Neither of both minimums lifts the other one.
+        // Clearing one minimum does not clear the other.
         cluster.done(fixture::isolation(PROJECT, Isolation::None, !binding));
         refusal(place(&mut cluster, container.0, container.1));
         cluster.done(fixture::isolation(PROJECT, Isolation::None, binding));
@@ -234,21 +233,21 @@ fn a_key_never_does_more_than_its_principal() {
         access_key::permissions(&cluster.state, key.expect("it is kept"))
     };
     assert_eq!(permissions(&cluster), Some(AccessRole::Member));
-    // Less for the principal is less for its keys, at once.
+    // Lowering the principal's role limits its keys at once.
     cluster.done(fixture::role(ALICE, Some(OTHER), Some(AccessRole::Viewer)));
     assert_eq!(permissions(&cluster), Some(AccessRole::Viewer));
     cluster.done(fixture::role(ALICE, Some(OTHER), None));
     assert_eq!(permissions(&cluster), None);
-    // An admin of the cell is admin everywhere; the key still bounds it.
+    // A cluster admin is an admin everywhere, but the key's role still limits it.
     cluster.done(fixture::role(ALICE, None, Some(AccessRole::Admin)));
     assert_eq!(permissions(&cluster), Some(AccessRole::Member));
     cluster.pass(60_000);
-    assert_eq!(permissions(&cluster), None, "its time is over");
+    assert_eq!(permissions(&cluster), None, "it has expired");
 }
 
-/// Finding 18: who had a key deleted after the backup would find it alive.
+/// Otherwise a restore would reactivate a key that was deleted after the backup.
 #[test]
-fn keys_of_a_backup_sleep_until_they_are_confirmed() {
+fn restored_keys_are_suspended_until_confirmed() {
     let mut cluster = TestCluster::with_nodes(&[]);
     cluster.done(fixture::principal(ALICE, "alice"));
     cluster.done(fixture::role(ALICE, None, Some(AccessRole::Operator)));
@@ -261,7 +260,7 @@ fn keys_of_a_backup_sleep_until_they_are_confirmed() {
     assert_eq!(
         codec::state_hash(&cluster.state),
         before,
-        "it knows the same"
+        "the hash is unchanged"
     );
     let permissions = |cluster: &TestCluster, id| {
         let key = cluster.state.access_keys.get(&AccessKeyId(id));
@@ -283,7 +282,7 @@ fn keys_of_a_backup_sleep_until_they_are_confirmed() {
 }
 
 #[test]
-fn roles_have_their_places() {
+fn roles_are_valid_only_in_their_scopes() {
     let mut cluster = TestCluster::with_nodes(&[]);
     cluster.done(fixture::principal(ALICE, "alice"));
     for (place, role) in [
@@ -330,7 +329,7 @@ fn a_preview_holds_until_something_it_rests_on_changes() {
 }
 
 #[test]
-fn who_and_why_are_told_in_order() {
+fn events_record_actor_and_reason_in_order() {
     let mut cluster = roomy();
     let size = with_type(&cluster);
     let new = new_instance(InstanceId(1), "web", NODE);

@@ -1,5 +1,4 @@
-//! A host is believed up to what its operator allowed, and can be dismissed; files have
-//! an owner, a share and an end.
+//! Limits on what hosts may report, host removal, and the ownership, quota and expiry of uploads.
 
 mod fixture;
 
@@ -30,7 +29,7 @@ fn joined(cluster: &mut TestCluster, name: &str, key: u8, ceiling: Ceiling) -> N
 }
 
 #[test]
-fn a_host_says_no_more_than_its_operator_allowed() {
+fn a_host_reports_no_more_than_its_operator_allowed() {
     let mut cluster = TestCluster::with_nodes(&[]);
     let ceiling = Ceiling {
         memory: Some(Mib(2_048)),
@@ -44,9 +43,9 @@ fn a_host_says_no_more_than_its_operator_allowed() {
     };
     cluster.done(Command::RegisterNode(honest.clone()));
     let known = |cluster: &TestCluster| cluster.state.nodes.get(&id).expect("joined").facts.clone();
-    assert_eq!(known(&cluster).memory, Mib(2_048), "as the operator said");
-    assert_eq!(known(&cluster).vcpus, honest.vcpus, "as it said first");
-    // Somebody else has the host now.
+    assert_eq!(known(&cluster).memory, Mib(2_048), "as the operator set");
+    assert_eq!(known(&cluster).vcpus, honest.vcpus, "as first reported");
+    // The host is compromised and overstates its capacity.
     let boast = NodeFacts {
         agent_epoch: 2,
         vcpus: 1 << 16,
@@ -71,7 +70,7 @@ fn a_host_says_no_more_than_its_operator_allowed() {
         ..honest
     };
     cluster.done(Command::RegisterNode(less));
-    assert_eq!(known(&cluster).memory, Mib(1_024), "less is believed");
+    assert_eq!(known(&cluster).memory, Mib(1_024), "less is accepted");
 }
 
 #[test]
@@ -89,10 +88,10 @@ fn a_new_installation_dismisses_the_one_before() {
     assert!(!current(&cluster, ONE, 1) && current(&cluster, ONE, 2));
     assert!(!trust::is_current(&cluster.state, ONE, 0));
     cluster.done(fixture::remove_node(ONE, false));
-    assert!(!current(&cluster, ONE, 2), "nobody speaks for it");
+    assert!(!current(&cluster, ONE, 2), "the host was removed");
     let again = cluster.apply(None, fixture::node(ONE, 9));
     assert!(matches!(again, Outcome::Refused(Refusal::Fence { .. })));
-    // Its name is free, and means another host.
+    // Its name can be reused for another host.
     assert_ne!(joined(&mut cluster, "n1", 3, Ceiling::default()), ONE);
 }
 
@@ -118,24 +117,28 @@ fn no_host_takes_the_address_or_the_key_of_another() {
     cluster.done(says(TWO, 1, 2, 21, None));
     assert_eq!(has(&cluster, TWO), (Some(2), Some(21)));
     assert_eq!(has(&cluster, ONE), (Some(1), Some(11)));
-    // Two hosts that change places do so in three greetings.
+    // Two hosts swap their addresses in three handshakes.
     cluster.done(says(ONE, 2, 2, 12, None));
     cluster.done(says(TWO, 2, 1, 21, None));
     cluster.done(says(ONE, 2, 2, 12, None));
     assert_eq!(has(&cluster, ONE), (Some(2), Some(12)));
     assert_eq!(has(&cluster, TWO), (Some(1), Some(21)));
-    // Keys end with the installation that they belong to, and with the host.
+    // Overlay keys are revoked when the host is reinstalled or removed.
     cluster.done(fixture::reachable(ONE, false, at_ms(0)));
     assert_eq!(joined(&mut cluster, "n1", 2, Ceiling::default()), ONE);
     assert_eq!(has(&cluster, ONE), (None, None));
     cluster.done(fixture::remove_node(TWO, true));
     assert_eq!(has(&cluster, TWO), (None, None));
     cluster.done(says(ONE, 3, 1, 21, None));
-    assert_eq!(has(&cluster, ONE), (Some(1), Some(21)), "nobody else's now");
+    assert_eq!(
+        has(&cluster, ONE),
+        (Some(1), Some(21)),
+        "they are free again"
+    );
 }
 
 #[test]
-fn a_host_that_is_gone_for_ever_sets_its_guests_free() {
+fn removing_a_host_releases_its_instances() {
     let mut cluster = TestCluster::with_nodes(&[ONE, TWO]);
     let [kept, deleted, moved, stopping] = [1, 2, 3, 4].map(InstanceId);
     cluster.done(launch_one(kept, ONE));
@@ -172,7 +175,7 @@ fn a_host_that_is_gone_for_ever_sets_its_guests_free() {
     );
     assert!(!cluster.instance(deleted).host_owes_cleanup);
     let stopped = cluster.instance(stopping);
-    assert_eq!(stopped.state, InstanceState::Stopped, "nobody else says so");
+    assert_eq!(stopped.state, InstanceState::Stopped, "no report is needed");
     assert!(!stopped.is_metered(&cluster.state));
     let start = fixture::action(kept, nube_state::command::PowerAction::Start, false);
     assert!(matches!(cluster.apply(None, start), Outcome::Refused(_)));
@@ -186,10 +189,10 @@ fn a_host_that_is_gone_for_ever_sets_its_guests_free() {
     cluster.done(fixture::fence(ONE, 1));
     cluster.done(fixture::replace(moved, ONE, 1, TWO));
     assert_eq!(cluster.instance(moved).node, TWO);
-    assert!(cluster.state.evictions.is_empty(), "nobody clears up there");
+    assert!(cluster.state.evictions.is_empty(), "the host was removed");
 }
 
-/// Nobody says any more what becomes of guests there, so each wish has to end by itself.
+/// A removed host sends no reports, so each request must finish without one.
 #[test]
 fn requests_for_guests_of_a_host_that_is_gone_end() {
     use nube_state::command::PowerAction;
@@ -274,7 +277,7 @@ fn uploads_count_towards_the_quota_and_end() {
     cluster.done(Command::SetProjectQuota(PROJECT, quota));
     cluster.done(fixture::upload(7, 60 * MIB, false));
     let owned = |cluster: &TestCluster| upload::owned(&cluster.state, PROJECT, &[7; 32]).is_some();
-    assert!(!owned(&cluster), "who only knows a digest has no file");
+    assert!(!owned(&cluster), "a digest alone gives no access");
     let more = cluster.apply(None, fixture::upload(8, 60 * MIB, false));
     assert!(
         matches!(more, Outcome::Refused(Refusal::QuotaExceeded { .. })),

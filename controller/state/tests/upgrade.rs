@@ -1,12 +1,11 @@
-//! F3: what an older version wrote leads to what it led to then. Each file in
-//! `tests/golden/history` is a log of one release, entry by entry in its own bytes,
-//! with the hashes on its way and a snapshot from its middle.
+//! F3: the log of an older version still replays to the same state. Each file in
+//! `tests/golden/history` is one release's log in its original encoding, with intermediate hashes
+//! and a snapshot from the middle.
 //!
-//! At a release, once, while its tree is checked out:
+//! Once per release, with its tree checked out,
 //! `NEW_GOLDEN=1.2.0 cargo test -p nube-state --test upgrade`
-//! writes `1.2.0.txt` from `story`. A released file is never written again: where a
-//! test here fails, the code is wrong and not the file. `0.1.0-dev.txt` is of release
-//! 4ca8fc2.
+//! writes `1.2.0.txt` from `scenario`. A released file is never rewritten: if a test here fails,
+//! the code is wrong. `0.1.0-dev.txt` is from release 4ca8fc2.
 
 #![expect(
     clippy::disallowed_methods,
@@ -63,7 +62,7 @@ fn hashes(state: &State) -> String {
     )
 }
 
-/// A story as a file.
+/// Formats a scenario as a history file.
 fn written(entries: &[(u64, Envelope)]) -> String {
     const BETWEEN_HASHES: usize = 16;
     let mut text = format!("commands {}\n", codec::COMMAND_MAX + 1);
@@ -85,7 +84,7 @@ fn written(entries: &[(u64, Envelope)]) -> String {
     text
 }
 
-/// Replays a file; what it led to, and which commands it used.
+/// Replays a file. Returns the final state and the numbers of the commands used.
 fn replayed(name: &str, text: &str) -> (State, BTreeSet<u64>) {
     let (mut state, mut restored) = (State::default(), None::<State>);
     let mut used = BTreeSet::new();
@@ -117,7 +116,7 @@ fn replayed(name: &str, text: &str) -> (State, BTreeSet<u64>) {
             "snapshot" => {
                 let read = codec::decode_snapshot(&unhex(rest));
                 let read = read.unwrap_or_else(|error| panic!("{name}, snapshot: {error}"));
-                // This version's bytes of both: newer tables are written as empty ones.
+                // Compare both in this version's encoding.
                 assert!(
                     codec::encode_snapshot(&read) == codec::encode_snapshot(&state),
                     "{name}: the snapshot is not what the log leads to (A5)"
@@ -161,7 +160,7 @@ fn old_logs_and_snapshots_lead_to_their_recorded_hashes() {
 #[test]
 fn the_scenario_of_the_next_release_uses_every_command() {
     let text = written(&scenario::entries());
-    let (state, used) = replayed("story", &text);
+    let (state, used) = replayed("scenario", &text);
     assert_eq!(used, (0..=codec::COMMAND_MAX).collect());
     assert!(
         state.evictions.len() == 1
@@ -176,11 +175,7 @@ fn the_scenario_of_the_next_release_uses_every_command() {
     );
     if let Ok(version) = std::env::var("NEW_GOLDEN") {
         let path = dir().join(format!("{version}.txt"));
-        assert!(
-            !path.exists(),
-            "{} is written once and for ever",
-            path.display()
-        );
+        assert!(!path.exists(), "{} must not be overwritten", path.display());
         std::fs::create_dir_all(dir()).expect("the directory");
         std::fs::write(&path, text).expect("the source can be written");
     }

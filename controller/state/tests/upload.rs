@@ -1,4 +1,4 @@
-//! Files on their way to an image.
+//! Records the encoding of the upload commands.
 
 mod fixture;
 

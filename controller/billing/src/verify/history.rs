@@ -19,7 +19,7 @@ pub(super) struct ProvenRun {
     pub size: u64,
     pub start: TimestampMs,
     pub start_index: u64,
-    /// `None` while the run goes on.
+    /// `None` while the run is open.
     pub end: Option<TimestampMs>,
     pub end_index: Option<u64>,
     /// First billable second.
@@ -28,7 +28,7 @@ pub(super) struct ProvenRun {
     pub to: u64,
 }
 
-/// The runs that began up to `as_of`, in the order of their start.
+/// The runs that started up to `as_of`, in order of start.
 pub(super) fn runs(
     transitions: &[Transition],
     as_of: TimestampMs,
@@ -86,7 +86,7 @@ fn begin(transition: &Transition, run: u32) -> ProvenRun {
     }
 }
 
-/// On a lost host a run ends at the last proof that it ran, not when the loss was noticed.
+/// On a lost host a run ends at the last heartbeat, not when the loss was detected.
 fn end_of(transition: &Transition, start: TimestampMs) -> TimestampMs {
     let end = match transition.kind {
         TransitionKind::HostLost { last_proven } => last_proven.min(transition.at),

@@ -1,5 +1,5 @@
-//! Checks the intervals of the ledger: their shape, doubles and overlaps, and each
-//! against the proven run with the same start index.
+//! Checks the ledger's intervals for malformed records, duplicates and overlaps, and compares each
+//! with the proven run that has the same start index.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Sums proven runs to lines in the plainest way: for every day and every price version
-//! it asks how many seconds of a run fall into them. `rate` walks from cut to cut
-//! instead, and both must arrive at the same lines.
+//! Sums proven runs into lines in the simplest way: it counts the seconds of a run in every day and
+//! price version. `rate` walks from boundary to boundary instead, and both must produce the same
+//! lines.
 
 use std::collections::BTreeMap;
 
@@ -98,8 +98,8 @@ fn windows(book: &PriceBook, resource: &str) -> Vec<Window> {
     windows
 }
 
-/// The amount of [`price_of`](crate::round::price_of) by another way: half up, with odd
-/// ties taken back.
+/// Computes the amount of [`price_of`](crate::round::price_of) another way: round half up, then
+/// correct odd ties.
 #[must_use]
 pub fn amount_again(quantity: u64, price: u64, unit: Unit) -> Nanos {
     let per = match unit {

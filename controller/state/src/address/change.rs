@@ -1,5 +1,5 @@
-//! What holders do with elastic addresses. The hours of each are in the ledger from
-//! the entry that allocates it to the one that releases it.
+//! Allocates, associates and releases elastic addresses. An address is metered from the entry that
+//! allocates it to the one that releases it.
 
 use std::net::Ipv4Addr;
 
@@ -28,7 +28,7 @@ fn target_text(state: &State, target: AddressTarget) -> String {
     network::holder_text(state, holder)
 }
 
-/// Writes a changed address; the networks that it led to and leads to hear of it.
+/// Stores an address and notifies the networks of its old and new target.
 fn store(state: &mut State, mut address: Address) {
     address.revision = state.index;
     let before = state.addresses.get(&address.id).cloned();
@@ -49,7 +49,7 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
     let project = command.project;
     project::find(state, project)?;
     resource::check_name(of_project(state, project), &command.name)?;
-    // What the ledger knows was held before.
+    // An id that is in the ledger was used before.
     let taken = state.addresses.get(&command.id).is_some()
         || state.usage.get(&(Subject::from(command.id), 1)).is_some();
     if taken {
@@ -78,7 +78,7 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
     Ok(Outcome::Address(command.id))
 }
 
-/// The instance, which must be able to have the address.
+/// Returns the instance if the address may be associated with it.
 fn check_instance(state: &State, command: &AssociateAddress) -> Result<Instance, Refusal> {
     let instance = instance::living(state, command.project, command.instance)?.clone();
     let network = state.networks.get(&instance.network);
@@ -117,7 +117,7 @@ pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result
             let why = format!("points at {} already", target_text(state, target));
             return Err(in_use(&address, why));
         }
-        // Taken from where it is to where it is.
+        // Already associated with this target.
         Some(target) if target == wanted => return Ok(Outcome::Address(address.id)),
         Some(_) => {}
     }
@@ -126,13 +126,12 @@ pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result
     Ok(Outcome::Address(command.address))
 }
 
-/// A load balancer begins to listen on an address that points at nothing.
+/// Associates a free address with a load balancer.
 pub(crate) fn listen(state: &mut State, mut address: Address, balancer: LoadBalancerId) {
     address.target = Some(AddressTarget::LoadBalancer(balancer));
     store(state, address);
 }
 
-/// Refuses an address that points at something.
 pub(crate) fn must_be_free(state: &State, address: &Address) -> Result<(), Refusal> {
     match address.target {
         None => Ok(()),
@@ -164,7 +163,7 @@ pub(crate) fn disassociate(
     Ok(Outcome::Address(id))
 }
 
-/// What points at it points at nothing, for it goes.
+/// Disassociates the address of an instance that is being deleted.
 pub(crate) fn forget_instance(state: &mut State, instance: InstanceId) {
     if let Some(mut address) = of_instance(state, instance).cloned() {
         address.target = None;

@@ -1,5 +1,5 @@
-//! Ranges of elastic addresses, and which address is given next. All addresses of
-//! a range are given out: it is the operator's, and no network's.
+//! Pools of elastic addresses. Every address of a pool can be allocated, because a pool is not a
+//! subnet and has no gateway or broadcast address.
 
 use std::net::Ipv4Addr;
 
@@ -11,10 +11,9 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{network, resource};
 
-/// Shorter ones are no range that anybody was given.
+/// A shorter prefix cannot be a real allocation.
 const LENGTH_MIN: u8 = 8;
 
-/// The range that an address is of.
 #[must_use]
 pub fn pool_of(state: &State, address: Ipv4Addr) -> Option<&AddressPool> {
     state
@@ -23,7 +22,6 @@ pub fn pool_of(state: &State, address: Ipv4Addr) -> Option<&AddressPool> {
         .find(|pool| pool.range.has(address))
 }
 
-/// How many addresses of a range are held.
 #[must_use]
 pub fn held(state: &State, range: Ipv4Prefix) -> u32 {
     let all = range.address().to_bits()..=range.last().to_bits();
@@ -112,8 +110,8 @@ pub(crate) fn remove(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Re
     Ok(Outcome::Done)
 }
 
-/// The next free address of the first range that has one, behind the last one given
-/// there. As many steps as addresses are taken, at most.
+/// The base of the first pool with a free address, and that pool's next free address after the last
+/// one allocated. Takes at most one step per unavailable address.
 pub(super) fn next_free(state: &State) -> Option<(u32, u32)> {
     let is_free = |number: &u32| {
         !state.derived.network.numbers.contains_key(number)

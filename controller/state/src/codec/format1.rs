@@ -269,10 +269,9 @@ fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], C
     Ok(hash(&[meta, &replica]))
 }
 
-/// Converts a log entry that follows `state`, and applies it there. Another controller may
-/// have applied it under the old rules, so the answer is `None` unless both rules give the
-/// same result. That holds for most of what an idle cluster writes. `alone`: there is no
-/// other controller.
+/// Converts a log entry that follows `state`, and applies it there. Another controller may have
+/// applied it under the old rules, so this returns `None` unless both rules give the same result.
+/// That holds for most of what an idle cluster writes. `alone`: there is no other controller.
 pub fn convert_entry(state: &mut State, index: u64, entry: &[u8], alone: bool) -> Option<Envelope> {
     // A controller that was migrated earlier may have sent entries already.
     if let Ok(envelope) = decode_envelope(entry) {
@@ -290,7 +289,7 @@ pub fn convert_entry(state: &mut State, index: u64, entry: &[u8], alone: bool) -
         | Command::ReportTargetHealth(_) => {}
         _ => return None,
     }
-    // Format 1 metered no disks, and forgot events in another order.
+    // Format 1 metered no disks, and dropped events in another order.
     let differs = |state: &State| {
         let disks = state.usage.range_from((Subject::Disk(InstanceId(0)), 0));
         (disks.count(), state.events_forgotten.clone())

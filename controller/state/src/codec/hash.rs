@@ -1,5 +1,4 @@
-//! What replicas compare: one hash of all that is known, from the digests that the
-//! tables keep up to date.
+//! Hashes of the state, computed from the digests that the tables maintain.
 
 use nube_types::TimestampMs;
 
@@ -9,13 +8,14 @@ use crate::member::Member;
 use crate::state::State;
 use crate::table::Listed;
 
-/// Who a cell consists of, as its id is. A restored cell has others.
+/// Tables that belong to the cluster's identity. They differ in a restored cluster.
 const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 
-/// Hash of all that is known: index and time are left out, so that a state in
-/// which nothing happens keeps its hash, and the cluster's id, version and beginning,
-/// members and join tokens, so that a restored cell proves by its hash that it knows what was backed
-/// up. Equal on every replica at an index.
+/// Hash of the state's content, equal on every replica at a given index.
+///
+/// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
+/// version, restore index, members and join tokens, so that a restored cluster has the hash of its
+/// backup.
 #[must_use]
 pub fn state_hash(state: &State) -> [u8; 32] {
     let mut meta = Meta::of(state);
@@ -29,8 +29,8 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&versioned(&meta));
     for (_, table) in state.tables() {
-        // An empty table leaves no trace: one that a later version brings changes no
-        // hash before it is used, so old logs lead to their recorded hashes (F3).
+        // Empty tables are skipped: a table that a later version adds changes no hash until it is
+        // used, so old logs still lead to their recorded hashes (F3).
         if table.count() > 0 && !OF_ONE_CLUSTER.contains(&table.number()) {
             hasher.update(&[table.number()]);
             for lane in table.digest() {
@@ -41,8 +41,8 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Hash of all that a replica is, index apart: [`state_hash`] and what that leaves
-/// out, because two replicas of one cell have to be alike in those as well.
+/// The hash that replicas of one cluster compare: [`state_hash`] and everything that it omits,
+/// except the index.
 #[must_use]
 pub fn replica_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
@@ -63,7 +63,7 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Hash of everything the store keeps: with it a copy is whole, or it is none.
+/// Hash of everything in the store, which detects an incomplete or damaged copy.
 #[must_use]
 pub fn copy_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();

@@ -9,15 +9,13 @@ const IN_MEMORY: &str = "encoding into memory has no way to fail";
 
 /// A [`Table`] without its record type, so that code can loop over all tables.
 pub(crate) trait StoredTable {
-    /// The number in `src/tables.rs`, which names the table in stored data.
+    /// The number in `src/tables.rs`, which identifies the table in stored data.
     fn number(&self) -> u8;
     fn count(&self) -> usize;
     fn digest(&self) -> [u64; 4];
-    /// What a project has here.
     fn taken(&self, project: ProjectId) -> Taken;
     /// Every record as the store keeps it, in key order.
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + '_>;
-    /// Adds a record of the store.
     fn put_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), CodecError>;
     fn encode(&self, encoder: &mut Encoder<&mut Vec<u8>>);
     fn decode(&mut self, decoder: &mut Decoder<'_>) -> Result<(), CodecError>;

@@ -1,9 +1,9 @@
-//! Images that other projects may launch from: a public one all of them, a shared one
-//! those that it is shared with.
+//! Public and shared images. Every project may launch from a public image; a shared one is
+//! available to the listed projects.
 //!
-//! What is offered is one version. Whoever may only import a newer one does not change what
-//! others start. The right is asked for at a launch alone: an image stays while machines
-//! rest on it, so those that run keep their files when the offer ends.
+//! An offer covers one version, so a caller who may only import a newer one cannot change what
+//! others launch. The permission is checked only at launch: an image cannot be deleted while
+//! instances use it, so they keep their files when the offer ends.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::IMAGE_SHARES_MAX;
@@ -21,15 +21,14 @@ pub struct Share {
     /// As the owner wrote it.
     #[n(0)]
     pub name: Name,
-    /// The project that had this name then. Absent: there was none, which the owner is not
-    /// told, for he could find out who else is here. One that takes the name later gets
-    /// nothing.
+    /// The project that had this name at the time, or `None`. The owner is not told which, because
+    /// that would reveal what projects exist. A project that takes the name later gets no access.
     #[n(1)]
     pub project: Option<ProjectId>,
 }
 
 impl Image {
-    /// This project may launch from it.
+    /// Whether the project may launch from it.
     #[must_use]
     pub fn is_for(&self, project: ProjectId) -> bool {
         let mut shares = self.shares.iter();
@@ -39,11 +38,11 @@ impl Image {
     }
 }
 
-/// What a project means by the id or the name of an image that it may launch from.
+/// Resolves the id or name of an image that the project may launch from.
 ///
-/// A plain name is that of its own image or, if it has none, of a public one. What another
-/// project shares is `PROJECT/NAME`: nobody puts an image under a name that others use.
-/// `@VERSION` behind either picks a version, which otherwise is the newest.
+/// A plain name refers to the project's own image or, if there is none, to a public one. A shared
+/// image is `PROJECT/NAME`, so that no project can shadow a name that others use. The suffix
+/// `@VERSION` selects a version; the default is the newest.
 #[must_use]
 pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option<&'a Image> {
     candidates(state, project, reference)
@@ -51,8 +50,8 @@ pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option
         .max_by_key(|image| (image.spec.project == project, image.edition))
 }
 
-/// All that a reference may mean: versions of a name, of the project's own image and of a
-/// public one.
+/// All images that a reference matches: the versions of the project's own image and of a public
+/// one.
 #[must_use]
 pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> Vec<&'a Image> {
     if let Ok(id) = reference.parse::<ImageId>() {
@@ -71,7 +70,7 @@ pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> 
         let owner = state.projects.get(&id);
         owner.is_some_and(|owner| owner.name.as_str() == name)
     };
-    // The right comes first: an image without it answers like none, whatever was asked.
+    // Check the permission first, so that an inaccessible image looks like a missing one.
     let offered = state.images.iter().filter(|image| image.is_for(project));
     let meant = offered.filter(|image| {
         image.spec.name.as_str() == name
@@ -86,19 +85,18 @@ pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> 
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct OfferImage {
-    /// Owner of the image; to other projects it is absent.
+    /// Another project's image is not found.
     #[n(0)]
     pub project: ProjectId,
-    /// The version that is offered.
     #[n(1)]
     pub image: ImageId,
-    /// The project that it is shared with. Absent: it is public.
+    /// The project to share it with; `None` to make it public.
     #[n(2)]
     pub with: Option<Name>,
-    /// False: the offer ends.
+    /// `false` withdraws the offer.
     #[n(3)]
     pub offered: bool,
-    /// The same for all versions of its name.
+    /// Apply to all versions of the name.
     #[n(4)]
     pub all_versions: bool,
 }
@@ -165,7 +163,7 @@ impl OfferImage {
         Ok(())
     }
 
-    /// Whoever mistypes a name must not believe that a right has ended.
+    /// Fails if there was no such offer, so that a mistyped name does not look like a revocation.
     fn end(&self, images: &mut [Image]) -> Result<(), Refusal> {
         let mut ended = false;
         for image in images {
@@ -193,7 +191,7 @@ fn invalid(field: &str, rule: &str) -> Refusal {
     }
 }
 
-/// A plain name means one image, whoever asks.
+/// Only one project may publish a name, so that it resolves to the same image for every caller.
 fn check_public(state: &State, image: &Image) -> Result<(), Refusal> {
     let mut others = state.images.iter().filter(|other| {
         let is_other = other.spec.project != image.spec.project;

@@ -1,6 +1,5 @@
-//! Creation: all instances of a launch, or none. The scheduler chose hosts on a
-//! view; here every choice is checked again at this very log index, so nothing
-//! is oversubscribed whatever was true a moment ago.
+//! Creates all instances of a launch, or none. The scheduler chose the hosts on an earlier view of
+//! the state, so each choice is checked again at this log index to prevent oversubscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +16,7 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{eviction, network, placement, project, resource, security_group, traffic};
 
-/// Refuses what the launch would be refused for, and changes nothing.
+/// Dry run of a launch.
 pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
     launch(&mut state.clone(), command).map(drop)
 }
@@ -41,7 +40,7 @@ pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Out
         address: command.address,
         count: command.instances.len(),
     };
-    // The last check, and the first change: nothing below is refused.
+    // The last check and the first change: nothing below may refuse.
     let addresses = network::allocate(state, &ask)?;
     for (new, address) in command.instances.iter().zip(addresses) {
         let mut instance = record(state, command, new, &image, &size);
@@ -156,7 +155,7 @@ fn check_names(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
                 name: new.name.clone(),
             });
         }
-        // The ledger outlives the record: its runs must not be written over.
+        // The ledger outlives the record, and its runs must not be overwritten.
         let known = state.instances.get(&new.id).is_some()
             || state.usage.get(&(new.id.into(), 1)).is_some()
             || traffic::is_known(state, new.id)
@@ -168,8 +167,8 @@ fn check_names(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Every host must carry all that this launch puts on it, together, and separate it from
-/// others as its project asks.
+/// Each host must fit all instances that this launch puts on it, and provide the isolation that the
+/// project requires.
 fn check_places(
     state: &State,
     command: &LaunchInstances,

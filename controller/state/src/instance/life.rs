@@ -1,5 +1,5 @@
-//! Deadlines and ends: every transitional state has an exit even when its owner
-//! never answers, and every delete finishes.
+//! Deadlines and the end of deletes. Every transitional state ends even if the agent never
+//! completes it, and every delete finishes.
 
 use nube_types::limits::{DELETED_KEPT_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS};
 use nube_types::{InstanceId, NodeId};
@@ -8,11 +8,10 @@ use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState
 use crate::reason::Reason;
 use crate::state::State;
 
-/// Bounds the work of one tick; the next tick goes on.
+/// Bounds the work of one tick; the next tick does the rest.
 const AT_ONCE: usize = 1_000;
 
-/// The deadline of a transitional state, in ms of replicated time. `None`: the
-/// state needs none.
+/// The deadline of a transitional state, in ms of replicated time.
 #[must_use]
 pub fn deadline_ms(state: InstanceState) -> Option<u64> {
     match state {
@@ -25,26 +24,26 @@ pub fn deadline_ms(state: InstanceState) -> Option<u64> {
     }
 }
 
-/// Ends a delete for its owner. Unless the host confirmed, address and capacity
-/// stay reserved until it does: the guest may still be running there.
+/// Finishes a delete for the owner. The address and capacity stay reserved until the host confirms,
+/// because the guest may still be running.
 pub(crate) fn conclude_delete(instance: &mut Instance, host_confirmed: bool) {
     instance.state = InstanceState::Deleted;
     instance.stage = InstanceStage::None;
     instance.host_owes_cleanup = !host_confirmed;
     instance.reason.clear();
-    // Nothing of the tenant's is needed any more.
+    // The tenant's data is no longer needed.
     instance.user_data_sealed.clear();
     instance.authorized_keys.clear();
 }
 
-/// Ends a stop whose host is gone for ever: nobody will say that it has stopped.
+/// Finishes a stop on a removed host, which will never report it.
 pub(crate) fn conclude_stop(instance: &mut Instance) {
     instance.state = InstanceState::Stopped;
     instance.stage = InstanceStage::None;
     instance.applied_generation = instance.generation;
 }
 
-/// A node fell silent: what was being deleted there is deleted for its owner.
+/// Finishes the pending deletes of a node that became unreachable.
 pub(crate) fn finish_deletes_without_host(state: &mut State, node: NodeId) {
     let deleting: Vec<Instance> = state
         .instances_on(node)
@@ -57,7 +56,6 @@ pub(crate) fn finish_deletes_without_host(state: &mut State, node: NodeId) {
     }
 }
 
-/// Called at each tick.
 pub(crate) fn advance(state: &mut State) {
     enforce_deadlines(state);
     purge_deleted(state);
@@ -96,8 +94,8 @@ fn enforce_deadlines(state: &mut State) {
     }
 }
 
-/// A silent host gets no deadline for starts and stops: nobody can tell what is
-/// so there, and guests are left alone. One that is back gets the whole time.
+/// Starts and stops have no deadline while the host is unreachable, because the guest's state is
+/// unknown. The deadline restarts when the host returns.
 fn is_overdue(state: &State, instance: &Instance) -> bool {
     let Some(limit) = deadline_ms(instance.state) else {
         return false;
@@ -129,7 +127,7 @@ fn purge_deleted(state: &mut State) {
         state.derived.owned.remove(&(instance.project, instance.id));
         state.instances.remove(&instance.id);
         state.placements.remove(&instance.id);
-        // The ledger keeps what it says.
+        // The traffic rows in the ledger stay.
         state.traffic_counters.remove(&instance.id);
     }
 }

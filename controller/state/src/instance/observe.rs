@@ -1,8 +1,8 @@
-//! What agents see. A report counts once, for what is placed on its node, in
-//! the epoch it belongs to; everything else in it changes nothing.
+//! Applies agents' reports. A report counts once, and only for instances placed on its node in the
+//! reported epoch.
 //!
-//! `failed` is left by a wish or by a proof that the machine runs, never by
-//! mere progress: otherwise a deadline would be an endless round.
+//! An instance leaves `failed` on a new desired state or a report that it runs, never on mere
+//! progress. Otherwise a missed deadline would repeat forever.
 
 use std::collections::BTreeSet;
 
@@ -33,17 +33,17 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
     {
         return Ok(Outcome::Done);
     }
-    // On its way when the host was fenced or removed: what it says of guests is over.
+    // The report was in flight when the host was fenced or removed, so it is stale.
     if node.fenced || node.trust.gone {
         let why = match node.trust.gone {
-            true => "it was removed for ever",
-            false => "it is fenced; its agent has to say hello first",
+            true => "it was removed permanently",
+            false => "it is fenced; its agent must reconnect first",
         };
         let why = why.to_owned();
         let node = command.node;
         return Err(Refusal::Fence { node, why });
     }
-    // Once each: two answers in one entry would be two transitions at one index.
+    // Skip duplicates, which would cause two transitions at one index.
     let mut listed = BTreeSet::new();
     for observed in &command.observed {
         if !listed.insert(observed.instance) {
@@ -76,8 +76,8 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             node.facts.unknown = unknown;
             node.revision = index;
         }
-        // A report is a proof of life of what it lists as running; only now,
-        // after ends that were found late have been dated by the proof before.
+        // A report counts as a heartbeat. Record it last, because exits that were detected late are
+        // dated by the previous heartbeat.
         node.last_seen = time;
     });
     Ok(Outcome::Done)
@@ -91,7 +91,7 @@ fn observe(state: &mut State, mut instance: Instance, observed: &Observed) {
     match instance.desired {
         DesiredState::Deleted => see_deleting(&mut instance, observed),
         DesiredState::Stopped if current => see_stopping(&mut instance, observed, owed),
-        // It still goes down, or is told of the stop only now.
+        // It is still shutting down, or the host has not received the stop yet.
         DesiredState::Stopped => {}
         DesiredState::Running => see_running(state, &mut instance, observed, current),
     }
@@ -106,12 +106,12 @@ fn see_deleting(instance: &mut Instance, observed: &Observed) {
     }
 }
 
-/// `owed`: the host had not fulfilled the stop before.
+/// `owed`: the host had not applied the stop before this report.
 fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
     match observed.state {
-        // A loss (see below) owes nothing and stays told.
+        // A lost disk (see `lose_the_unlisted`) stays `failed` with its reason.
         InstanceState::Stopped if instance.state == InstanceState::Failed && !owed => {}
-        // The reason of a power-off stays, too.
+        // Keep the reason of a power-off.
         InstanceState::Stopped if instance.state == InstanceState::Stopped => {}
         InstanceState::Stopped | InstanceState::Deleted => {
             instance.state = InstanceState::Stopped;
@@ -128,7 +128,7 @@ fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
 
 fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, current: bool) {
     match observed.state {
-        // Running: a reboot; between two boots the machine stays rented.
+        // A running instance is rebooting here, and stays billed between the two boots.
         InstanceState::Pending | InstanceState::Starting
             if !matches!(
                 instance.state,
@@ -159,7 +159,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             if instance.state == InstanceState::Failed {
                 return;
             }
-            // It ended unseen: proven up to the node's last sign of life only.
+            // It exited unobserved, so bill only up to the node's last heartbeat.
             let proven = last_proof(state, instance);
             usage::close(state, instance.id, proven, EndReason::HostLost);
             instance.state = InstanceState::Pending;
@@ -169,15 +169,14 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             usage::close(state, instance.id, state.time, EndReason::Failed);
             instance.desired = DesiredState::Stopped;
             instance.generation += 1;
-            // The host is there already: nothing is owed for this wish.
+            // The host is already in the new desired state.
             instance.applied_generation = instance.generation;
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
             instance.reason = Reason::PoweredOff.to_string();
         }
-        // A start that failed fulfilled nothing, so its report need not be
-        // current. Only a wish that waits for its first sign is not answered by
-        // the failure of the wish before it.
+        // A failed start applied no generation, so its report need not be current. But a failure of
+        // the previous generation must not fail a new one that has no report yet.
         InstanceState::Failed if current || !awaits_first_sign(instance) => {
             fail(state, instance, &observed.reason);
         }
@@ -203,10 +202,9 @@ fn fail(state: &mut State, instance: &mut Instance, reason: &str) {
     instance.reason = bounded(reason);
 }
 
-/// Instances the node once had and no longer knows: its disk was lost. The wish
-/// becomes `stopped`, or the host would make a blank one under the same name; the
-/// owner decides. Deletes wait for the host's word as always: a wish to run may
-/// still be on its way there.
+/// Fails the instances that the node had and no longer reports: their disks are lost. The desired
+/// state becomes `stopped`, or the host would create a blank instance under the same name. Deletes
+/// still wait for the host's confirmation, because an earlier start may be in flight.
 fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTreeSet<InstanceId>) {
     let lost: Vec<Instance> = state
         .instances_on(command.node)
@@ -222,7 +220,7 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
         instance.applied_generation = instance.generation;
         instance.state = InstanceState::Failed;
         instance.stage = InstanceStage::None;
-        // What it had grown by is lost as well, and not paid for any more.
+        // The extra disk space is lost too, and no longer billed.
         let disk = Subject::Disk(instance.id);
         usage::close(state, disk, proven, EndReason::HostLost);
         if let (Some(own), Some(image)) = (

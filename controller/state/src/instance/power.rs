@@ -1,5 +1,5 @@
-//! What owners ask of an instance. A wish that is fulfilled already changes
-//! nothing; delete is accepted in every state and wins.
+//! Start, stop, reboot and delete. Requesting the current desired state changes nothing. A delete
+//! is accepted in every state and is final.
 
 use nube_billing::EndReason;
 
@@ -35,7 +35,7 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
         PowerAction::Stop => stop(state, instance, command.force),
         PowerAction::Reboot => reboot(state, instance, command.force)?,
     }
-    // Named, so that a repetition finds it whatever its name means by then.
+    // Return the id, so that a retry finds the instance even if its name was reused.
     Ok(Outcome::Instances(vec![command.instance]))
 }
 
@@ -50,7 +50,7 @@ fn start(state: &mut State, mut instance: Instance) {
     instance.force = false;
     instance.stage = InstanceStage::None;
     instance.reason.clear();
-    // While the host is still bringing it down, `stopping` stays true.
+    // The state stays `stopping` while the host is still shutting it down.
     if instance.state != InstanceState::Stopping {
         instance.state = InstanceState::Pending;
     }
@@ -61,7 +61,7 @@ fn stop(state: &mut State, mut instance: Instance, force: bool) {
     let under_way = instance.desired == DesiredState::Stopped
         && instance.state == InstanceState::Stopping
         && (instance.force || !force);
-    // A stop that failed may be asked for again.
+    // A failed stop may be retried.
     if under_way || instance.state == InstanceState::Stopped {
         return;
     }
@@ -87,7 +87,7 @@ fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), 
         });
     }
     if instance.next_type.is_some() {
-        // The run of the old type ends here; the new one's begins when it runs.
+        // The run of the old type ends here. The new type's starts once the instance is running.
         trust::end_run(state, &instance, EndReason::Stopped);
         instance.take_next_type();
         instance.state = InstanceState::Pending;
@@ -109,7 +109,7 @@ fn delete(state: &mut State, mut instance: Instance) {
     instance.generation += 1;
     instance.stage = InstanceStage::None;
     instance.reason.clear();
-    // Its address stays its owner's, and points at nothing.
+    // The project keeps the elastic address.
     address::forget_instance(state, instance.id);
     load_balancer::forget_target(state, instance.network, instance.id);
     let reachable = state

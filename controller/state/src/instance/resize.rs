@@ -1,6 +1,6 @@
-//! Other sizes for an instance that is there. Its disk grows at once. Another type waits
-//! for a start or a reboot that somebody asks for; until then its host keeps room for the
-//! larger of both, so the start finds it, and the bill goes on with the old one.
+//! Resizes instances. A disk grows at once. A new type takes effect at the next requested start or
+//! reboot. Until then the host reserves the larger of both sizes, so that the start fits, and the
+//! old type is billed.
 
 use minicbor::{Decode, Encode};
 use nube_billing::{EndReason, Subject};
@@ -16,22 +16,21 @@ use crate::{project, trust, usage};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ResizeInstance {
-    /// Owner; another project's instance is absent.
+    /// Another project's instance is not found.
     #[n(0)]
     pub project: ProjectId,
-    /// Which.
     #[n(1)]
     pub instance: InstanceId,
-    /// Name of another type; absent: the same one. Its own type takes a change back.
+    /// `None` keeps the type. Naming the current type cancels a pending change.
     #[n(2)]
     pub instance_type: Option<String>,
-    /// Its disk from now on; absent: as it is.
+    /// `None` keeps the size.
     #[n(3)]
     pub disk: Option<Mib>,
 }
 
 impl Instance {
-    /// What its host and its project's quota keep for it.
+    /// The sizes reserved for it on its host and in its project's quota.
     #[must_use]
     pub fn reserved(&self) -> InstanceType {
         let own = InstanceType {
@@ -39,7 +38,7 @@ impl Instance {
             vcpus: self.vcpus,
             memory: self.memory,
             disk: self.disk,
-            // Only its sizes are looked at.
+            // Callers use only the sizes.
             for_containers: false,
         };
         match &self.next_type {
@@ -53,32 +52,32 @@ impl Instance {
         }
     }
 
-    /// It is about to start: the type that waited for this is its own now.
+    /// Applies the pending type, just before a start.
     pub(crate) fn take_next_type(&mut self) {
         if let Some(next) = self.next_type.take() {
             self.instance_type = next.name;
             (self.vcpus, self.memory) = (next.vcpus, next.memory);
-            // What was written to a disk stays.
+            // A disk never shrinks.
             self.disk = self.disk.max(next.disk);
         }
     }
 }
 
-/// The disk of a machine of this type that begins with this image: at least what the image
-/// holds. A copy of a disk that had grown can be launched like every other image.
+/// The disk size for this type and image. It is at least the image's size, so that a copy of a
+/// grown disk can be launched like any other image.
 #[must_use]
 pub fn disk_of(size: &InstanceType, image: &Image) -> Mib {
     size.disk.max(image.disk_min())
 }
 
-/// What a disk has beyond that of its type.
+/// How much larger a disk is than that of its type.
 #[must_use]
 pub fn disk_beyond(state: &State, instance_type: &str, disk: Mib) -> Mib {
     let own = state.instance_types.get(&instance_type.to_owned());
     Mib(disk.0.saturating_sub(own.map_or(disk.0, |own| own.disk.0)))
 }
 
-/// What a disk has beyond its type's is paid for apart, also while nothing runs, until
+/// Meters the disk space beyond the type's. It is billed even while the instance is stopped, until
 /// the instance is deleted or the disk is lost with its host.
 pub(crate) fn meter_disk(state: &mut State, instance: &Instance) {
     let Mib(beyond) = disk_beyond(state, &instance.instance_type, instance.disk);
@@ -123,7 +122,7 @@ pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outc
     if let Some(name) = &command.instance_type {
         let next = fitting_type(state, &before, name)?;
         after.next_type = (next.name != before.instance_type).then_some(next);
-        // Nothing runs with the old one.
+        // A stopped instance changes its type at once.
         if (after.desired, after.state) == (DesiredState::Stopped, InstanceState::Stopped) {
             after.take_next_type();
         }
@@ -146,8 +145,8 @@ fn fitting_type(state: &State, instance: &Instance, name: &str) -> Result<Instan
     Ok(size.clone())
 }
 
-/// What is added must fit the quota and the host that the instance is on: its disk is
-/// there. Less is always accepted.
+/// An increase must fit the quota and the current host, where the disk is. A decrease is always
+/// accepted.
 pub(crate) fn check_room(
     state: &State,
     before: &Instance,
@@ -163,8 +162,8 @@ pub(crate) fn check_room(
     if (more.vcpus, more.memory.0, more.disk.0) == (0, 0, 0) {
         return Ok(());
     }
-    // The number of instances stays, and a quota that was lowered below what is used
-    // refuses only what it is about.
+    // The instance count does not change, and a quota that was lowered below its usage blocks only
+    // increases of that resource.
     let rows = project::quota_rows(state, after.project, &more, 1);
     let asked = rows.into_iter().skip(1).filter(|row| row.asked > 0);
     project::check(&asked.collect::<Vec<_>>())?;

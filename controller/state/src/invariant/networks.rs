@@ -1,4 +1,4 @@
-//! What must be true of networks and of what is in them.
+//! Invariants of networks and the resources in them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -21,8 +21,7 @@ pub(super) fn broken(state: &State, found: &mut Vec<String>) {
     traffic(state, found);
 }
 
-/// C3: no address of a network twice, whoever holds it, and each lies in a subnet,
-/// beside what the cloud keeps there.
+/// C3: each address of a network has one holder, lies in a subnet and is not reserved.
 fn holders(state: &State, found: &mut Vec<String>) {
     let instances = state.instances.iter().filter(|i| i.holds_place());
     let instances = instances.map(|i| (i.network, i.address, i.id.to_string()));
@@ -48,7 +47,7 @@ fn holders(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C3: ranges of a network do not overlap, numbers are the cell's own, and every
+/// C3: a network's subnets do not overlap, network numbers are unique in the cluster, and every
 /// project has one default network.
 fn subnets(state: &State, found: &mut Vec<String>) {
     let mut numbers = BTreeSet::new();
@@ -79,14 +78,13 @@ fn subnets(state: &State, found: &mut Vec<String>) {
         }
     }
     for project in state.projects.iter() {
-        // The default project of a damaged cell apart, each has one.
         if !defaults.contains_key(&project.id) {
             found.push(format!("C3: {} has no default network", project.id));
         }
     }
 }
 
-/// C9: what ports carry and rules name exists in the same project.
+/// C9: the groups that ports and rules refer to exist in the same project.
 fn groups(state: &State, found: &mut Vec<String>) {
     let exists = |project, id| security_group::find(state, project, id).is_some();
     for instance in state.instances.iter().filter(|i| i.holds_place()) {
@@ -94,7 +92,10 @@ fn groups(state: &State, found: &mut Vec<String>) {
         let in_order = groups.windows(2).all(|pair| pair[0] < pair[1]);
         let known = groups.iter().all(|id| exists(instance.project, *id));
         if !known || !in_order {
-            found.push(format!("C9: groups of {} are not", instance.id));
+            found.push(format!(
+                "C9: {} has missing or unsorted groups",
+                instance.id
+            ));
         }
     }
     for group in state.security_groups.iter() {
@@ -105,14 +106,14 @@ fn groups(state: &State, found: &mut Vec<String>) {
                 Peer::Group(named) => exists(group.project, named),
             };
             if !named || !ids.insert(rule.id) || rule.port_min > rule.port_max {
-                found.push(format!("C9: rule {} of {} is none", rule.id, group.id));
+                found.push(format!("C9: rule {} of {} is invalid", rule.id, group.id));
             }
         }
     }
 }
 
-/// C3, D2: an elastic address is held once, of a pool or of one that was, points at
-/// one thing that is there, and is in the ledger for as long as it is held.
+/// C3, D2: an elastic address is allocated once, from a pool, has at most one existing target, and
+/// is metered while it is allocated.
 fn elastic(state: &State, found: &mut Vec<String>) {
     let (mut numbers, mut instances, mut balancers) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -159,7 +160,7 @@ fn elastic(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// Verdicts and drained targets are of things that are there.
+/// Health records and draining lists refer to existing targets.
 fn balancers(state: &State, found: &mut Vec<String>) {
     let is_target = |balancer: &crate::LoadBalancer, id: &InstanceId| {
         let instance = state.instances.get(id);
@@ -170,7 +171,7 @@ fn balancers(state: &State, found: &mut Vec<String>) {
         let own = network.is_some_and(|network| network.project == balancer.project);
         let drains = balancer.draining.iter().all(|id| is_target(balancer, id));
         if !own || !drains {
-            found.push(format!("H: {} has targets that are none", balancer.id));
+            found.push(format!("H: {} has a bad network or target", balancer.id));
         }
     }
     for health in state.target_health.iter() {
@@ -181,7 +182,7 @@ fn balancers(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// D2: the ledger's rows add up to what the counter has counted.
+/// D2: the ledger's rows add up to the counter.
 fn traffic(state: &State, found: &mut Vec<String>) {
     let mut sums: BTreeMap<InstanceId, (u64, u64)> = BTreeMap::new();
     for row in state.traffic_usage.iter() {
@@ -203,7 +204,7 @@ fn traffic(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// Hosts with a port hear of changes: the index of the last one is kept for each.
+/// Every host with a port has the index of its last network change, and no change is pending.
 pub(super) fn every_host_hears(state: &State) -> bool {
     let hosts = &state.derived.network.host_networks;
     let heard = |(node, _): &(_, NetworkId)| state.derived.node_networks.contains_key(node);

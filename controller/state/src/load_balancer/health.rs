@@ -1,5 +1,5 @@
-//! What hosts say of the targets that they have. A report is complete: a target of
-//! the host that is not in it has no verdict.
+//! Applies the health check results that hosts report. A report is complete: a target on that host
+//! that is not listed loses its result.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn is_of_host(state: &State, command: &ReportTargetHealth, verdict: &TargetVerdi
         && balancer.is_some_and(|balancer| is_target(balancer, instance))
 }
 
-/// A row is written when the verdict or its reason changes, and at no other time.
+/// Writes a row only when the health or its reason changes.
 fn note(state: &mut State, verdict: &TargetVerdict) {
     let key = (verdict.load_balancer, verdict.instance);
     let reason = bounded(&verdict.reason);
@@ -64,7 +64,7 @@ fn note(state: &mut State, verdict: &TargetVerdict) {
     }
 }
 
-/// Hosts and watchers hear of the targets by their load balancer.
+/// Rewrites the load balancer, which notifies hosts and watchers.
 fn tell(state: &mut State, balancer: LoadBalancerId) {
     if let Some(balancer) = state.load_balancers.get(&balancer).cloned() {
         super::change::store(state, balancer);
@@ -91,7 +91,6 @@ fn verdicts_on(state: &State, command: &ReportTargetHealth) -> Vec<Key> {
     keys
 }
 
-/// With its load balancer.
 pub(crate) fn forget_verdicts(state: &mut State, balancer: LoadBalancerId) {
     let keys: Vec<Key> = state
         .target_health
@@ -104,7 +103,7 @@ pub(crate) fn forget_verdicts(state: &mut State, balancer: LoadBalancerId) {
     }
 }
 
-/// An instance goes, or begins anew elsewhere: what was said of it is over.
+/// Drops the health results of an instance that was deleted or placed again.
 pub(crate) fn forget_of_instance(state: &mut State, network: NetworkId, instance: InstanceId) {
     let balancers: Vec<_> = network::load_balancers(state, network).collect();
     for balancer in balancers {

@@ -1,5 +1,5 @@
-//! Which addresses are given: free ones behind the last one given, so that reuse is
-//! as late as it can be, and after a quarantine; or the one that was asked for.
+//! Allocates private addresses: either the requested one, or the next free ones after the last
+//! allocation, so that reuse comes as late as possible. Released addresses are quarantined first.
 
 use std::net::Ipv4Addr;
 
@@ -14,37 +14,35 @@ use crate::state::State;
 use crate::subnet::{self, Subnet};
 use crate::table::Record;
 
-/// Offsets 0 (network), 1 (gateway), 2, 3 (kept for services) and the broadcast
-/// are never given.
+/// Offsets 0 (network), 1 (gateway), 2 and 3 (reserved for services) are never allocated, nor is
+/// the broadcast address.
 pub(crate) const FIRST: u32 = 4;
 
-/// What is asked for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ask {
     pub network: NetworkId,
-    /// Absent: any.
+    /// `None`: any.
     pub subnet: Option<SubnetId>,
-    /// Absent: the next free ones.
+    /// `None`: the next free ones.
     pub address: Option<u32>,
     pub count: usize,
 }
 
-/// How many addresses of a range may be given.
+/// The number of allocatable addresses in a range.
 pub(crate) fn usable(range: Ipv4Prefix) -> u32 {
     let size = u32::try_from(range.size()).unwrap_or(u32::MAX);
     size.saturating_sub(FIRST + 1)
 }
 
-/// A range to search, and where the search goes on.
+/// A range to search, and where the search starts.
 struct Pool {
-    /// Absent: the network's first subnet, which is part of its record.
+    /// `None`: the network's first subnet, which is part of its record.
     subnet: Option<SubnetId>,
     range: Ipv4Prefix,
     next_offset: u32,
 }
 
-/// The addresses that were asked for: all of them, or none and nothing is changed.
-/// Nothing after this may be refused.
+/// Allocates all requested addresses, or none. The caller must not refuse after this succeeds.
 pub(crate) fn allocate(state: &mut State, ask: &Ask) -> Result<Vec<u32>, Refusal> {
     let network = state.networks.get(&ask.network);
     let network = network.ok_or(Refusal::NoAddress)?.clone();
@@ -84,8 +82,8 @@ pub(crate) fn allocate(state: &mut State, ask: &Ask) -> Result<Vec<u32>, Refusal
     Ok(given)
 }
 
-/// Cells of the first version have no such limit, and their logs must go on
-/// leading to their states: they are known by a price book without networks.
+/// Clusters of the first version have no port limit on default networks, and their logs must still
+/// replay to the same states. They are recognised by a first price version without addresses.
 fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Refusal> {
     let first = state.prices.versions.first();
     let rents_networks = first.is_some_and(|v| v.entries.contains_key(crate::address::RESOURCE));
@@ -125,7 +123,7 @@ fn pools(state: &State, network: &Network, asked: Option<SubnetId>) -> Result<Ve
     ])
 }
 
-/// Offsets of free addresses. As many steps as addresses are taken, at most.
+/// Offsets of free addresses. Skips at most one step per unavailable address.
 fn search(state: &State, network: NetworkId, pool: &Pool, count: usize) -> Vec<u32> {
     let (usable, base) = (usable(pool.range), pool.range.address().to_bits());
     let begin = pool.next_offset.saturating_sub(FIRST);
@@ -142,7 +140,7 @@ fn is_free(state: &State, id: NetworkId, address: u32) -> bool {
         && !state.derived.addresses.contains_key(&(id, address))
 }
 
-/// An address that somebody wants must be one that may be given, and free.
+/// A requested address must be allocatable and free.
 fn check_static(
     state: &State,
     network: &Network,
@@ -206,7 +204,7 @@ pub(crate) fn release(state: &mut State, network: NetworkId, address: u32) {
     });
 }
 
-/// Forgets quarantines that are over. Bounded work per call.
+/// Removes expired quarantines. Bounded work per call.
 pub(crate) fn expire(state: &mut State) {
     const AT_ONCE: usize = 1_000;
     let time = state.time;

@@ -1,5 +1,5 @@
-//! What is where in networks: indexes that are rebuilt from the tables, so that no
-//! command scans all instances, and which hosts have to hear of a change.
+//! Network indexes, derived from the tables so that no command scans all instances. Also tracks
+//! which hosts must be notified of a change.
 
 use imbl::{OrdMap, OrdSet};
 use nube_types::{
@@ -14,41 +14,37 @@ use crate::security_group::{self, Peer, SecurityGroup};
 use crate::state::State;
 use crate::subnet::Subnet;
 
-/// Who holds an address of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder {
-    /// A port of this instance.
     Instance(InstanceId),
-    /// A load balancer's own address.
     LoadBalancer(LoadBalancerId),
 }
 
-/// Indexes over what belongs to networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkIndex {
     /// Networks by owner.
     pub networks: OrdSet<(ProjectId, NetworkId)>,
-    /// Further subnets by network.
+    /// Subnets other than the first, by network.
     pub subnets: OrdSet<(NetworkId, SubnetId)>,
-    /// How many instances hold a place in a network.
+    /// The number of instance ports in each network.
     pub ports: OrdMap<NetworkId, u32>,
-    /// How many of them are on a host.
+    /// The number of instance ports in each network on each host.
     pub port_hosts: OrdMap<(NetworkId, NodeId), u32>,
-    /// The other way round.
+    /// The keys of `port_hosts`, by host.
     pub host_networks: OrdSet<(NodeId, NetworkId)>,
     /// Groups with a record, by owner.
     pub groups: OrdSet<(ProjectId, SecurityGroupId)>,
-    /// How many instances that hold a place carry a group.
+    /// The number of ports with each group, by network.
     pub group_ports: OrdMap<(SecurityGroupId, NetworkId), u32>,
-    /// Groups that rules of others name, and whose rules: (named, by).
+    /// References from rules to other groups: (referenced, referencing).
     pub group_names: OrdSet<(SecurityGroupId, SecurityGroupId)>,
-    /// Held elastic addresses by owner.
+    /// Elastic addresses by owner.
     pub addresses: OrdSet<(ProjectId, AddressId)>,
-    /// Held elastic addresses by number.
+    /// Elastic addresses by IPv4 address.
     pub numbers: OrdMap<u32, AddressId>,
-    /// What points at an instance.
+    /// The elastic address of each instance.
     pub of_instance: OrdMap<InstanceId, AddressId>,
-    /// What points at a load balancer.
+    /// The elastic address of each load balancer.
     pub of_balancer: OrdMap<LoadBalancerId, AddressId>,
     /// Load balancers by owner.
     pub balancers: OrdSet<(ProjectId, LoadBalancerId)>,
@@ -162,7 +158,7 @@ impl NetworkIndex {
             .remove(&(balancer.network, balancer.id));
     }
 
-    /// From the tables alone; ports are noted with their instances.
+    /// Ports are added together with their instances.
     pub(crate) fn rebuild_all_but_ports(&mut self, state: &State) {
         for network in state.networks.iter() {
             self.note_network(network);
@@ -182,12 +178,12 @@ impl NetworkIndex {
     }
 }
 
-/// Something in a network changed that its hosts must hear of.
+/// Marks a network as changed, so that its hosts are notified.
 pub(crate) fn touch(state: &mut State, network: NetworkId) {
     state.derived.touched.insert(network);
 }
 
-/// Something that every network with a port on this host must hear of.
+/// Marks every network with a port on this host as changed.
 pub(crate) fn touch_host(state: &mut State, node: NodeId) {
     let all = (node, NetworkId(0))..=(node, NetworkId(u64::MAX));
     let networks = state.derived.network.host_networks.range(all);
@@ -195,7 +191,7 @@ pub(crate) fn touch_host(state: &mut State, node: NodeId) {
     state.derived.touched.extend(networks);
 }
 
-/// Everywhere that a group's rules hold.
+/// Marks every network in which the group is used as changed.
 pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
     let all = (group, NetworkId(0))..=(group, NetworkId(u64::MAX));
     let networks = state.derived.network.group_ports.range(all);
@@ -203,7 +199,7 @@ pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
     state.derived.touched.extend(networks);
 }
 
-/// At the end of an entry: once per network, whatever it did there.
+/// Called at the end of an entry: records its index for the hosts of each changed network.
 pub(crate) fn tell_hosts(state: &mut State) {
     let index = state.index;
     for network in std::mem::take(&mut state.derived.touched) {

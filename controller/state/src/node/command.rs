@@ -8,10 +8,8 @@ use crate::{Node, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SetNodeLabels {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// Checked labels to set.
     #[n(1)]
     pub set: Labels,
     /// Keys to remove.
@@ -21,13 +19,11 @@ pub struct SetNodeLabels {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SetNodeReachable {
-    /// Which.
     #[n(0)]
     pub node: NodeId,
-    /// What it is now.
     #[n(1)]
     pub reachable: bool,
-    /// The last instant it was proven alive.
+    /// The time of the last heartbeat.
     #[n(2)]
     pub last_seen: TimestampMs,
 }

@@ -1,5 +1,5 @@
-//! What owners change about groups. Rules are checked here once more, whoever
-//! proposed them: hosts rely on it.
+//! Changes to security groups. Rules are validated again here, whatever their source, because hosts
+//! rely on it.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,8 @@ fn find_or_refuse(
     find(state, project, id).ok_or_else(|| resource::absent::<SecurityGroup>(&id))
 }
 
-/// What a port shall carry, as its record says it: in order, each once, and
-/// nothing for the default group alone.
+/// Normalises a list of groups for the instance record: sorted, without duplicates, and empty if it
+/// is only the default group.
 pub(crate) fn chosen(
     state: &State,
     project: ProjectId,
@@ -50,7 +50,7 @@ pub(crate) fn chosen(
     Ok(groups.into_iter().collect())
 }
 
-/// Writes a changed group; whoever carries it hears of it.
+/// Stores a group and notifies the networks in which it is used.
 fn store(state: &mut State, mut group: SecurityGroup) {
     group.revision = state.index;
     if let Some(before) = state.security_groups.get(&group.id) {
@@ -66,7 +66,6 @@ fn forget(state: &mut State, group: &SecurityGroup) {
     state.security_groups.remove(&group.id);
 }
 
-/// With its project.
 pub(crate) fn forget_default(state: &mut State, project: ProjectId) {
     if let Some(group) = state.security_groups.get(&default_id(project)).cloned() {
         forget(state, &group);
@@ -77,13 +76,13 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
     project::find(state, command.project)?;
     let groups = super::of_project(state, command.project);
     resource::check_name(groups.iter(), &command.name)?;
-    // The digits of a project are its default group's.
+    // A project's id shares its digits with its default group.
     let taken = state.security_groups.get(&command.id).is_some()
         || state.projects.get(&ProjectId(command.id.0)).is_some();
     if taken || command.rules.0 == command.rules.1 {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
-    // Beside the default one.
+    // The default group does not count.
     let own = groups.len().saturating_sub(1);
     resource::check_room("security groups", own, SECURITY_GROUPS_PER_PROJECT_MAX)?;
     let group = SecurityGroup {

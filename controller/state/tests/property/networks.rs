@@ -1,4 +1,4 @@
-//! Random commands about networks, and what every host must hear.
+//! Random network commands, and checks that hosts are notified of changes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use crate::fixture::{self, NETWORK, PROJECT, TestCluster, networks as net};
 use crate::{instance, node};
 
-/// Something of everything, so that most commands find what they are about.
+/// Creates one of each resource, so that most commands find their target.
 pub fn furnish(cluster: &mut TestCluster) {
     cluster.done(net::network(20, "lab", net::range("10.9.0.0/28")));
     cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
@@ -178,7 +178,7 @@ pub fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Where a launch gets its ports; mostly anywhere.
+/// The network options of a launch; mostly the defaults.
 pub fn place() -> impl Strategy<Value = Place> {
     let address = (0..24_u32).prop_map(|offset| 0x0a09_0000 + offset);
     let parts = (
@@ -194,7 +194,7 @@ pub fn place() -> impl Strategy<Value = Place> {
     parts.prop_map(Place)
 }
 
-/// What it may have to hear of one network.
+/// Everything about one network that a host must be notified of.
 #[derive(Debug, PartialEq)]
 struct Picture {
     hosts: Vec<String>,
@@ -266,7 +266,7 @@ fn picture(state: &State, id: NetworkId) -> Picture {
     }
 }
 
-/// A host whose networks changed is marked by this very entry.
+/// A host whose networks changed is marked by the same entry.
 pub fn every_host_hears(before: &State, after: &State) -> Result<(), TestCaseError> {
     for node in after.nodes.iter().map(|node| node.facts.id) {
         let heard = after.derived.node_networks.get(&node);
@@ -278,8 +278,8 @@ pub fn every_host_hears(before: &State, after: &State) -> Result<(), TestCaseErr
     Ok(())
 }
 
-/// Ledger rows only grow, and never by more than a host's link has carried since the host
-/// answers.
+/// Ledger rows only grow, and never by more than a link could have carried since its host became
+/// reachable.
 pub fn traffic_only_grows(before: &State, after: &State) -> Result<(), TestCaseError> {
     let since = before.nodes.iter().map(|node| node.reachable_since).min();
     let passed_ms = since.map_or(0, |since| after.time.since_ms(since));
@@ -296,7 +296,6 @@ pub fn traffic_only_grows(before: &State, after: &State) -> Result<(), TestCaseE
     Ok(())
 }
 
-/// The number of a command.
 pub fn number(command: &Command) -> u64 {
     let bytes = minicbor::to_vec(command).expect("a Vec takes every write");
     let mut decoder = minicbor::Decoder::new(&bytes);
@@ -306,7 +305,6 @@ pub fn number(command: &Command) -> u64 {
 
 type Parts = (Option<u64>, Option<u64>, Option<u32>, Vec<u64>);
 
-/// See [`place`].
 #[derive(Debug, Clone)]
 pub struct Place(Parts);
 

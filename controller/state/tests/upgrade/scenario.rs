@@ -1,5 +1,5 @@
-//! A cell's life in some two hundred entries, with every command in it: what a
-//! release's golden history is recorded from. A new command belongs in here.
+//! A scenario of about two hundred entries that uses every command. Each release's golden history
+//! is recorded from it, so add new commands here.
 
 use nube_state::command::PowerAction;
 use nube_state::security_group::Protocol;
@@ -16,7 +16,7 @@ use crate::fixture::{self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, networks as
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// A state to look at, and how it came about.
+/// A state and the entries that led to it.
 #[derive(Default)]
 struct Teller {
     state: State,
@@ -29,7 +29,7 @@ struct Teller {
 
 impl Teller {
     fn tell_as(&mut self, request: Option<Request>, command: Command) {
-        // Not every index is an entry of ours: raft has its own.
+        // Raft uses some indexes for its own entries.
         self.index += 1 + u64::from(self.index.is_multiple_of(17));
         self.now_ms += 730;
         let envelope = Envelope {
@@ -48,13 +48,13 @@ impl Teller {
         self.entries.push((self.index, envelope));
     }
 
-    /// A person's mutation.
+    /// A user's mutation.
     fn ask(&mut self, command: Command) {
         self.requests = self.requests.wrapping_add(1);
         self.tell_as(Some(fixture::request(self.requests, 1)), command);
     }
 
-    /// The control plane's own.
+    /// A command of the control plane.
     fn tell(&mut self, command: Command) {
         self.tell_as(None, command);
     }
@@ -137,7 +137,7 @@ fn tenants(t: &mut Teller) {
     t.ask(Command::DeleteAccessKey(AccessKeyId(1)));
     t.ask(Command::DeletePrincipal(PrincipalId(2)));
     t.ask(Command::DeleteProject(ProjectId(3)));
-    // Refused: it is not there, and a repetition that says something else.
+    // A missing project, then a repeated request id with the same and with other parameters.
     t.ask(Command::DeleteProject(ProjectId(3)));
     t.tell_as(Some(fixture::request(3, 1)), fixture::tick());
     t.tell_as(Some(fixture::request(3, 2)), fixture::tick());
@@ -150,7 +150,7 @@ fn guests(t: &mut Teller) {
     let mut explained = fixture::new_instance(InstanceId(4), "explained", NODES[0]);
     explained.explanation = Some(fixture::explanation(NODES[0]));
     t.ask(Command::LaunchInstances(fixture::launch(vec![explained])));
-    // Refused: its name is taken; so many do not fit.
+    // Refused: the name is taken, and that many do not fit.
     t.ask(fixture::launch_one(InstanceId(1), NODES[0]));
     let many = (20..60).map(|n| fixture::new_instance(InstanceId(n), &format!("m{n}"), NODES[1]));
     t.ask(Command::LaunchInstances(fixture::launch(many.collect())));
@@ -175,7 +175,7 @@ fn guests(t: &mut Teller) {
     t.ask(Command::SetNodeDrained(NODES[2], true));
 }
 
-/// One is restored and deleted, its file stays with its instance; another one is kept.
+/// One snapshot is restored and deleted, and its file stays with the instance. Another is kept.
 fn snapshots(t: &mut Teller) {
     t.ask(fixture::snapshot(70, "before", InstanceId(2)));
     t.ask(fixture::snapshot(71, "before", InstanceId(2)));
@@ -186,7 +186,7 @@ fn snapshots(t: &mut Teller) {
     t.ask(fixture::restore(70));
 }
 
-/// A host falls silent and comes back with a new agent that found a guest dead.
+/// A host becomes unreachable, and returns with a restarted agent that found a guest dead.
 fn silence(t: &mut Teller) {
     let last_seen = at_ms(t.now_ms);
     t.now_ms += 30_000;
@@ -201,7 +201,7 @@ fn silence(t: &mut Teller) {
     (report.full, report.unknown) = (true, vec!["process 4711".to_owned()]);
     t.tell(Command::ReportInstances(report));
     t.report(InstanceId(2), InstanceState::Stopped);
-    // A host that says of another's guest whatever it likes.
+    // A host reports on another host's instance.
     let lie = vec![fixture::observed(InstanceId(1), InstanceState::Deleted, 9)];
     t.tell(Command::ReportInstances(fixture::report(
         NODES[2], 3, 99, lie,
@@ -219,8 +219,7 @@ fn newcomers(t: &mut Teller) {
     t.ask(Command::SetNodeDrained(NODES[2], false));
 }
 
-/// A host is lost: one of its guests begins anew elsewhere, and what it has to clear
-/// away stays until it comes back.
+/// A host is lost: one of its instances is replaced, and the eviction stays pending.
 fn loss(t: &mut Teller) {
     t.ask(fixture::launch_replaceable(InstanceId(8), NODES[2]));
     t.report(InstanceId(8), InstanceState::Running);
@@ -235,7 +234,7 @@ fn loss(t: &mut Teller) {
     t.tell(fixture::replace(InstanceId(8), NODES[2], 1, NODES[1]));
 }
 
-/// Networks, and what is in them; some of it is refused, some is still there later.
+/// Networks and their resources. Some commands are refused, and some resources remain.
 fn networks(t: &mut Teller) {
     t.ask(net::network(20, "lab", net::range("10.9.0.0/24")));
     t.ask(net::network(21, "gone", net::range("192.168.0.0/16")));
@@ -297,7 +296,7 @@ fn networks(t: &mut Teller) {
     ));
 }
 
-/// Weeks of coming and going.
+/// Weeks of launches, stops and deletes.
 fn weeks(t: &mut Teller) {
     for round in 0..8 {
         let (id, node) = (100 + round, NODES[(round % 3) as usize]);
@@ -315,7 +314,7 @@ fn weeks(t: &mut Teller) {
         }
         t.wait(60 + round);
         if round == 3 {
-            // Far on in the log, where replicas compare themselves.
+            // Skip ahead to an index at which replicas compare hashes.
             t.index = 1_000 + round;
             t.wait(1);
             t.tell(hash_check::due(&t.state).expect("a mark"));
@@ -324,7 +323,7 @@ fn weeks(t: &mut Teller) {
     t.wait(90_000);
 }
 
-/// The entries with their places in the log.
+/// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
     let mut teller = Teller::default();
     beginning(&mut teller);
@@ -338,7 +337,7 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     for command in fixture::recorded::all() {
         teller.ask(command);
     }
-    // One of its own: what the others owe stays in the story.
+    // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));
     teller.ask(fixture::remove_node(passing, true));
