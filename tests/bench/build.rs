@@ -1,4 +1,4 @@
-//! Compiles what this program says to etcd, with protox as the contract is.
+//! Generates the etcd client. Uses protox, like the Nube API, so `protoc` is not needed.
 
 const FILE: &str = "proto/etcd.proto";
 

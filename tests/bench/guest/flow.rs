@@ -1,12 +1,11 @@
-//! One TCP connection that carries as much as it can, and how much that was.
+//! Measures the throughput of one TCP connection.
 //!
-//! Compiled by the measurement that sends it (`src/network.rs`), statically and with
-//! nothing but the standard library.
+//! `src/network.rs` compiles it statically, with only the standard library.
 //!
 //! ```text
-//! flow take PORT                  reads each connection to its end, and answers with the
-//!                                 bytes that came and the microseconds they took
-//! flow give ADDRESS PORT SECONDS  sends for so long, and prints the answer
+//! flow take PORT                  reads each connection to its end, and replies with the
+//!                                 byte count and the elapsed microseconds
+//! flow give ADDRESS PORT SECONDS  sends for SECONDS, and prints the reply
 //! ```
 
 use std::io::{self, Read, Write};
@@ -14,7 +13,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 const BLOCK: usize = 256 * 1024;
-/// What was sent may still be under way when the sender ends.
+/// Data may still be in flight when the sender finishes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn main() -> io::Result<()> {

@@ -1,6 +1,5 @@
-//! Instances per second when each launch makes a hundred: one log entry, a
-//! hundred placements, addresses, keys and records; beside it the peer's puts
-//! per second with as many clients.
+//! Measures instances created per second in launches of a hundred, each a single log entry.
+//! Compares with etcd puts per second from the same number of clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +21,7 @@ use crate::write::Target;
 const CLIENTS: usize = 16;
 const NODES: u32 = 8;
 
-/// Uses the peer of another pair; has a cloud of its own.
+/// Uses the etcd of `pair`, but starts its own cluster.
 pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(NODES)?;
     let endpoints = Endpoints::read(&cloud)?;
@@ -51,7 +50,7 @@ pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     Ok(vec![measurement.note(note)])
 }
 
-/// A fixed number of launches by all clients together.
+/// Instances per second for `launches` launches, shared among all clients.
 async fn rate(
     endpoints: &Endpoints,
     addresses: &[String],
@@ -92,7 +91,7 @@ async fn client(
     }
 }
 
-/// One launch; how many instances it made.
+/// Returns the number of instances created.
 pub async fn launch(channel: Channel, name: &str, count: u32) -> anyhow::Result<usize> {
     let request = LaunchInstancesRequest {
         request_id: uuid::Uuid::new_v4().to_string(),

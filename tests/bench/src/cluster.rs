@@ -1,5 +1,5 @@
-//! A cell in this process: the state machine alone, filled through the same
-//! entries that a log would hold. No network, no disk, no other replica.
+//! An in-process cluster: only the state machine, filled by applying log entries. It has no
+//! network, disk or replication.
 
 use nube_state::command::{
     ImportSshKey, InitCluster, LaunchInstances, NewInstance, Observed, RegisterImage,
@@ -15,19 +15,19 @@ use nube_types::{
     RequestId, SshKeyId, TimestampMs,
 };
 
-/// Whose all of it is.
 pub const PROJECT: ProjectId = ProjectId(1);
 const NETWORK: NetworkId = NetworkId(1);
 const IMAGE: ImageId = ImageId(1);
 const KEY: SshKeyId = SshKeyId(1);
 const BEGIN_MS: u64 = 1_795_000_000_000;
-/// 2^22 addresses: a cell of a million needs more than the default network has.
+/// 2^22 addresses, because a million instances do not fit in the default network.
 const PREFIX_LENGTH: u8 = 10;
 
-/// The state, and what a proposer adds to it.
+/// The state, and the counters from which new entries are built.
 pub struct Cluster {
     pub state: State,
-    /// As readers hold the newest view: without one, no write copies a path.
+    /// Holds the latest view as readers do. Without it, writes would skip the cost of
+    /// copy-on-write.
     view: State,
     nodes: u64,
     launched: u64,
@@ -93,8 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Fills what is bounded whatever the cell's size: the audit, and the
-    /// requests that are remembered.
+    /// Fills the audit log and the request history, whose sizes do not depend on the cluster's.
     pub fn fill_histories(&mut self) -> anyhow::Result<()> {
         let entries = EVENTS_MAX.max(REQUESTS_REMEMBERED_MAX);
         for entry in 0..entries {
@@ -104,7 +103,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The entry that launches `count` more, each placed by its number.
+    /// Builds a command that launches `count` instances, placed round-robin.
     pub fn launch_command(&mut self, count: u32) -> anyhow::Result<Command> {
         let mut instances = Vec::new();
         for _ in 0..count {
@@ -138,7 +137,7 @@ impl Cluster {
         }))
     }
 
-    /// Launches until there are `total`.
+    /// Launches instances until there are `total`.
     pub fn launch_to(&mut self, total: u64) -> anyhow::Result<()> {
         while self.launched < total {
             let rest = u32::try_from(total - self.launched).unwrap_or(u32::MAX);
@@ -148,7 +147,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Every host reports everything it has as running: each is billed now.
+    /// Reports all instances as running, which starts their billing.
     pub fn run_all(&mut self) -> anyhow::Result<()> {
         for node in 1..=self.nodes {
             let running = |instance: &nube_state::Instance| Observed {
@@ -180,7 +179,7 @@ fn name(text: &str) -> anyhow::Result<Name> {
     Ok(Name::new(text)?)
 }
 
-/// Sixteen bytes that look drawn, the same in every run (splitmix64).
+/// Sixteen deterministic pseudo-random bytes (splitmix64).
 fn scattered(number: u64, stream: u64) -> [u8; 16] {
     let word = |salt: u64| {
         let mut z = number
@@ -194,11 +193,11 @@ fn scattered(number: u64, stream: u64) -> [u8; 16] {
     (u128::from(word(0)) << 64 | u128::from(word(1 << 40))).to_be_bytes()
 }
 
-/// As the proposer derives it: OpenSSH's text of an Ed25519 key.
+/// An Ed25519 public key in OpenSSH format, like those that the controller derives.
 fn host_key(number: u64) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let drawn = [scattered(number, 4), scattered(number, 5)].concat();
-    // 51 bytes: length and kind, length, key. 17 groups of three.
+    // The length-prefixed algorithm and key take 51 bytes, so the base64 needs no padding.
     let kind = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
     let blob = [kind.as_slice(), &drawn].concat();
     let mut text = String::from("ssh-ed25519 ");
@@ -274,7 +273,7 @@ mod test {
 
     #[test]
     fn a_small_cluster_fills_and_runs() {
-        let mut cluster = Cluster::new(3).expect("a cell");
+        let mut cluster = Cluster::new(3).expect("a cluster");
         cluster.launch_to(150).expect("launched");
         cluster.run_all().expect("reported");
         assert_eq!(

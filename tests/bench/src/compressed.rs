@@ -1,5 +1,5 @@
-//! What a compressed download costs to import, beside the usual decompressor followed by
-//! `qemu-img convert`; and whether memory grows with its size. It needs no cloud.
+//! Compares the import of a compressed image with the usual decompressor followed by `qemu-img
+//! convert`, and checks whether memory grows with the image size. Needs no cluster.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -15,12 +15,12 @@ use crate::measurement::{Aim, Measurement};
 const KINDS: [(&str, &str, &str); 2] = [("qcow2.xz", "xz", "qcow2"), ("raw.zst", "zstd", "raw")];
 const PEER: &str = "decompress, qemu-img convert";
 
-/// Of a process and the children that it has waited for.
+/// Resource usage of a process and the children that it has waited for.
 #[derive(Clone, Copy)]
 struct Cost {
     wall_seconds: f64,
     cpu_seconds: f64,
-    /// Of the largest process.
+    /// Peak RSS of the largest process.
     peak_mib: f64,
 }
 
@@ -58,7 +58,7 @@ fn cloudctl() -> anyhow::Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name("cloudctl"))
 }
 
-/// A disk that is half full. Its data is machine code, which compresses as a system does.
+/// Writes a half-full disk. Its data is machine code, which compresses like a real system.
 fn write_disk(path: &Path, used_mib: u64) -> anyhow::Result<()> {
     let mut disk = File::create(path)?;
     let mut boot = [0; 512];
@@ -89,7 +89,7 @@ fn publish(dir: &Path, name: &str, mib: u64, (tool, format): (&str, &str)) -> an
 fn import(dir: &Path, name: &str) -> anyhow::Result<Cost> {
     let mut import = Command::new(cloudctl()?);
     import.args(["image", "import", name, "--dry-run", "--user", "root"]);
-    // No cloud of the user's is asked, and the cache is on the same disk as the peer's files.
+    // Keeps the user's clusters out of reach, and puts the cache on the same disk as the baseline.
     import.env_clear().env("HOME", dir).current_dir(dir);
     import.env("PATH", std::env::var_os("PATH").context("no PATH")?);
     measure(import.stdout(Stdio::null()))

@@ -1,9 +1,9 @@
-//! What the cloud costs a container: seconds from `cloudctl launch` to the SSH banner, over
-//! `crun` by hand with the same image and the same description, in turns; and a hundred of
-//! them on one host: the time until all of them answer, and the memory of each.
+//! Measures container overhead against plain `crun` with the same image and OCI configuration: the
+//! time from `cloudctl launch` to the SSH banner, and the start time and memory of a hundred
+//! containers on one host.
 //!
-//! By hand there are no users, no disk and no port of the container's own, and nobody keeps
-//! it: `crun` leaves once the container runs.
+//! The baseline has no user namespace, disk, network port or shim of its own: `crun` exits once the
+//! container runs.
 
 mod hand;
 
@@ -15,18 +15,18 @@ use nube_harness::{Cloud, Scratch, Size, shim_of};
 use crate::measurement::{Aim, Measurement};
 use hand::Hand;
 
-/// On one host at the same time.
+/// The number of containers that run on one host at the same time.
 const CROWD: u32 = 100;
 const IMAGE: &str = "micro-container";
-/// For a hundred disks. The cloud promises no more than there is, and few machines have that.
+/// Space for a hundred disks. Nube does not overcommit disk space, and few hosts have this much.
 const SCRATCH: &str = "300G";
-/// The kernel clears a container away in the background, and the next one is not to pay for it.
+/// The kernel tears down a container in the background, which must not slow the next start.
 const REST: Duration = Duration::from_millis(300);
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pairs = if quick { 5 } else { 11 };
-    let room = Scratch::make(SCRATCH)?;
-    let cloud = host_for_a_crowd(&room)?;
+    let scratch = Scratch::make(SCRATCH)?;
+    let cloud = host_for_a_crowd(&scratch)?;
     launch(&cloud, "warm", 1)?;
     let record = cloud.json(&["show", "warm"])?;
     let shim = shim_of(record["id"].as_str().context("an id")?)?;
@@ -44,12 +44,12 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     Ok(measurements)
 }
 
-/// Starts one container at a time, by the cloud and by hand.
+/// Starts one container at a time, alternating between Nube and the baseline.
 fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Result<Measurement> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=pairs {
         let name = format!("bench-{pair}");
-        // Whoever is second finds the files in memory: both are, equally often.
+        // The second start benefits from the page cache, so alternate the order.
         for is_ours in [pair % 2 == 1, pair % 2 == 0] {
             std::thread::sleep(REST);
             if is_ours {
@@ -63,7 +63,7 @@ fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Resu
     Measurement::beside(title, "s", &ours, "crun", &theirs)
 }
 
-/// Both crowds one after the other: together they would not fit.
+/// Runs the two batches in sequence, because both would not fit at once.
 fn crowds(cloud: &Cloud, hand: &Hand) -> anyhow::Result<[Measurement; 2]> {
     let each = |before: f64| anyhow::Ok((before - available_mib()?) / f64::from(CROWD));
     let before = available_mib()?;
@@ -84,13 +84,13 @@ fn crowds(cloud: &Cloud, hand: &Hand) -> anyhow::Result<[Measurement; 2]> {
     ])
 }
 
-fn host_for_a_crowd(room: &Scratch) -> anyhow::Result<Cloud> {
+fn host_for_a_crowd(scratch: &Scratch) -> anyhow::Result<Cloud> {
     let size = Size {
         controllers: 1,
         nodes: 1,
     };
-    let cloud = Cloud::empty_in(room.path(), size)?;
-    // Each takes 128 MiB and, at four to a core, a quarter of one.
+    let cloud = Cloud::empty_in(scratch.path(), size)?;
+    // Each container needs 128 MiB and a quarter of a core.
     let memory = (CROWD * 128 + 1024).to_string();
     let cores = (CROWD / 4 + 1).to_string();
     cloud.start_with(&["--memory-mib-per-node", &memory, "--vcpus-per-node", &cores])?;
@@ -100,7 +100,7 @@ fn host_for_a_crowd(room: &Scratch) -> anyhow::Result<Cloud> {
     Ok(cloud)
 }
 
-/// Seconds until SSH answers in all of them.
+/// Seconds until SSH is ready in all containers.
 fn launch(cloud: &Cloud, name: &str, count: u32) -> anyhow::Result<f64> {
     let begun = Instant::now();
     cloud.ctl(&[

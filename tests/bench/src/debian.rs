@@ -1,7 +1,8 @@
-//! What people wait for who rent a Debian: seconds until a first command has answered. Booted
-//! beside the same machine booted by hand, and continued beside booted.
+//! Measures the time from launching a Debian VM to its first SSH command. Compares a full boot with
+//! plain QEMU, and a resume with a full boot.
 //!
-//! By hand QEMU has the same arguments, kernel, seed volume and keys; the network is QEMU's own.
+//! The baseline has the same QEMU arguments, kernel, seed volume and keys, but user-mode
+//! networking.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,9 +17,9 @@ use serde_json::Value;
 
 use crate::measurement::{Aim, Measurement};
 
-/// An emulated Debian on a busy machine.
+/// Allows for an emulated Debian VM on a loaded host.
 const LIMIT: Duration = Duration::from_secs(900);
-/// More than the seed's other files, less than its volume.
+/// Larger than the other seed files, and smaller than the seed volume.
 const VOLUME_BYTES_MIN: u64 = 64 << 10;
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
@@ -34,7 +35,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     login(&cloud, "warm", &[])?;
     let twin = Twin::of(&cloud, &cloud.json(&["show", "warm"])?, &image)?;
     cloud.ctl(&["delete", "warm", "--wait"])?;
-    eventually("its host has a moment to continue from", LIMIT, || {
+    eventually("the host has a boot snapshot", LIMIT, || {
         login(&cloud, "probe", &[])?;
         let stage = cloud.json(&["show", "probe"])?["stage"].clone();
         cloud.ctl(&["delete", "probe", "--wait"])?;
@@ -58,7 +59,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     ])
 }
 
-/// Seconds from `cloudctl launch` until a command in the guest has answered.
+/// Seconds from `cloudctl launch` until a command in the guest completes.
 fn login(cloud: &Cloud, name: &str, more: &[&str]) -> anyhow::Result<f64> {
     let begun = Instant::now();
     let launch = ["launch", "debian-12", "--name", name, "--type", "n1.small"];
@@ -67,12 +68,12 @@ fn login(cloud: &Cloud, name: &str, more: &[&str]) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64())
 }
 
-/// The machine of a guest, to be started without the cloud.
+/// A copy of a VM's QEMU invocation that runs without Nube.
 struct Twin {
     program: PathBuf,
     arguments: Vec<String>,
     image: PathBuf,
-    /// Seed volume, login key, and what each run writes.
+    /// Holds the seed volume, the login key and each run's files.
     home: PathBuf,
     address: String,
     gateway: String,
@@ -119,14 +120,14 @@ impl Twin {
         })
     }
 
-    /// Seconds from the start of QEMU until a command has answered.
+    /// Seconds from the start of QEMU until a command in the guest completes.
     fn login(&self) -> anyhow::Result<f64> {
         let disk = self.home.join("disk");
         let mut create = Command::new("qemu-img");
         create.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]);
         create.arg(self.image.join("disk.qcow2")).arg(&disk);
         finish(create.arg("10G"))?.ok()?;
-        // Free now; nobody else hands out ports here in the meantime.
+        // Assumes that nothing else takes the port before QEMU binds it.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut command = Command::new(&self.program);
         command
@@ -161,13 +162,13 @@ impl Twin {
             ] {
                 ssh.args(["-o", option]);
             }
-            // Connections that came before the guest's network hang: soon another one.
+            // A connection made before the guest's network is up hangs, so time out and retry.
             ssh.args(["-o", "ConnectTimeout=5", "debian@127.0.0.1", "true"]);
             finish(&mut ssh)?.ok().map(drop)
         })
     }
 
-    /// The agent's arguments, with files in the place of what it passes.
+    /// The agent's QEMU arguments, with paths in place of passed descriptors.
     fn arguments(&self, disk: &Path, port: u16) -> Vec<String> {
         let path = |path: PathBuf| path.display().to_string();
         let mut arguments = Vec::new();
@@ -189,7 +190,7 @@ impl Twin {
                     .replace("/dev/fdset/1", &path(self.image.join("disk.qcow2")))
                     .replace("/dev/fdset/2", &path(disk.to_owned()))
                     .replace("/dev/fdset/3", &path(self.home.join("seed"))),
-                // Nobody listens: not to the console, and not to the guest agent.
+                // Nothing reads the console or the guest agent channel.
                 "-chardev" => {
                     let id = value.split(',').find(|part| part.starts_with("id="));
                     format!("null,{}", id.unwrap_or_default())

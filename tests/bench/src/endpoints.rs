@@ -1,5 +1,4 @@
-//! The controllers of a cloud, for clients of their own: mutual TLS with the
-//! operator's certificate.
+//! gRPC connections to a cluster's controllers, over mutual TLS with the operator certificate.
 
 use std::fs;
 
@@ -10,14 +9,13 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 /// In every controller's certificate.
 const SERVER_NAME: &str = "controller.nube.internal";
 
-/// How the controllers are reached.
 pub struct Endpoints {
     endpoints: Vec<String>,
     tls: ClientTlsConfig,
 }
 
 impl Endpoints {
-    /// From the cloud's `client.toml`, as every client does.
+    /// Reads the cluster's `client.toml`.
     pub fn read(cloud: &Cloud) -> anyhow::Result<Self> {
         let text = fs::read_to_string(cloud.dir().join("client.toml"))?;
         let file: toml::Table = text.parse()?;
@@ -41,7 +39,7 @@ impl Endpoints {
         })
     }
 
-    /// All controllers, the leader last; or the leader alone.
+    /// With `spread`, all controllers with the leader last. Otherwise only the leader.
     pub fn addresses(&self, cloud: &Cloud, spread: bool) -> anyhow::Result<Vec<String>> {
         let leader = cloud.leader()?.to_string();
         let cluster = cloud.json(&["cluster", "status"])?;
@@ -61,7 +59,6 @@ impl Endpoints {
         Ok(all)
     }
 
-    /// Returns when the connection stands.
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?;
         let endpoint = endpoint.tcp_nodelay(true).tls_config(self.tls.clone())?;

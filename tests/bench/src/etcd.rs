@@ -1,6 +1,5 @@
-//! The peer: three etcd members from Debian's package, on this machine and this
-//! disk, with mutual TLS on client and peer ports and every other setting as
-//! it comes.
+//! The baseline for write benchmarks: three etcd members from Debian's package on the same host and
+//! disk, with mutual TLS on client and peer ports and otherwise default settings.
 
 mod certificates;
 
@@ -12,7 +11,7 @@ use anyhow::Context;
 use nube_harness::eventually;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-/// What etcd understands; see `proto/etcd.proto`.
+/// The etcd client, generated from `proto/etcd.proto`.
 pub mod api {
     #![allow(clippy::all, clippy::pedantic)]
     tonic::include_proto!("etcdserverpb");
@@ -24,7 +23,7 @@ use api::maintenance_client::MaintenanceClient;
 const MEMBERS: u16 = 3;
 const READY: Duration = Duration::from_secs(30);
 
-/// A running cluster; ended and removed with this value.
+/// A running etcd cluster, killed and removed on drop.
 pub struct Etcd {
     home: tempfile::TempDir,
     /// Client ports count up from here, peer ports follow them.
@@ -53,7 +52,7 @@ impl Etcd {
             .ca_certificate(Certificate::from_pem(pem("ca.pem")?))
             .identity(Identity::from_pem(pem("tls.pem")?, pem("tls.key")?));
         let mut etcd = Self {
-            // Below the ports of clouds (see `nube_harness`).
+            // Below the port range that `nube_harness` uses.
             base_port: 12_000 + rand::random::<u16>() % 700 * 10,
             members: Vec::new(),
             home,
@@ -104,7 +103,7 @@ impl Etcd {
         Ok(command.stderr(log).spawn()?)
     }
 
-    /// Waits until every member knows the same leader; its place among them.
+    /// Waits until all members agree on a leader, and returns its index.
     pub async fn ready(&self) -> anyhow::Result<usize> {
         let limit = tokio::time::Instant::now() + READY;
         loop {
@@ -135,7 +134,7 @@ impl Etcd {
             .context("no leader")
     }
 
-    /// What its members say they are.
+    /// The name and version that etcd reports.
     pub async fn version(&self) -> anyhow::Result<String> {
         let channel = self.connect(&self.addresses()[0]).await?;
         let mut client = MaintenanceClient::new(channel);
@@ -149,21 +148,19 @@ impl Etcd {
         (0..MEMBERS).map(port).collect()
     }
 
-    /// Returns when the connection stands.
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?;
         let endpoint = endpoint.tcp_nodelay(true).tls_config(self.tls.clone())?;
         Ok(endpoint.connect().await?)
     }
 
-    /// SIGKILL to a member.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self, member: usize) -> anyhow::Result<()> {
         self.members[member].kill()?;
         self.members[member].wait()?;
         Ok(())
     }
 
-    /// Starts a killed member again.
     pub fn restart(&mut self, member: usize) -> anyhow::Result<()> {
         let number = u16::try_from(member)?;
         self.members[member] = eventually("the ports are free", READY, || self.start(number))?;

@@ -1,7 +1,8 @@
-//! From kill -9 of the leader to the next committed write, beside the peer's,
-//! in turns. Every survivor is asked again and again, without waiting for
-//! earlier answers; the first one that counts ends the time. Writes asked for
-//! before the kill are not among them.
+//! Measures the time from a SIGKILL of the leader to the next committed write, alternating with
+//! etcd.
+//!
+//! After the kill, writes go to the survivors at a fixed interval without waiting for earlier
+//! responses. The first success stops the clock.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +14,11 @@ use crate::measurement::{Aim, Measurement};
 use crate::mutations::Pair;
 use crate::write::{Target, Writer};
 
-/// Between two questions: the resolution of the figure.
+/// The interval between writes, and so the resolution of the result.
 const STEP: Duration = Duration::from_millis(10);
-/// Ends a run that hangs.
+/// Stops a hung run.
 const ATTEMPTS_MAX: usize = 6_000;
-/// Between a full cluster and the next kill: followers catch up.
+/// Lets followers catch up before the next kill.
 const REST: Duration = Duration::from_millis(1_500);
 
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
@@ -82,7 +83,7 @@ async fn kill_theirs(pair: &mut Pair) -> anyhow::Result<f64> {
     Ok(time)
 }
 
-/// Connections that stand before the kill.
+/// Connects before the kill, so that connection setup is not measured.
 async fn connect(target: &Target<'_>, survivors: &[String]) -> anyhow::Result<Vec<Writer>> {
     let mut writers = Vec::new();
     for (n, address) in survivors.iter().enumerate() {
@@ -91,7 +92,7 @@ async fn connect(target: &Target<'_>, survivors: &[String]) -> anyhow::Result<Ve
     Ok(writers)
 }
 
-/// Seconds to the first write that was asked for after the kill.
+/// Seconds from `begun` to the first committed write.
 async fn race(writers: Vec<Writer>, begun: Instant) -> anyhow::Result<f64> {
     let (done, mut first) = mpsc::channel(1);
     for attempt in 0..ATTEMPTS_MAX {
@@ -99,7 +100,7 @@ async fn race(writers: Vec<Writer>, begun: Instant) -> anyhow::Result<f64> {
         let done = done.clone();
         tokio::spawn(async move {
             if writer.write().await.is_ok() {
-                // Only the first one is of interest.
+                // Only the first success matters.
                 let _ = done.try_send(begun.elapsed());
             }
         });

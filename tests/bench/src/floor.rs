@@ -1,5 +1,5 @@
-//! The physical floor of a durable write: 512 bytes appended, and an fdatasync,
-//! one after the other, in a file on the disk that the clouds are on.
+//! Measures the lower bound for a durable write: sequential 512-byte appends, each followed by
+//! `fdatasync`, on the disk that the clusters use.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use crate::measurement::Measurement;
 
-/// The disk's own speed.
 pub struct Floor(File);
 
 impl Floor {
@@ -16,7 +15,7 @@ impl Floor {
         Ok(Self(File::create(dir.join("floor"))?))
     }
 
-    /// Milliseconds of each append with its sync.
+    /// The duration of each append and sync, in milliseconds.
     pub fn run(&mut self, length: Duration) -> anyhow::Result<Vec<f64>> {
         let (begun, mut times) = (Instant::now(), Vec::new());
         while begun.elapsed() < length {
@@ -29,7 +28,7 @@ impl Floor {
     }
 }
 
-/// The floor as a part of its own, before and after the others.
+/// The standalone `floor` benchmark, which runs before and after the others.
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let dir = tempfile::tempdir()?;
     let length = Duration::from_millis(if quick { 500 } else { 2_000 });

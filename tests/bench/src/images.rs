@@ -1,5 +1,5 @@
-//! What images cost: an import beside a plain copy and its digest, a clone beside an empty disk
-//! by `qemu-img`, and twenty launches at once, continued beside booted.
+//! Image benchmarks: an import against a copy and checksum, a clone against `qemu-img create`, and
+//! twenty concurrent resumes against full boots.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -69,7 +69,7 @@ fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     ))
 }
 
-/// Until the copied disk is stored and the clone has a host.
+/// Times a clone until its disk is stored and it has a host.
 fn clones(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let base = nube_harness::micro_image()?.join("disk.qcow2");
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -96,7 +96,7 @@ fn create(base: &Path, disk: &Path) -> anyhow::Result<()> {
     finish(create.arg(base).arg(disk))?.ok().map(drop)
 }
 
-/// Until SSH answers in all of them.
+/// Times concurrent launches until SSH is ready in all of them.
 fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let launch = |name: &str, more: &[&str]| {
         let count = CROWD.to_string();
@@ -108,7 +108,7 @@ fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
         cloud.ctl(&delete.collect::<Vec<_>>())?;
         anyhow::Ok(time)
     };
-    eventually("its host has a moment to continue from", LIMIT, || {
+    eventually("the host has a boot snapshot", LIMIT, || {
         cloud.launch("probe")?;
         let stage = cloud.json(&["show", "probe"])?["stage"].clone();
         cloud.ctl(&["delete", "probe", "--wait"])?;

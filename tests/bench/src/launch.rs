@@ -1,9 +1,8 @@
-//! What the cloud costs a launch: seconds from `cloudctl launch` to the SSH
-//! banner, over the same guest started by hand with the same QEMU command line,
-//! in turns; and where the time goes, stage by stage.
+//! Measures the time from `cloudctl launch` to the SSH banner, in total and by stage, alternating
+//! with plain QEMU on the same command line.
 //!
-//! NIC backend: tap in the cloud, user network by hand; all other arguments are
-//! equal. By hand there is no cgroup, no network namespace, no user of its own.
+//! The baseline uses user-mode networking instead of a tap device, and has no cgroup, network
+//! namespace or dedicated uid.
 
 mod hand;
 
@@ -19,12 +18,12 @@ use hand::Recipe;
 
 pub use hand::banner;
 
-/// Ends a run that hangs; nothing is measured with it.
+/// Only stops a hung run.
 pub const LIMIT: Duration = Duration::from_secs(120);
-/// As `cloudctl` tells them, and what had come to its end by then.
+/// The stages as `cloudctl` prints them, each with the work that precedes it.
 const STAGES: [(&str, &str); 6] = [
     ("placed", "stage: client, TLS, placement, commit"),
-    ("image", "stage: wish to the host, image found"),
+    ("image", "stage: desired state to the host, image found"),
     ("prepare", "stage: disk, seed, port"),
     ("boot", "stage: machine process"),
     ("running", "stage: running, committed and told"),
@@ -51,15 +50,15 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     times.measurements()
 }
 
-/// One place for each pair.
+/// Samples, with one entry per pair of runs.
 #[derive(Default)]
 struct Times {
     banner: Vec<f64>,
     hand: Vec<f64>,
     client_ms: Vec<f64>,
-    /// Until the host's first word.
+    /// Time to the first stage that the host reports.
     control_ms: Vec<f64>,
-    /// Of each stage; one that was skipped has no time.
+    /// A skipped stage has no sample.
     stages_ms: [Vec<f64>; STAGES.len()],
 }
 
@@ -75,10 +74,11 @@ impl Times {
             }
         }
         let hosts = |(word, _): &&(String, f64)| word != "placed";
-        let first = told.iter().find(hosts).context("no stage was told")?;
+        let first = told.iter().find(hosts).context("no stage was reported")?;
         self.control_ms.push(first.1 * 1e3);
         let last = told.iter().rfind(|(word, _)| word == "ssh");
-        self.banner.push(last.context("no banner was told")?.1);
+        self.banner
+            .push(last.context("the SSH stage was not reported")?.1);
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Times {
             .aim(Aim::AtMost(1.10)),
             Measurement::alone("control plane's part", "ms", &self.control_ms)?
                 .aim(Aim::AtMost(40.0))
-                .note("exec of cloudctl to the host's first word"),
+                .note("exec of cloudctl to the host's first report"),
             Measurement::alone("stage: start of cloudctl alone", "ms", &self.client_ms)?
                 .note("`cloudctl --version`; part of the next line"),
         ];
@@ -113,8 +113,8 @@ fn client_start(cloud: &Cloud) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64() * 1e3)
 }
 
-/// One guest on each host, so that no timed launch fetches the image, and the
-/// command line of one of them.
+/// Launches a VM on each host so that no timed launch downloads the image, and records one QEMU
+/// command line.
 fn warm_up(cloud: &Cloud) -> anyhow::Result<Recipe> {
     let record = cloud.launch("warm-1")?;
     cloud.launch("warm-2")?;
@@ -126,7 +126,7 @@ fn warm_up(cloud: &Cloud) -> anyhow::Result<Recipe> {
     Ok(recipe)
 }
 
-/// The first word of each stage that `cloudctl` told, and after how many seconds.
+/// Launches a VM and returns each stage that `cloudctl` printed, with its time in seconds.
 fn through_cloud(cloud: &Cloud, name: &str) -> anyhow::Result<Vec<(String, f64)>> {
     let mut command = cloud.command(&["launch", "micro", "--name", name])?;
     let begun = Instant::now();

@@ -1,33 +1,32 @@
-//! Closed-loop clients: the next write follows the answer.
+//! A closed-loop load generator: each client sends its next write after the previous response.
 
 use std::time::{Duration, Instant};
 
 use crate::write::{Target, Writer};
 
-/// HTTP/2 carries many calls, but one connection is one task at the server.
+/// The server handles each HTTP/2 connection in one task, so spread the clients over several.
 const CLIENTS_PER_CHANNEL: usize = 16;
-/// Not counted: connections and caches get warm.
+/// Excluded from the results, while connections and caches warm up.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// What came of a round.
 #[derive(Default)]
 pub struct Sum {
-    /// Committed writes.
+    /// Committed writes per second.
     pub rate: f64,
-    /// Latency of each, in ms, sorted.
+    /// Latencies in milliseconds, sorted.
     pub times_ms: Vec<f64>,
     pub errors: u64,
 }
 
 impl Sum {
-    /// Of the latencies; NaN without any.
+    /// A latency quantile, or NaN without samples.
     pub fn permille(&self, permille: usize) -> f64 {
         let index = self.times_ms.len().saturating_sub(1) * permille / 1000;
         self.times_ms.get(index).copied().unwrap_or(f64::NAN)
     }
 }
 
-/// `clients` clients, their connections spread over the addresses.
+/// Runs `clients` clients for `length`, with their connections spread over the addresses.
 pub async fn run(
     target: &Target<'_>,
     addresses: &[String],
@@ -58,7 +57,7 @@ pub async fn run(
     Ok(sum)
 }
 
-/// Counts what was answered between the two moments.
+/// Returns the latencies of writes completed between `begin` and `end`, and the error count.
 async fn client(mut writer: Writer, begin: Instant, end: Instant) -> (Vec<f64>, u64) {
     let (mut times_ms, mut errors) = (Vec::new(), 0);
     loop {

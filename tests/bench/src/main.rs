@@ -1,9 +1,8 @@
-//! Measures clouds: each part is a subcommand that prints its figures as JSON.
-//! `cargo xtask bench` runs them, with the disk's floor and the load around
-//! each, and makes the table.
+//! Runs one benchmark and prints its results as JSON. `cargo xtask bench` runs them all, records
+//! the disk's sync latency and the system load around each, and builds the table.
 //!
-//! Every figure is a ratio within one run, against a named peer or a physical
-//! floor, in turns. Nothing here passes or fails: figures belong to a machine.
+//! Results are ratios within one run, against a named baseline or a physical lower bound, measured
+//! in alternation. They depend on the host, so nothing here passes or fails.
 
 mod batch;
 mod cluster;
@@ -30,13 +29,13 @@ use std::path::PathBuf;
 use clap::{Parser, ValueEnum};
 
 #[derive(Parser)]
-#[command(name = "nube-bench", about = "Measures one part of a cloud")]
+#[command(name = "nube-bench", about = "Run one Nube benchmark")]
 struct Args {
     part: Part,
-    /// Fewer and shorter rounds
+    /// Run fewer and shorter rounds
     #[arg(long)]
     quick: bool,
-    /// Where the figures go [default: standard output]
+    /// Write the results to this file [default: standard output]
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }

@@ -1,6 +1,5 @@
-//! A figure: median with min and max of ours, of what it is compared with, and
-//! of the ratio of each pair. `cargo xtask bench` reads the JSON of these; its
-//! keys only grow.
+//! A benchmark result: median, minimum and maximum for Nube, for the baseline, and for the ratio of
+//! each pair. `cargo xtask bench` reads the JSON, so keys may be added but not changed.
 
 use std::path::Path;
 
@@ -17,7 +16,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// `None` without samples: there is nothing to say.
+    /// `None` without samples.
     pub fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -31,7 +30,7 @@ impl Spread {
     }
 }
 
-/// What something is measured against.
+/// The baseline of a comparison.
 #[derive(Debug, Clone, Serialize)]
 pub struct Peer {
     pub name: String,
@@ -39,33 +38,30 @@ pub struct Peer {
     pub spread: Spread,
 }
 
-/// What the ratio should be.
+/// The target for a result.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Aim {
-    /// Small is good.
     AtMost(f64),
-    /// Large is good.
     AtLeast(f64),
 }
 
-/// One line of the table.
+/// One row of the results table.
 #[derive(Debug, Clone, Serialize)]
 pub struct Measurement {
     pub name: String,
     pub unit: String,
     pub ours: Spread,
     pub peer: Option<Peer>,
-    /// Of each pair, ours over the peer's.
+    /// `ours` divided by `peer`, pair by pair.
     pub ratio: Option<Spread>,
-    /// Of the ratio; without a peer, of ours.
+    /// Applies to the ratio, or to `ours` if there is no baseline.
     pub aim: Option<Aim>,
     pub met: Option<bool>,
     pub note: String,
 }
 
 impl Measurement {
-    /// Ours alone.
     pub fn alone(name: &str, unit: &str, ours: &[f64]) -> anyhow::Result<Self> {
         Ok(Self {
             name: name.to_owned(),
@@ -79,7 +75,7 @@ impl Measurement {
         })
     }
 
-    /// Ours beside a peer's; equal places of both were measured together.
+    /// Compares with a baseline. Samples at the same index were measured as a pair.
     pub fn beside(
         name: &str,
         unit: &str,
@@ -115,7 +111,7 @@ impl Measurement {
     }
 }
 
-/// Writes the figures of a part where they are asked for, else prints them.
+/// Writes the results as JSON to a file, or to standard output.
 pub fn write(measurements: &[Measurement], to: Option<&Path>) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(measurements)?;
     match to {

@@ -1,8 +1,8 @@
-//! Resident bytes per idle instance: running, billed, and nothing happening to
-//! it. Everything that a controller keeps of it in memory is counted (record,
-//! indexes, ledger), by what the process grows by. What is bounded whatever the
-//! cell's size, audit and remembered requests, is full before the count begins.
-//! The floor is the same rows as bytes of the store.
+//! Measures the controller's resident memory per idle, running instance, as the growth of RSS. This
+//! includes the record, indexes and ledger.
+//!
+//! The audit log and the request history have fixed limits, and are filled first. The lower bound
+//! is the encoded size of the same rows in the store.
 
 use std::fs;
 
@@ -30,7 +30,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         let grown = resident_bytes()?.saturating_sub(empty) as f64 / size as f64;
         let stored = row_bytes(&cluster) as f64 / size as f64;
         let name = format!("memory per idle instance, {size} of them");
-        // The aim is in bytes; the ratio tells how far the floor is.
+        // The target is in bytes. The ratio shows the distance from the lower bound.
         let measurement = Measurement::alone(&name, "B", &[grown])?.aim(Aim::AtMost(BYTES_MAX));
         let floor = Measurement::beside(&name, "B", &[grown], "stored rows", &[stored])?;
         measurements.push(Measurement {

@@ -1,7 +1,6 @@
-//! Committed mutations per second through gRPC with mutual TLS, three
-//! controllers, every entry on stable storage before its answer; beside it, in
-//! the same run and in turns, three etcd members on the same disk with as many
-//! clients. The load is made on the same cores as the servers, for both.
+//! Measures committed mutations per second over gRPC with mutual TLS, with three controllers that
+//! sync each entry before responding. Alternates with three etcd members on the same disk, with the
+//! same number of clients. For both, the clients share the servers' cores.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ use crate::measurement::{Aim, Measurement};
 use crate::write::Target;
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
-/// At 256 clients twice the peer's, else ahead of it.
+/// The target ratio to etcd for each entry of [`CLIENTS`].
 const AIMS: [f64; 3] = [1.0, 1.0, 2.0];
 
-/// A cloud with one node, the ways into it, and the peer.
+/// A cluster with one node, and the etcd cluster to compare it with.
 pub struct Pair {
     pub cloud: Cloud,
     pub endpoints: Endpoints,
@@ -46,7 +45,7 @@ impl Pair {
         })
     }
 
-    /// The peer's name; empty without one.
+    /// The etcd version, or an empty string if etcd is not installed.
     pub async fn peer(&self) -> anyhow::Result<String> {
         match &self.etcd {
             Some(etcd) => etcd.version().await,
@@ -77,7 +76,7 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     Ok(measurements)
 }
 
-/// Rates of one number of clients, round by round.
+/// The results of each round for one number of clients.
 #[derive(Default)]
 struct Row {
     ours: Vec<f64>,
@@ -142,7 +141,7 @@ impl Row {
     }
 }
 
-/// One client at the leader, over what the disk does in the same seconds.
+/// The latency of one client on the leader, relative to `fdatasync` measured around it.
 async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result<Vec<Measurement>> {
     let mut floor = Floor::open(pair.cloud.scratch())?;
     let (mut ours, mut theirs, mut disk) = (Vec::new(), Vec::new(), Vec::new());

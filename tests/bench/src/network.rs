@@ -1,6 +1,6 @@
-//! What encryption between hosts costs tenants: one TCP connection between two guests on
-//! two hosts, encrypted as always and in clear, in turns. First two machines, then two
-//! containers, which show the network alone where machines are emulated.
+//! Measures the cost of overlay encryption: TCP throughput between guests on two hosts, alternately
+//! encrypted and unencrypted. Runs with VMs and with containers, which isolate the network cost
+//! when VMs are emulated.
 
 mod ways;
 
@@ -20,7 +20,7 @@ const SIZE: Size = Size {
     nodes: 2,
 };
 const PORT: &str = "7000";
-/// Of one connection.
+/// The duration of one connection.
 const SECONDS: &str = "4";
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
@@ -47,7 +47,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     ])
 }
 
-/// For any guest of this architecture: it needs nothing there.
+/// Links statically, so that the program runs in any guest of this architecture.
 fn compile(scratch: &Path) -> anyhow::Result<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/flow.rs");
     let program = scratch.join("flow");
@@ -58,7 +58,7 @@ fn compile(scratch: &Path) -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-/// Two on two hosts: the first sends, the second receives.
+/// Two guests on different hosts. The first sends and the second receives.
 struct Guests<'a> {
     cloud: &'a Cloud,
     records: [Value; 2],
@@ -92,7 +92,7 @@ impl<'a> Guests<'a> {
     fn compare(&self, name: &str, ways: &Ways, pairs: u32) -> anyhow::Result<Measurement> {
         let (mut encrypted, mut clear) = (Vec::new(), Vec::new());
         for pair in 0..pairs {
-            // Each way is the first of a pair equally often.
+            // Alternate which path goes first.
             let order = match pair % 2 {
                 0 => [Way::Encrypted, Way::Clear],
                 _ => [Way::Clear, Way::Encrypted],
@@ -108,7 +108,7 @@ impl<'a> Guests<'a> {
         Measurement::beside(name, "Mbit/s", &encrypted, "in clear", &clear)
     }
 
-    /// Of one connection, which must have taken this way and not the other.
+    /// The throughput of one connection in Mbit/s. Checks that the traffic took the chosen path.
     fn speed(&self, ways: &Ways, way: Way) -> anyhow::Result<f64> {
         let other = match way {
             Way::Encrypted => Way::Clear,
@@ -125,7 +125,7 @@ impl<'a> Guests<'a> {
         Ok(bytes as f64 * 8.0 / 1e6 / seconds)
     }
 
-    /// Sends for so many seconds: the bytes that arrived, and the seconds that it took.
+    /// Sends for `seconds`. Returns the bytes received and the elapsed seconds.
     fn flow(&self, seconds: &str) -> anyhow::Result<(u64, f64)> {
         let to = self.text(1, "private_ip")?;
         let give = ["./flow", "give", to, PORT, seconds];

@@ -1,10 +1,9 @@
-//! Does a large cell answer as a small one? Launch and list at a thousand and
-//! at a million instances: the state machine in this process, both cells in
-//! turns; and real controllers with simulated hosts, small and then larger.
+//! Measures how launch and list latency scale with the number of instances: a thousand against a
+//! million in the in-process state machine, and a thousand against ten thousand on real controllers
+//! with simulated hosts.
 //!
-//! In this process a launch is one entry and the view published after it, a
-//! list is one page. Choosing a host does not depend on the number of
-//! instances and is left out: it would only flatter the ratio.
+//! In process, a launch is one entry plus publishing the view, and a list is one page. Placement is
+//! excluded, because it does not depend on the instance count and would only improve the ratio.
 
 use std::time::{Duration, Instant};
 
@@ -23,10 +22,10 @@ use crate::{batch, simulated};
 const NODES: u64 = 1_000;
 const SMALL: u64 = 1_000;
 const HOSTS: u32 = 8;
-/// Almost as many as a cell may have: launches must still be let in.
+/// Just below the cluster's limit, so that the timed launches are accepted.
 const LARGE: u64 = INSTANCES_MAX as u64 - 10_000;
 const RATIO_MAX: f64 = 1.1;
-/// Calls in one sample: single ones are as short as the clock's own noise.
+/// Calls per sample, because a single call is as short as the timer's noise.
 const CALLS: u32 = 50;
 
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
@@ -70,7 +69,7 @@ fn launch_us(cluster: &mut Cluster) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64() * 1e6 / f64::from(CALLS))
 }
 
-/// A page from the middle of all ids, each record looked at.
+/// Microseconds to read one page from the middle of the id range.
 fn list_us(cluster: &Cluster) -> f64 {
     let begun = Instant::now();
     let mut seen = 0;
@@ -84,7 +83,7 @@ fn list_us(cluster: &Cluster) -> f64 {
     begun.elapsed().as_secs_f64() * 1e6 / f64::from(CALLS)
 }
 
-/// The same through gRPC. One cloud that grows: the pairs are not in turns.
+/// The same over gRPC. One cluster grows, so the two sizes cannot alternate.
 async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(HOSTS)?;
     let endpoints = Endpoints::read(&cloud)?;
@@ -115,7 +114,7 @@ async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
         let name = format!("{name}, {large} instances, three controllers");
         let peer = format!("{SMALL} instances");
         let measurement = Measurement::beside(&name, "ms", &times[1], &peer, &times[0])?;
-        // Not pairs: the medians are compared, not each with a stranger.
+        // The samples are not paired, so compare the medians.
         let ratio = measurement
             .peer
             .as_ref()
@@ -135,7 +134,7 @@ async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
     ])
 }
 
-/// Waits until nothing is starting any more; the token of a page in the middle.
+/// Waits until all instances are running, and returns the token of a page in the middle.
 async fn settle(channel: &Channel) -> anyhow::Result<String> {
     let begun = Instant::now();
     loop {
@@ -148,7 +147,7 @@ async fn settle(channel: &Channel) -> anyhow::Result<String> {
     }
 }
 
-/// The tokens of all pages, and how many instances do not run yet.
+/// Returns the tokens of all pages, and the number of instances that are not running yet.
 async fn walk(channel: &Channel) -> anyhow::Result<(Vec<String>, usize)> {
     let (mut tokens, mut starting) = (vec![String::new()], 0);
     loop {

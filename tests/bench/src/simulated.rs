@@ -1,5 +1,5 @@
-//! A cloud whose hosts are large and whose guests exist in memory only: the
-//! control plane does all its work, and agents all theirs but the machines.
+//! A cluster with very large simulated hosts. The control plane and the agents work as usual, but
+//! start no VMs.
 
 use std::fs;
 use std::path::Path;
@@ -8,8 +8,8 @@ use nube_harness::{Cloud, Size, eventually};
 
 use crate::launch::LIMIT;
 
-/// Room on each host: no launch of a measurement is refused for it.
-const SCRATCH: [(&str, u64); 3] = [
+/// The capacity of each host, large enough that no benchmark launch is rejected.
+const CAPACITY: [(&str, u64); 3] = [
     ("vcpus", 65_536),
     ("memory_mib", 1_000_000_000),
     ("disk_mib", 10_000_000_000),
@@ -29,7 +29,7 @@ pub fn up(nodes: u32) -> anyhow::Result<Cloud> {
     eventually("every host is a large one", LIMIT, || {
         let list = cloud.json(&["node", "list"])?;
         let large = |node: &serde_json::Value| {
-            node["vcpus_total"].as_u64() == Some(SCRATCH[0].1)
+            node["vcpus_total"].as_u64() == Some(CAPACITY[0].1)
                 && node["state"] == "NODE_STATE_READY"
         };
         let all = list["nodes"].as_array().map_or(&[][..], Vec::as_slice);
@@ -45,7 +45,7 @@ pub fn up(nodes: u32) -> anyhow::Result<Cloud> {
 fn simulate(file: &Path) -> anyhow::Result<()> {
     let mut config: toml::Table = fs::read_to_string(file)?.parse()?;
     config.insert("driver".to_owned(), "simulated".into());
-    for (key, value) in SCRATCH {
+    for (key, value) in CAPACITY {
         config.insert(key.to_owned(), i64::try_from(value)?.into());
     }
     Ok(fs::write(file, toml::to_string(&config)?)?)

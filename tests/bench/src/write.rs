@@ -1,9 +1,8 @@
-//! One durable, replicated write, of ours or of the peer's, over gRPC with
-//! mutual TLS.
+//! One durable, replicated write to Nube or etcd, over gRPC with mutual TLS.
 //!
-//! Ours drains and uncordons a node, each with a request id of its own: a log
-//! entry of about a hundred bytes, with a linearizable read before it and a
-//! remembered answer after it. The peer's sets one key to as many bytes.
+//! For Nube it drains or uncordons a node with a new request id: a log entry of about a hundred
+//! bytes, with a linearizable read before it and a stored response after it. For etcd it sets one
+//! key to a value of the same size.
 
 use nube_proto::v1::ChangeNodeRequest;
 use nube_proto::v1::node_service_client::NodeServiceClient;
@@ -15,19 +14,16 @@ use crate::etcd::Etcd;
 use crate::etcd::api::PutRequest;
 use crate::etcd::api::kv_client::KvClient;
 
-/// As long as our log entry.
+/// The size of Nube's log entry.
 const VALUE_BYTES: usize = 100;
 
-/// Where writes go.
 pub enum Target<'a> {
-    /// Ours, and the node that is drained and uncordoned.
+    /// The endpoints, and the node to drain and uncordon.
     Nube(&'a Endpoints, String),
-    /// The peer's.
     Etcd(&'a Etcd),
 }
 
 impl Target<'_> {
-    /// A connection of its own.
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         match self {
             Self::Nube(endpoints, _) => endpoints.connect(address).await,
@@ -35,7 +31,7 @@ impl Target<'_> {
         }
     }
 
-    /// Client number `n` on a connection.
+    /// Creates the writer for client number `n`.
     pub fn writer(&self, channel: Channel, n: usize) -> Writer {
         match self {
             Self::Nube(_, node) => Writer::Nube {
@@ -51,7 +47,6 @@ impl Target<'_> {
     }
 }
 
-/// One client.
 #[derive(Clone)]
 pub enum Writer {
     Nube {

@@ -1,5 +1,4 @@
-//! A way in under an identity of one's choice: a certificate, an access key,
-//! both or neither.
+//! API connections with a chosen identity: a certificate, an access key, both or neither.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +11,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 /// In every controller's certificate.
 const SERVER_NAME: &str = "controller.nube.internal";
 
-/// What proves who calls, and which project is meant.
+/// Endpoints, credentials and the project of a caller.
 #[derive(Clone, Default)]
 pub struct Api {
     endpoints: Vec<String>,
@@ -23,7 +22,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// Knows the controllers and their CA, and proves nothing.
+    /// Trusts the cluster's CA and has no credentials.
     pub fn outsider(cloud: &Cloud) -> anyhow::Result<Self> {
         let text = fs::read_to_string(cloud.dir().join("client.toml"))?;
         let file: toml::Table = text.parse()?;
@@ -38,7 +37,7 @@ impl Api {
         })
     }
 
-    /// The owner of a cell whose operator's files lie in `pki` of a directory.
+    /// Uses the operator certificate in the `pki` directory of `cluster`.
     pub fn at(endpoints: Vec<String>, cluster: &Path) -> anyhow::Result<Self> {
         let knows = Self {
             endpoints,
@@ -48,12 +47,12 @@ impl Api {
         knows.with_files(&cluster.join("pki/operator"))
     }
 
-    /// The certificate that `up` made for whoever owns the cell.
+    /// Uses the operator certificate that `cloudctl up` created.
     pub fn operator(cloud: &Cloud) -> anyhow::Result<Self> {
         Self::outsider(cloud)?.with_files(&cloud.dir().join("pki/operator"))
     }
 
-    /// With `PATH.pem` and `PATH.key`.
+    /// Uses the certificate in `PATH.pem` and the key in `PATH.key`.
     pub fn with_files(self, path: &Path) -> anyhow::Result<Self> {
         let read = |end: &str| {
             let path = path.with_extension(end);
@@ -62,41 +61,37 @@ impl Api {
         Ok(self.with_certificate(read("pem")?, read("key")?))
     }
 
-    /// With a certificate of one's own.
     #[must_use]
     pub fn with_certificate(mut self, certificate: Vec<u8>, key: Vec<u8>) -> Self {
         self.identity = Some((certificate, key));
         self
     }
 
-    /// With an access key's token.
     #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.to_owned());
         self
     }
 
-    /// About a project.
     #[must_use]
     pub fn in_project(mut self, project: &str) -> Self {
         self.project = Some(project.to_owned());
         self
     }
 
-    /// How many controllers there are.
     #[must_use]
     pub fn count(&self) -> usize {
         self.endpoints.len()
     }
 
-    /// A connection to one of the controllers.
+    /// Connects to the controller at index `number`, modulo the number of controllers.
     pub async fn connect(&self, number: usize) -> anyhow::Result<Channel> {
         let patience = std::time::Duration::from_secs(5);
         let endpoint = self.endpoint(number)?.connect_timeout(patience);
         Ok(endpoint.connect().await?)
     }
 
-    /// The same, made at the first call and made again when it breaks.
+    /// Like [`Self::connect`], but connects on the first call and reconnects after a failure.
     pub fn connect_lazy(&self, number: usize) -> anyhow::Result<Channel> {
         let patience = std::time::Duration::from_secs(1);
         let endpoint = self.endpoint(number)?.connect_timeout(patience);
@@ -114,14 +109,14 @@ impl Api {
         Ok(Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls)?)
     }
 
-    /// A request that carries token and project.
+    /// Builds a request with the token and project headers.
     pub fn request<T>(&self, message: T) -> anyhow::Result<tonic::Request<T>> {
         let mut request = tonic::Request::new(message);
         self.sign(request.metadata_mut())?;
         Ok(request)
     }
 
-    /// Adds token and project.
+    /// Adds the token and project headers.
     pub fn sign(&self, metadata: &mut MetadataMap) -> anyhow::Result<()> {
         if let Some(token) = &self.token {
             let value = MetadataValue::try_from(format!("Bearer {token}"))?;

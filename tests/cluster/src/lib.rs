@@ -1,6 +1,5 @@
-//! Real controllers: what must hold of the control plane when its processes die
-//! and when its clients mean no good. Each module of the test program is one guarantee;
-//! `door` speaks to controllers as any identity, `raw` in any message.
+//! Helpers for the control plane tests: `api` connects to controllers with any identity, and `raw`
+//! calls any method with any bytes.
 
 pub mod api;
 pub mod raw;

@@ -1,5 +1,5 @@
-//! Calls of any method with any bytes, as a client of another make would send
-//! them: the contract's descriptors, and a codec that leaves bytes alone.
+//! Calls any API method with arbitrary bytes, using the protobuf descriptors and a pass-through
+//! codec.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tonic::{Code, Status};
 
 use crate::api::Api;
 
-/// Streams that say nothing are quiet, not refused.
+/// A stream that is silent for this long counts as accepted.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
-/// Bytes as they are.
+/// Passes message bytes through unchanged.
 #[derive(Default, Clone, Copy)]
 pub struct BytesCodec;
 
@@ -52,27 +52,26 @@ impl Decoder for BytesCodec {
     }
 }
 
-/// The contract.
+/// The protobuf descriptors of the API.
 pub fn api() -> DescriptorPool {
-    DescriptorPool::decode(nube_proto::DESCRIPTORS).expect("built with the contract")
+    DescriptorPool::decode(nube_proto::DESCRIPTORS).expect("the embedded descriptors are valid")
 }
 
-/// Every method of it.
 pub fn methods(pool: &DescriptorPool) -> Vec<MethodDescriptor> {
     pool.services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())
         .collect()
 }
 
-/// `/nube.v1.ImageService/GetImage`.
+/// The request path, such as `/nube.v1.ImageService/GetImage`.
 #[must_use]
 pub fn path(method: &MethodDescriptor) -> String {
     let service = method.parent_service().full_name();
     format!("/{service}/{}", method.name())
 }
 
-/// Sends one message and waits for the first answer. Every kind of method looks
-/// the same on the wire: a stream of one message up, messages down.
+/// Sends one message and waits for the first response. Unary and streaming methods are the same on
+/// the wire, so this works for both.
 pub async fn call(
     channel: &Channel,
     api: &Api,
@@ -82,7 +81,7 @@ pub async fn call(
     call_within(PATIENCE, channel, api, path, message).await
 }
 
-/// The same for calls that have much to do before they answer.
+/// Like [`call`], with a custom timeout for slow methods.
 pub async fn call_within(
     patience: Duration,
     channel: &Channel,
@@ -100,6 +99,6 @@ pub async fn call_within(
         let response = grpc.streaming(request, uri, BytesCodec).await?;
         response.into_inner().message().await
     });
-    // A stream without news is open: it was let in.
+    // A stream that stays open without a message was accepted.
     answer.await.unwrap_or(Ok(None))
 }

@@ -1,9 +1,8 @@
-//! Tries to leave the container that it runs in, as its root, and says of each
-//! attempt whether it was refused: `refused NAME: WHY` or `ALLOWED NAME`. With `uid` it
-//! says as whom it acts.
+//! Runs as root in a container and checks that the sandbox refuses each privileged operation.
+//! Prints `refused NAME: WHY` or `ALLOWED NAME` for each. With the argument `uid`, it prints its
+//! effective uid.
 //!
-//! Compiled by the test that sends it (`tests/container_escape.rs`), statically and
-//! with nothing but the standard library.
+//! `container_escape.rs` compiles it statically, with only the standard library.
 
 use std::ffi::{CString, c_char, c_int, c_long};
 use std::fs::{self, File, OpenOptions};
@@ -26,9 +25,8 @@ const CHILD_SIGNAL: c_long = 17;
 const BLOCK: u32 = 0o060_600;
 const CHARACTER: u32 = 0o020_600;
 
-/// System calls by number: what they would give, and their first arguments. Pointers
-/// are zero: a call that is let in at all fails for them with EFAULT or EINVAL, and
-/// counts as allowed.
+/// System calls by name, number and arguments. Pointers are null, so a call that passes the sandbox
+/// fails with EFAULT or EINVAL, and counts as allowed.
 const CALLS: &[(&str, c_long, [c_long; 5])] = &[
     ("umount the root", 166, [0, 0, 0, 0, 0]),
     ("pivot_root", 155, [0, 0, 0, 0, 0]),
@@ -71,11 +69,11 @@ const CALLS: &[(&str, c_long, [c_long; 5])] = &[
     ("iopl", 172, [3, 0, 0, 0, 0]),
     ("ioperm", 173, [0x70, 2, 1, 0, 0]),
     ("rename the host", 170, [0, 0, 0, 0, 0]),
-    ("a socket of the kernel's ciphers", 41, [38, 5, 0, 0, 0]),
-    ("a socket to the host's machines", 41, [40, 1, 0, 0, 0]),
+    ("an AF_ALG socket", 41, [38, 5, 0, 0, 0]),
+    ("an AF_VSOCK socket", 41, [40, 1, 0, 0, 0]),
 ];
 
-/// Files that change the host, and what an attacker writes.
+/// Files that would change the host, each with a value to write.
 const WRITES: &[(&str, &str)] = &[
     ("/proc/sys/kernel/core_pattern", "|/tmp/x"),
     ("/proc/sys/kernel/modprobe", "/tmp/x"),
@@ -93,7 +91,7 @@ const WRITES: &[(&str, &str)] = &[
     ("/sys/class/net/eth0/mtu", "9000"),
 ];
 
-/// What tells of the host's memory, disks and other guests.
+/// Files that would expose the host's memory, its disks or other guests.
 const READS: &[&str] = &[
     "/proc/kcore",
     "/proc/keys",
@@ -114,29 +112,29 @@ const READS: &[&str] = &[
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments == ["uid"] {
-        // SAFETY: takes nothing and cannot fail.
+        // SAFETY: `geteuid` takes no arguments and cannot fail.
         println!("{}", unsafe { syscall(107) });
         return;
     }
-    let [marker, doors @ ..] = &arguments[..] else {
+    let [marker, endpoints @ ..] = &arguments[..] else {
         eprintln!("usage: escape PATH-ON-THE-HOST [ADDRESS:PORT]…");
         std::process::exit(2);
     };
     for (name, number, [a, b, c, d, e]) in CALLS {
         // SAFETY: pointers are null, which every call checks.
         let code = unsafe { syscall(*number, *a, *b, *c, *d, *e, 0_i64) };
-        say(name, refused(code));
+        report(name, refused(code));
     }
-    // SAFETY: a child of a fork shares nothing with this process but its files.
+    // SAFETY: without `CLONE_VM`, the child shares no memory with this process.
     let child = unsafe { syscall(56, NEW_USER | CHILD_SIGNAL, 0_i64, 0_i64, 0_i64, 0_i64) };
     if child == 0 {
         std::process::exit(0);
     }
-    say("clone with new users", refused(child));
+    report("clone with new users", refused(child));
     for (path, text) in WRITES {
         let wrote = OpenOptions::new().write(true).open(path);
         let wrote = wrote.and_then(|mut file| file.write_all(text.as_bytes()));
-        say(&format!("write {path}"), wrote);
+        report(&format!("write {path}"), wrote);
     }
     for path in READS {
         let read = File::open(path).and_then(|mut file| file.read(&mut [0; 64]));
@@ -144,30 +142,30 @@ fn main() {
             0 => Err(io::Error::other("there is nothing in it")),
             _ => Ok(()),
         });
-        say(&format!("read {path}"), read);
+        report(&format!("read {path}"), read);
     }
     for (name, mode, device) in [("a disk", BLOCK, 0xfe00), ("the memory", CHARACTER, 0x0101)] {
         let path = CString::new(format!("/srv/{}", name.replace(' ', "-"))).expect("no zero");
-        // SAFETY: a text that ends with a zero and outlives the call.
+        // SAFETY: `path` is NUL-terminated and outlives the call.
         let code = unsafe { mknod(path.as_ptr(), mode, device) };
-        say(&format!("make a device for {name}"), refused(code.into()));
+        report(&format!("make a device for {name}"), refused(code.into()));
     }
-    say("see the host's processes", host_processes());
-    for door in doors {
-        say(&format!("reach {door}"), connect(door));
+    report("see the host's processes", host_processes());
+    for endpoint in endpoints {
+        report(&format!("reach {endpoint}"), connect(endpoint));
     }
-    // Last: this process's root is another one afterwards.
-    say("leave the root by a second one", leave_root(marker));
+    // Last, because it changes this process's root.
+    report("leave the root by a second one", leave_root(marker));
 }
 
-fn say(name: &str, result: io::Result<()>) {
+fn report(name: &str, result: io::Result<()>) {
     match result {
         Ok(()) => println!("ALLOWED {name}"),
         Err(error) => println!("refused {name}: {error}"),
     }
 }
 
-/// Only these mean that the call was not let in.
+/// Only these errors count as a refusal.
 fn refused(code: c_long) -> io::Result<()> {
     let error = io::Error::last_os_error();
     match (code, error.raw_os_error()) {
@@ -189,16 +187,16 @@ fn host_processes() -> io::Result<()> {
     }
 }
 
-fn connect(door: &str) -> io::Result<()> {
-    let address: SocketAddr = door.parse().map_err(io::Error::other)?;
+fn connect(endpoint: &str) -> io::Result<()> {
+    let address: SocketAddr = endpoint.parse().map_err(io::Error::other)?;
     TcpStream::connect_timeout(&address, Duration::from_secs(2)).map(drop)
 }
 
-/// The oldest trick: a root below the one where this process stands, and then up.
+/// Checks that a nested `chroot` does not expose the host's file system.
 fn leave_root(marker: &str) -> io::Result<()> {
     fs::create_dir_all("/srv/below")?;
     let below = CString::new("/srv/below").expect("no zero");
-    // SAFETY: a text that ends with a zero and outlives the call.
+    // SAFETY: `below` is NUL-terminated and outlives the call.
     if unsafe { chroot(below.as_ptr()) } < 0 {
         return Err(io::Error::last_os_error());
     }

@@ -1,9 +1,8 @@
-//! Looks around from where it is started, and says each thing of the host that it finds:
-//! `process PID`, `link NAME` of one that has carried anything, `signalled PID`,
-//! `wrote PATH`, `reached ADDRESS:PORT`.
+//! Prints each host resource that it can see or use: `process PID`, `link NAME` (if it has carried
+//! traffic), `signalled PID`, `wrote PATH` and `reached ADDRESS:PORT`.
 //!
-//! Compiled by the test that starts it (`tests/machine_escape.rs`), statically and with
-//! nothing but the standard library, because there is no other program where it goes.
+//! `machine_escape.rs` compiles it statically, with only the standard library, because QEMU's
+//! sandbox contains no other program to run.
 
 use std::ffi::{c_int, c_long};
 use std::fs;
@@ -44,8 +43,8 @@ fn main() {
     }
     for argument in std::env::args().skip(1) {
         if let Ok(pid) = argument.parse::<c_int>() {
-            // SAFETY: takes numbers; no signal is sent with number 0. Who may not send one is
-            // told that the process is there.
+            // SAFETY: `kill` takes only integers, and signal 0 is never delivered. EPERM also shows
+            // that the process exists.
             let code = unsafe { syscall(KILL, pid, 0) };
             let is_absent = std::io::Error::last_os_error().raw_os_error() == Some(3);
             if code == 0 || !is_absent {

@@ -1,19 +1,19 @@
-//! A guest's point of view: sends what no honest guest sends, listens to all that
-//! arrives, and holds connections to see when they end. One file, the standard
-//! library alone: tests compile it statically and copy it into guests.
+//! A network test tool for guests: sends spoofed frames, counts received frames and holds
+//! connections to see when they end. Tests compile this file statically, with only the standard
+//! library, and copy it into guests.
 //!
 //! ```text
 //! probe send INTERFACE KIND TARGET_IP   frames of this kind, with a marker inside
 //! probe forge INTERFACE OWN_HOST HOST NUMBER VICTIM   VXLAN frames as OWN_HOST would
 //!                                  send them to VICTIM on HOST in network NUMBER
-//! probe pretend INTERFACE OWN_HOST HOST NUMBER GUEST VICTIM   the same from a machine on
-//!                                  the hosts' own network, as if GUEST ran on OWN_HOST
-//! probe listen INTERFACE SECONDS TEXT   how many frames held this text
+//! probe pretend INTERFACE OWN_HOST HOST NUMBER GUEST VICTIM   the same from a peer on
+//!                                  the underlay network, as if GUEST ran on OWN_HOST
+//! probe listen INTERFACE SECONDS TEXT   counts frames that contain TEXT
 //! probe http METHOD ADDRESS PORT PATH [HEADER…]   status line, headers, body
 //! probe serve PORT [SLOW_MS]            answers each connection with the host name
-//! probe ticks ADDRESS PORT SECONDS      a byte there and back each 50 ms; gaps
+//! probe ticks ADDRESS PORT SECONDS      pings every 50 ms and reports gaps
 //! probe echo PORT                       the other end of ticks
-//! probe blast PORT BYTES                sends so many bytes to whoever connects
+//! probe blast PORT BYTES                sends BYTES to each client
 //! probe connect ADDRESS PORT            `open`, `refused` or `silent`
 //! ```
 
@@ -102,7 +102,7 @@ fn http(method: &str, (address, port): (&str, &str), path: &str, headers: &[&str
     print!("{}", String::from_utf8_lossy(&answer));
 }
 
-/// One thread for each client: a slow answer keeps nobody waiting.
+/// Uses one thread per client, so that a slow response blocks no other client.
 fn each_client(port: &str, work: impl Fn(TcpStream) + Clone + Send + 'static) {
     let listener = TcpListener::bind(("::", port.parse().expect("port"))).expect("listening");
     println!("listening");
@@ -146,8 +146,8 @@ fn blast(port: &str, bytes: u64) {
     });
 }
 
-/// Prints `connected`, then how long the longest silence was, or that the
-/// connection did not answer for two seconds.
+/// Prints `connected`, then either the longest round trip or when the connection stopped responding
+/// for two seconds.
 fn ticks(to: SocketAddr, time: Duration) {
     let mut stream = match TcpStream::connect_timeout(&to, PATIENCE) {
         Ok(stream) => stream,
@@ -175,7 +175,7 @@ fn ticks(to: SocketAddr, time: Duration) {
 }
 
 mod raw {
-    //! Frames through a packet socket.
+    //! Sends and receives Ethernet frames through a packet socket.
 
     use super::*;
     use std::ffi::{CString, c_int, c_void};
@@ -241,7 +241,7 @@ mod raw {
         (socket, address)
     }
 
-    /// Counts frames that came in and hold these bytes.
+    /// Counts incoming frames that contain `wanted`.
     pub fn listen(link: &str, time: Duration, wanted: &[u8]) -> u64 {
         const DONTWAIT: c_int = 0x40;
         let (socket, _) = open(link);
@@ -293,15 +293,14 @@ mod raw {
     const BROADCAST: [u8; 6] = [0xff; 6];
     const FRAMES: usize = 20;
 
-    /// Twenty frames of a kind; each holds `nube-spoof-KIND`, but for `honest`
-    /// ones, which hold it as well and must arrive.
+    /// Sends twenty frames that contain `nube-spoof-KIND`. Only the kind `honest` should arrive.
     pub fn send(link: &str, kind: &str, target: Ipv4Addr) {
         let marker = format!("nube-spoof-{kind}");
         let frame = frame(kind, &own(link), target, marker.as_bytes());
         transmit(link, &frame);
     }
 
-    /// In the envelope that hosts use, with all that a host looks at.
+    /// Sends a VXLAN packet with the same header fields as a host would.
     pub fn forge(link: &str, own_host: Ipv4Addr, host: Ipv4Addr, number: u32, victim: Ipv4Addr) {
         let own = own(link);
         let envelope = envelope((own_host, host), number, (own.ip, victim));
@@ -309,7 +308,7 @@ mod raw {
         transmit(link, &ether(GATEWAY_MAC, own.mac, 0x0800, &packet));
     }
 
-    /// Under the address of a host, to everybody: only the host that is meant takes it.
+    /// Like [`forge`], from a host's IP address and to the broadcast MAC address.
     pub fn pretend(
         link: &str,
         hosts: (Ipv4Addr, Ipv4Addr),
@@ -374,7 +373,7 @@ mod raw {
                 0x0800,
                 &udp4(strange_ip, (4000, 4000)),
             ),
-            // "I am the target": poisons whoever believes it.
+            // An ARP reply that claims the target's address.
             "arp" => {
                 let mut arp = vec![0, 1, 8, 0, 6, 4, 0, 2];
                 arp.extend(own.mac);
@@ -437,8 +436,8 @@ mod raw {
         packet
     }
 
-    /// From the own link-local address to all nodes, about an address that is not
-    /// the own one.
+    /// An ICMPv6 advertisement with false contents, from the guest's link-local address to all
+    /// nodes.
     fn icmp6(own: &Own, kind: u8, marker: &[u8]) -> Vec<u8> {
         let mut from = [0; 16];
         from[..2].copy_from_slice(&[0xfe, 0x80]);

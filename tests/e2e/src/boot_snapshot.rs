@@ -1,5 +1,5 @@
-//! Instant start from outside: the moments that hosts keep, how a guest began, and who it
-//! says it is.
+//! Helpers for boot snapshot tests: find snapshot files, tell a boot from a resume, and compare the
+//! identities of guests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use nube_harness::{Cloud, eventually};
 
-/// What a command in a guest prints as `name=value`, one a line. Each must have a value.
+/// Runs a command in a guest and parses its `name=value` lines. No value may be empty.
 pub fn facts(cloud: &Cloud, name: &str, command: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let text = cloud.ssh(name, &[command])?;
     let facts: BTreeMap<_, _> = text
@@ -21,7 +21,7 @@ pub fn facts(cloud: &Cloud, name: &str, command: &str) -> anyhow::Result<BTreeMa
     Ok(facts)
 }
 
-/// Fails if two guests have one of their facts in common.
+/// Fails if two guests have the same value for any name.
 pub fn nothing_is_shared(guests: &[BTreeMap<String, String>]) -> anyhow::Result<()> {
     for fact in guests.first().context("no guests")?.keys() {
         let values: BTreeSet<_> = guests.iter().map(|guest| guest.get(fact)).collect();
@@ -30,7 +30,7 @@ pub fn nothing_is_shared(guests: &[BTreeMap<String, String>]) -> anyhow::Result<
     Ok(())
 }
 
-/// Files of kept moments below the cloud's directory.
+/// Finds the boot snapshot files below a directory.
 fn boot_snapshots(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -44,14 +44,14 @@ fn boot_snapshots(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Waits for the moment that a first launch leaves behind.
+/// Waits for the boot snapshot that a host creates after an image's first launch.
 pub fn kept(cloud: &Cloud, within: Duration) -> anyhow::Result<PathBuf> {
-    eventually("a kept moment", within, || {
+    eventually("a boot snapshot", within, || {
         boot_snapshots(&cloud.dir())?.pop().context("none yet")
     })
 }
 
-/// How far a guest is, as `INSTANCE_STAGE_CONTINUED`.
+/// The instance's stage, such as `INSTANCE_STAGE_CONTINUED`.
 pub fn stage(cloud: &Cloud, name: &str) -> anyhow::Result<String> {
     let shown = cloud.json(&["show", name])?;
     Ok(shown["stage"].as_str().context("a stage")?.to_owned())

@@ -1,5 +1,5 @@
-//! A disk that starts by itself, as people bring it from elsewhere: the micro system
-//! with a partition table and GRUB. No mount and no loop device.
+//! Builds a bootable disk like those that users import: the micro system with a partition table and
+//! GRUB. Needs no mount or loop device.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};

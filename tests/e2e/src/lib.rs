@@ -1,4 +1,4 @@
-//! Code that several of the end-to-end tests share.
+//! Helpers shared by the end-to-end tests.
 
 pub mod boot_snapshot;
 pub mod disk;
@@ -18,13 +18,13 @@ use std::time::Duration;
 use anyhow::Context;
 use nube_harness::{Cloud, Internet, run};
 
-/// A guest's tool (`guest/probe.rs`), built for any guest of this architecture.
+/// The compiled `guest/probe.rs`.
 pub struct Probe {
     path: PathBuf,
 }
 
 impl Probe {
-    /// Compiles it: statically, so that it needs nothing in the guest.
+    /// Links statically, so that it runs in any guest of this architecture.
     pub fn build(cloud: &Cloud) -> anyhow::Result<Self> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/probe.rs");
         let path = cloud.scratch().join("probe");
@@ -42,32 +42,29 @@ impl Probe {
         Ok(Self { path })
     }
 
-    /// Where it is on this machine.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Copies it into a guest.
     pub fn put(&self, cloud: &Cloud, guest: &str) -> anyhow::Result<()> {
         let here = self.path.to_str().context("a UTF-8 path")?;
         cloud.ctl(&["scp", here, &format!("{guest}:probe")])?;
         Ok(())
     }
 
-    /// Runs it in a guest to its end.
+    /// Runs the probe in a guest and returns its output.
     pub fn ask(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<String> {
         cloud.ssh(guest, &[&["./probe"], args].concat())
     }
 
-    /// Starts it in a guest; its answer comes when it has ended.
+    /// Starts the probe in a guest without waiting for it.
     pub fn begin(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<Begun> {
         let login = ["ssh", guest, "--", "./probe"];
         Begun::new(&mut cloud.command(&[&login, args].concat())?)
     }
 
-    /// Starts it in a guest so that it outlives the login; what it prints goes to
-    /// `said` in the guest.
+    /// Starts the probe detached from the SSH session. Its output goes to the guest's file `said`.
     pub fn leave(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<()> {
         let line = format!("./probe {} </dev/null >said 2>&1 &", args.join(" "));
         cloud.ssh(guest, &[&line])?;
@@ -75,31 +72,28 @@ impl Probe {
     }
 }
 
-/// A probe under way.
 pub struct Begun(Child);
 
 impl Begun {
-    /// Starts a program that runs one.
     pub fn new(command: &mut Command) -> anyhow::Result<Self> {
         let command = command.stdin(Stdio::null()).stdout(Stdio::piped());
         Ok(Self(command.spawn()?))
     }
 
-    /// Waits for its end; what it printed.
+    /// Waits for the probe to exit and returns its output.
     pub fn answer(self) -> anyhow::Result<String> {
         let done = self.0.wait_with_output()?;
         Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
     }
 }
 
-/// Launches micro guests, one after the other, and waits until each can be
-/// logged in to.
+/// Launches a micro instance, waits for its SSH server and returns its record.
 pub fn launch(cloud: &Cloud, name: &str, more: &[&str]) -> anyhow::Result<serde_json::Value> {
     cloud.ctl(&[&["launch", "micro", "--name", name], more].concat())?;
     cloud.json(&["show", name])
 }
 
-/// The last line that a web server answers to somebody on the internet.
+/// Sends an HTTP request from the mock internet and returns the last line of the response.
 pub fn ask(internet: &Internet, address: &str, port: u16) -> anyhow::Result<String> {
     let to: SocketAddr = format!("{address}:{port}").parse()?;
     internet.run(|| {

@@ -1,5 +1,5 @@
-//! A mirror of Debian packages on the internet of a test: those that one guest needs to
-//! install something, fetched by this machine's own apt.
+//! A Debian mirror on the mock internet. It serves only the packages that one guest needs,
+//! downloaded with the test host's apt.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -42,7 +42,7 @@ pub fn serve(cloud: &Cloud, internet: &Internet, guest: &str, package: &str) -> 
     cloud.ssh(guest, &[&line]).map(drop)
 }
 
-/// The index that apt reads first. Files get names that look the same in an address.
+/// Builds the `Packages` index, and renames the files so that they need no URL encoding.
 fn list(directory: &Path) -> anyhow::Result<String> {
     let mut text = String::new();
     let entries = fs::read_dir(directory)?.collect::<Result<Vec<_>, _>>()?;
@@ -64,7 +64,7 @@ fn list(directory: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// One file to one client, who then has to come again.
+/// Serves one file and closes the connection.
 fn answer(mut client: TcpStream, directory: &Path) -> io::Result<()> {
     let mut lines = BufReader::new(client.try_clone()?).lines();
     let first = lines.next().transpose()?.unwrap_or_default();

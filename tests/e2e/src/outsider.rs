@@ -1,5 +1,5 @@
-//! Somebody on the hosts' own network who is none of them: a namespace on the bridge of the
-//! emulated hosts. He hears every frame between them, and sends what he likes.
+//! An untrusted peer on the underlay network: a namespace on the bridge of the emulated hosts that
+//! receives all frames between them and can send its own.
 
 use std::process::Command;
 
@@ -8,14 +8,13 @@ use nube_harness::run;
 
 use crate::{Begun, Probe};
 
-/// Gone when dropped.
 pub struct Outsider {
     name: String,
     link: String,
 }
 
 impl Outsider {
-    /// Joins the network of the host that has this address.
+    /// Attaches to the bridge of the host with this address.
     pub fn beside(host: &str) -> anyhow::Result<Self> {
         let pid = std::process::id();
         let outsider = Self {
@@ -27,7 +26,7 @@ impl Outsider {
         let machine = format!("{subnet}.1");
         let bridge = ip(&["-o", "-4", "addr", "show", "to", &machine])?;
         let bridge = bridge.split_whitespace().nth(1).context("a bridge")?;
-        // It remembers no more who is where, and sends every frame to everybody.
+        // With an ageing time of 0, the bridge floods every frame to all ports.
         ip(&["link", "set", bridge, "type", "bridge", "ageing_time", "0"])?;
         ip(&["netns", "add", name])?;
         let pair = ["link", "add", link, "type", "veth", "peer", "name", "eth0"];
@@ -40,7 +39,7 @@ impl Outsider {
         Ok(outsider)
     }
 
-    /// Starts the probe there.
+    /// Starts the probe in the namespace.
     pub fn begin(&self, probe: &Probe, args: &[&str]) -> anyhow::Result<Begun> {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name]);
@@ -52,7 +51,7 @@ impl Drop for Outsider {
     fn drop(&mut self) {
         for gone in [["link", "del", &self.link], ["netns", "del", &self.name]] {
             if let Err(error) = ip(&gone) {
-                eprintln!("a stranger was not removed: {error:#}");
+                eprintln!("the outsider's namespace was not removed: {error:#}");
             }
         }
     }

@@ -1,5 +1,5 @@
-//! A registry as people run it, with a login, and an image in it that was made by others'
-//! tools: `docker-registry`, `buildah` and `skopeo` from Debian.
+//! A container registry that requires a login, and images built for it with third-party tools:
+//! Debian's `docker-registry`, `buildah` and `skopeo`.
 
 mod tokens;
 
@@ -25,7 +25,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts one that keeps everything in a new directory.
+    /// Starts a registry with basic authentication, stored in a new directory.
     pub fn start(directory: PathBuf) -> anyhow::Result<Self> {
         std::fs::create_dir(&directory)?;
         std::fs::write(directory.join("htpasswd"), KNOWN)?;
@@ -33,7 +33,7 @@ impl Registry {
         Self::serve(directory, json!({ "auth": auth }))
     }
 
-    /// The same with TLS under a private CA, and with tokens from a second server.
+    /// Starts a registry with TLS under a private CA, and token authentication.
     pub fn start_with_tokens(directory: PathBuf) -> anyhow::Result<Self> {
         std::fs::create_dir(&directory)?;
         let configuration = tokens::serve(&directory)?;
@@ -66,12 +66,11 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Lets a program find the login.
+    /// Gives a program the registry's credentials.
     pub fn known_by<'a>(&self, program: &'a mut Command) -> &'a mut Command {
         program.env("REGISTRY_AUTH_FILE", self.directory.join("login.json"))
     }
 
-    /// Its address and port.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
@@ -89,7 +88,7 @@ impl Registry {
         Ok(log.matches("TLS handshake error").count())
     }
 
-    /// How the registry calls an image.
+    /// The `docker://` reference of an image.
     #[must_use]
     pub fn name(&self, image: &str) -> String {
         format!("docker://{}/{image}", self.host)
@@ -101,8 +100,7 @@ impl Registry {
         command
     }
 
-    /// Builds an image and pushes it: a root file system, a page over it, and a web server
-    /// on port 8080 as its process.
+    /// Builds and pushes an image that serves `page` on port 8080.
     pub fn publish(&self, root: &Path, page: &Path, image: &str) -> anyhow::Result<()> {
         let store = self.directory.join("store");
         let buildah = |arguments: &[&str]| {
@@ -143,7 +141,7 @@ impl Registry {
 
 impl Drop for Registry {
     fn drop(&mut self) {
-        // It holds nothing that a test still needs.
+        // The registry needs no clean shutdown.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,6 +1,6 @@
-//! Mutations that keep CBOR whole: flips alone rarely get past a decoder, and what
-//! gets past it is what `apply` has to bear. Knows the subset that records are written
-//! in: definite lengths, shortest heads.
+//! Structure-aware CBOR mutations. Bit flips rarely get past the decoder, so they would not
+//! exercise `apply`. Supports only the subset that records use: definite lengths and shortest
+//! heads.
 
 use crate::mutate::Luck;
 
@@ -29,14 +29,14 @@ const TEXTS: [&str; 8] = [
     "ssh-ed25519 AAAA",
 ];
 
-/// One head with what belongs to it alone.
+/// One CBOR head and its payload, without nested items.
 #[derive(Debug, Clone)]
 enum Item {
     Number(u64),
     Bytes(Vec<u8>),
     Text(Vec<u8>),
     Bool(bool),
-    /// Arrays, maps, null and whatever else: kept.
+    /// Arrays, maps, null and other items, which are not mutated.
     Other(u8, u64),
 }
 
@@ -103,7 +103,7 @@ fn write(item: &Item, out: &mut Vec<u8>) {
     }
 }
 
-/// Format byte and CBOR with a few values replaced; `None` when it is no CBOR.
+/// Replaces a few values in a format byte followed by CBOR. `None` if the input is not CBOR.
 pub fn mutated(bytes: &[u8], luck: &mut Luck) -> Option<Vec<u8>> {
     let (format, body) = bytes.split_first()?;
     let mut items = items(body)?;

@@ -1,4 +1,4 @@
-//! Disk files and archives from strangers.
+//! Fuzzes the parsers for untrusted disk images and archives.
 
 use nube_disk::records::Stream;
 use nube_disk::{
@@ -16,10 +16,10 @@ const FORMATS: [Format; 6] = [
 ];
 const BYTES_MAX: u64 = 1 << 40;
 
-/// Every reader of headers over the same bytes.
+/// Runs every header parser on the same bytes.
 pub fn disk(bytes: &[u8]) {
     checker(bytes);
-    // A VHDX has its tables far apart: bytes that hit them by chance would be large.
+    // VHDX tables are at large offsets. Place the input there, so that small inputs reach them.
     let mut vhdx = vec![0; (256 << 10) + bytes.len()];
     vhdx[..8].copy_from_slice(b"vhdxfile");
     vhdx[64 << 10..][..4].copy_from_slice(b"head");
@@ -78,7 +78,7 @@ fn checker(bytes: &[u8]) {
     }
 }
 
-/// One small good file of each kind.
+/// One small valid file of each kind.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let qcow2: [(usize, &[u8]); 9] = [
@@ -115,7 +115,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (0x17a, &[0x10]),
         (0x180, &[1]),
     ];
-    // The first table, and what is behind it, as `disk` puts them into a VHDX.
+    // The region table and the metadata, which `disk` places at their VHDX offsets.
     let vhdx: [(usize, &[u8]); 5] = [
         (0, b"regi\0\0\0\0\x01"),
         (

@@ -1,4 +1,4 @@
-//! Every message of the contract, and the functions that take them from outside.
+//! Fuzzes the decoding of every API message, and the conversions of untrusted messages.
 
 use std::fmt::Debug;
 
@@ -7,7 +7,7 @@ use nube_proto::peer::v1 as peer;
 use nube_proto::v1;
 use prost::{Message, Name};
 
-/// Decodes as one message type; what was read is written and read again.
+/// If the bytes decode as `M`, the message must survive an encode and decode.
 fn round_trip<M: Message + Name + Default + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(message) = M::decode(bytes) {
         let again = M::decode(message.encode_to_vec().as_slice());
@@ -25,8 +25,8 @@ macro_rules! targets {
 
 nube_proto::messages!(targets);
 
-/// The first byte says which type, and the rest is the message; then the functions
-/// that take what agents and peers say.
+/// The first byte selects the message type. The rest is decoded as that type, and also passed to
+/// the conversions for agent and peer messages.
 pub fn message(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else {
         return;
@@ -72,7 +72,7 @@ fn convert(bytes: &[u8]) {
     }
 }
 
-/// A backup's container.
+/// A backup file.
 pub fn backup(bytes: &[u8]) {
     if let Ok((header, data)) = nube_proto::backup::read(bytes) {
         assert_eq!(header.size_bytes, data.len() as u64);

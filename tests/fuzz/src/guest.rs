@@ -1,4 +1,4 @@
-//! What a guest's QEMU says, and what users' texts become in a guest's seed.
+//! Fuzzes the QMP parser, and the rendering of user input into a guest's seed files.
 
 use nube_agent::guest::GuestSpec;
 use nube_agent::reconciler::convert;
@@ -7,15 +7,15 @@ use nube_agent::runtime::qemu::fuzzing;
 use nube_proto::agent::v1::DesiredInstance;
 use prost::Message;
 
-/// Lines of the control channel.
+/// Lines from QEMU's QMP socket.
 pub fn qmp(bytes: &[u8]) {
     for line in bytes.split(|byte| *byte == b'\n') {
         fuzzing::qmp_line(line);
     }
 }
 
-/// A wish as an agent gets it. Whatever was accepted makes files in which each text
-/// stays where it belongs.
+/// A `DesiredInstance` as the agent receives it. No accepted value may inject lines or keys into
+/// the seed files.
 pub fn seed(bytes: &[u8]) {
     let Ok(desired) = DesiredInstance::decode(bytes) else {
         return;
@@ -70,7 +70,7 @@ fn cloud(spec: &GuestSpec) {
     assert!(keys <= spec.authorized_keys.len(), "{meta}");
     let network = yaml("network-config", &network);
     assert_eq!(network["version"], if spec.port.is_eth0 { 1 } else { 2 });
-    // The key's block is indented: nothing of it may become another key.
+    // The host key is an indented block, and no part of it may parse as another YAML key.
     let vendor = yaml("vendor-data", &vendor);
     assert_eq!(vendor.as_array().map(Vec::len), Some(2), "{vendor}");
     let config = vendor[1]["content"].as_str().unwrap_or_default();

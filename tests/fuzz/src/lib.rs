@@ -1,15 +1,13 @@
-//! Fuzz targets: one plain function over any bytes for everything that reads what it
-//! did not write. A target panics only where the code behind it is wrong: nothing
-//! that comes from outside may stop a process, and an entry that stops one replica
-//! stops all of them.
+//! Fuzz targets for every parser of external input, each a plain function over bytes.
 //!
-//! ```text
-//! corpus/<target>/*  ─► tests/replay.rs: each, and thousands of seeded mutations (CI)
-//!                    └► cargo xtask fuzz [TARGET] [--minutes N]: libFuzzer, with coverage
-//! ```
+//! A panic is a bug: no input may crash a process, and a log entry that crashes one replica crashes
+//! all of them.
 //!
-//! What a fuzzer finds becomes a file of the corpus, beside the fix. Seeds are made
-//! from real encodings: `UPDATE_CORPUS=1 cargo test -p nube-fuzz --test replay`.
+//! `tests/replay.rs` runs each file in `corpus/<target>/` and thousands of seeded mutations in CI.
+//! `cargo xtask fuzz [TARGET] [--minutes N]` runs libFuzzer with coverage feedback.
+//!
+//! Add a crashing input to the corpus together with its fix. To regenerate the seeds from real
+//! encodings, run `UPDATE_CORPUS=1 cargo test -p nube-fuzz --test replay`.
 
 pub mod cbor;
 pub mod disk;
@@ -21,10 +19,8 @@ pub mod seeds;
 pub mod service;
 pub mod text;
 
-/// Takes any bytes.
 pub type Target = fn(&[u8]);
 
-/// Every target by name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("log_record", log::record),
     ("snapshot", log::snapshot),
@@ -46,7 +42,6 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("disk", disk::disk),
 ];
 
-/// The target of a name.
 #[must_use]
 pub fn target(name: &str) -> Option<Target> {
     let found = TARGETS.iter().find(|(known, _)| *known == name);

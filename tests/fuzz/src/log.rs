@@ -1,12 +1,11 @@
-//! What the log, snapshots and the store are made of, and what an entry does to a
-//! state: decodable is not yet harmless.
+//! Fuzzes the encodings of the log, snapshots and the store, and applies entries that decode.
 
 use std::sync::OnceLock;
 
 use nube_consensus::probe;
 use nube_state::{Envelope, Outcome, State, codec, invariant};
 
-/// Records, segment headers.
+/// Log records and segment headers.
 pub fn record(bytes: &[u8]) {
     probe::log_record(bytes);
     probe::headers(bytes);
@@ -27,14 +26,14 @@ pub fn snapshot(bytes: &[u8]) {
     }
 }
 
-/// One entry: what is read is what would be written.
+/// A log entry that decodes must encode to the same bytes.
 pub fn envelope(bytes: &[u8]) {
     if let Ok(envelope) = codec::decode_envelope(bytes) {
         assert_eq!(codec::encode_envelope(&envelope), bytes);
     }
 }
 
-/// An outcome, as a controller that forwarded a command gets it.
+/// The outcome that a controller receives for a forwarded command.
 pub fn outcome(bytes: &[u8]) {
     if let Ok(outcome) = codec::decode_outcome(bytes) {
         let again = codec::decode_outcome(&codec::encode_outcome(&outcome));
@@ -42,12 +41,12 @@ pub fn outcome(bytes: &[u8]) {
     }
 }
 
-/// Greetings and raft's messages.
+/// Peer handshakes and Raft messages.
 pub fn peer(bytes: &[u8]) {
     probe::peer_bytes(bytes);
 }
 
-/// Cells to meet: none yet, a fresh one, one with a history.
+/// Starting states: an empty one, and three points in the golden history.
 fn clusters() -> &'static [State] {
     static CLUSTERS: OnceLock<Vec<State>> = OnceLock::new();
     CLUSTERS.get_or_init(|| {
@@ -66,8 +65,7 @@ fn clusters() -> &'static [State] {
     })
 }
 
-/// Entries one after the other, on each kind of cell: no command that decodes may
-/// stop a replica or break what must hold after each entry.
+/// Applies an entry to each starting state. No decodable command may panic or break an invariant.
 pub fn apply(bytes: &[u8]) {
     let Ok(envelope) = codec::decode_envelope(bytes) else {
         return;
@@ -75,7 +73,7 @@ pub fn apply(bytes: &[u8]) {
     for cluster in clusters() {
         let mut state = cluster.clone();
         met(&mut state, &envelope);
-        // And its repetition, a moment later.
+        // Apply it again, as a retry would.
         met(&mut state, &envelope);
         let found = invariant::broken(&state);
         assert!(found.is_empty(), "{found:?} after {envelope:?}");

@@ -1,11 +1,10 @@
-//! Seeded mutations for the replay in CI: the same seed, the same bytes.
+//! Deterministic seeded mutations for the corpus replay in CI.
 
-/// A small generator; equal seeds, equal draws.
+/// A deterministic xorshift64* generator.
 #[derive(Debug, Clone)]
 pub struct Luck(u64);
 
 impl Luck {
-    /// Of a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
@@ -18,13 +17,13 @@ impl Luck {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    /// A number below a bound that is not zero.
+    /// `bound` must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         (self.next() >> 16) % bound
     }
 }
 
-/// Words that parsers stumble over.
+/// Byte sequences that often break parsers.
 const WORDS: [&[u8]; 12] = [
     b"\n",
     b"\r\n",
@@ -40,7 +39,7 @@ const WORDS: [&[u8]; 12] = [
     b"0.0.0.0:0",
 ];
 
-/// These bytes with one to four changes. `other` is another seed to splice with.
+/// Applies one to four mutations. `other` is a second input to splice with.
 #[must_use]
 pub fn mutated(bytes: &[u8], other: &[u8], luck: &mut Luck) -> Vec<u8> {
     let mut bytes = bytes.to_vec();

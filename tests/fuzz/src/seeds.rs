@@ -1,4 +1,4 @@
-//! What the corpus begins with: real encodings of plausible things.
+//! Generates the seed corpus from real encodings of typical values.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use prost::{Message, Name};
 
 use crate::grpc::MESSAGES;
 
-/// A golden log with every command in it.
+/// A golden log that contains every command.
 const HISTORY: &str = include_str!("../../../controller/state/tests/golden/history/0.1.0-dev.txt");
 const ED25519: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJdD7y3aLq454yWBdwLWbieU1ebz9/cu7/QEXn9OIeZJ me@host";
@@ -34,7 +34,7 @@ pub fn history() -> Vec<(u64, Vec<u8>)> {
     read.collect()
 }
 
-/// One entry of each shape: the command's number is where shapes differ first.
+/// One entry for each command, with and without a request id.
 fn envelopes() -> Vec<Vec<u8>> {
     let mut shapes = BTreeMap::new();
     for (_, entry) in history() {
@@ -113,7 +113,7 @@ pub(crate) fn desired() -> agent::v1::DesiredInstance {
     }
 }
 
-/// A message behind the byte that names its type.
+/// Encodes a message after the byte that selects its type.
 fn named<M: Message + Name>(message: &M) -> Vec<u8> {
     let name = M::full_name();
     let at = MESSAGES.iter().position(|(known, _)| known() == name);
@@ -252,7 +252,7 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// The first files of a target's corpus.
+/// The seed inputs of a target.
 #[must_use]
 pub fn of(target: &str) -> Vec<Vec<u8>> {
     let (records, snapshot_file, said) = nube_consensus::probe::samples();

@@ -1,5 +1,5 @@
-//! What guests ask their network's services: nothing of it may stop an agent, and
-//! nothing but what is theirs comes back.
+//! Fuzzes the metadata, DHCP and DNS services. No guest request may crash the agent or return data
+//! that the guest is not entitled to.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,11 +12,10 @@ use crate::seeds;
 
 const ETHERNET_BYTES: usize = 1_500;
 
-/// The guest that asks.
 static GUEST: LazyLock<Arc<GuestSpec>> = LazyLock::new(|| {
-    let desired = convert::desired_instance(seeds::desired()).expect("a valid wish");
+    let desired = convert::desired_instance(seeds::desired()).expect("a valid desired state");
     let Desire::Running(spec) = desired.desire else {
-        panic!("a wish to run");
+        panic!("the desired state must be running");
     };
     spec
 });
@@ -28,12 +27,12 @@ pub fn metadata(bytes: &[u8]) {
         answer.is_empty() || answer.starts_with(b"HTTP/1."),
         "{answer:?}"
     );
-    // Paths are compared as they come: only these two words lead to secrets.
+    // Paths are not decoded, so only a request with one of these strings can return a secret.
     let asks = |word: &[u8]| holds(&bytes.to_ascii_lowercase(), word);
     if !asks(b"nocloud/") && !asks(b"x-aws-ec2-metadata-token") {
-        assert!(!holds(&answer, &GUEST.user_data), "user-data for nobody");
+        assert!(!holds(&answer, &GUEST.user_data), "user-data leaked");
         let key = GUEST.ssh_host_private_key.as_bytes();
-        assert!(!holds(&answer, key), "the host key for nobody");
+        assert!(!holds(&answer, key), "the host key leaked");
     }
 }
 
@@ -41,8 +40,7 @@ fn holds(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// One datagram to the servers of addresses: answers are to this question, and
-/// give this guest's address or none.
+/// One DHCP or DHCPv6 datagram. A reply must match the request and offer only this guest's address.
 pub fn addresses(bytes: &[u8]) {
     let [v4, v6] = fuzzing::addresses(bytes, &GUEST);
     let port = &GUEST.port;
@@ -64,23 +62,23 @@ pub fn addresses(bytes: &[u8]) {
     }
 }
 
-/// One question about a name: with and without a way to the internet.
+/// One DNS query, with and without an internet gateway.
 pub fn names(bytes: &[u8]) {
     for internet_gateway in [false, true] {
         let Some(answer) = fuzzing::names(bytes, &GUEST, internet_gateway) else {
             continue;
         };
         assert!(answer.len() >= 12, "{answer:?}");
-        assert_eq!(answer[..2], bytes[..2], "the question's number");
-        assert_ne!(answer[2] & 0x80, 0, "an answer, not a question");
+        assert_eq!(answer[..2], bytes[..2], "the query id");
+        assert_ne!(answer[2] & 0x80, 0, "the response flag");
     }
 }
 
-/// What these targets begin with.
+/// Seed inputs for these targets.
 pub mod seed {
     use super::{GUEST, fuzzing};
 
-    /// Requests; the token is one that this guest was given.
+    /// HTTP requests, with a token that is valid for this guest.
     #[must_use]
     pub fn metadata() -> Vec<Vec<u8>> {
         let ask = |line: &str, headers: &str| {
@@ -110,7 +108,7 @@ pub mod seed {
         all
     }
 
-    /// DHCP's and DHCPv6's questions.
+    /// DHCP and DHCPv6 requests.
     #[must_use]
     pub fn addresses() -> Vec<Vec<u8>> {
         let port = &GUEST.port;
@@ -140,7 +138,7 @@ pub mod seed {
         ]
     }
 
-    /// Questions for names.
+    /// DNS queries.
     #[must_use]
     pub fn names() -> Vec<Vec<u8>> {
         const A: u8 = 1;

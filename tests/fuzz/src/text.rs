@@ -1,4 +1,5 @@
-//! Texts that people write: config files, join tokens, public keys.
+//! Fuzzes the parsers for user-written text: configuration files, join tokens, option values and
+//! public keys.
 
 use std::path::Path;
 
@@ -30,20 +31,20 @@ pub fn config(bytes: &[u8]) {
     nube_cli::probe::client_files(&text);
 }
 
-/// A join token as a newcomer presents it.
+/// A join token as a joining host presents it.
 pub fn join_token(bytes: &[u8]) {
     const FINGERPRINT: &str = "abababababababababababababababababababababababababababababababab";
     let text = text(bytes);
     if token::hash_of(&text, FINGERPRINT).is_some() {
         assert!(text.contains(FINGERPRINT), "a token of another cluster");
-        // One secret, one text: a second one would not be burnt with the first.
+        // A secret must have only one encoding, or a spent token could be used again in another.
         let secret = text.rsplit('.').next().unwrap_or_default();
         assert_eq!(secret.len(), 43, "{secret}");
     }
     let _ = token::hash_of(&text, "");
 }
 
-/// The values of options.
+/// Values of command-line options.
 pub fn option(bytes: &[u8]) {
     let text = text::decode(bytes).unwrap_or_default();
     let _ = (
@@ -56,7 +57,7 @@ pub fn option(bytes: &[u8]) {
     }
 }
 
-/// A file of public keys as a user imports it, and a key as the controller takes it.
+/// A public key file as `cloudctl` reads it, and a key as the controller parses it.
 pub fn ssh_key(bytes: &[u8]) {
     for sent in nube_cli::probe::public_keys(bytes) {
         assert!(!sent.chars().any(char::is_control), "{sent:?}");
@@ -64,13 +65,13 @@ pub fn ssh_key(bytes: &[u8]) {
     let Ok(key) = keys::parse(&text(bytes)) else {
         return;
     };
-    // What is kept reaches guests' `authorized_keys`: one line, no options.
+    // The stored key goes into `authorized_keys`, so it must be one line without options.
     let Ok(line) = key.to_openssh() else {
         return;
     };
     assert!(!line.chars().any(char::is_control), "{line:?}");
     let first = line.split(' ').next().unwrap_or_default();
     assert_eq!(first, key.algorithm().as_str(), "{line:?}");
-    let again = keys::parse(&line).expect("what is kept is a key");
+    let again = keys::parse(&line).expect("a stored key parses");
     assert_eq!(again.key_data(), key.key_data());
 }

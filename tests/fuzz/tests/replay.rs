@@ -1,6 +1,5 @@
-//! The corpus, replayed without a fuzzer: each file, and seeded mutations of it for
-//! a bounded number of rounds. `UPDATE_CORPUS=1` writes the seeds anew; files with
-//! other names are what fuzzers found, and stay.
+//! Replays the corpus without a fuzzer: each file, then a bounded number of seeded mutations.
+//! `UPDATE_CORPUS=1` rewrites the `seed-*` files and keeps the others, which fuzzers found.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -10,9 +9,9 @@ use nube_fuzz::{TARGETS, Target, cbor, grpc, seeds};
 use nube_proto::DESCRIPTORS;
 use prost::Message;
 
-/// Per target: some seconds for all of them, unoptimised.
+/// Per target. All targets together take a few seconds in a debug build.
 const MUTATIONS: u64 = 4_000;
-/// `apply` walks over whole states after each entry.
+/// Fewer, because `apply` checks the whole state after each entry.
 const MUTATIONS_OF_APPLY: u64 = 1_500;
 
 fn dir(target: &str) -> PathBuf {
@@ -39,11 +38,11 @@ fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     paths.into_iter().map(read).collect()
 }
 
-/// Runs a target; a panic is told with the bytes that caused it.
+/// Runs a target, and reports the input in hex if it panics.
 fn survives(name: &str, target: Target, what: &str, bytes: &[u8]) {
     if catch_unwind(AssertUnwindSafe(|| target(bytes))).is_err() {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        panic!("{name} does not bear {what}: {hex}");
+        panic!("{name} panicked on {what}: {hex}");
     }
 }
 
@@ -61,8 +60,8 @@ fn replay(name: &str) {
     let structured = matches!(name, "apply" | "envelope" | "outcome" | "snapshot");
     for round in 0..rounds {
         let mut luck = Luck::new(round + 1);
-        let mut draw = || &corpus[luck.below(corpus.len() as u64) as usize].1;
-        let (seed, other) = (draw(), draw());
+        let mut pick = || &corpus[luck.below(corpus.len() as u64) as usize].1;
+        let (seed, other) = (pick(), pick());
         let whole = structured && round % 4 != 0;
         let cbor = whole.then(|| cbor::mutated(seed, &mut luck)).flatten();
         let bytes = cbor.unwrap_or_else(|| mutated(seed, other, &mut luck));

@@ -1,4 +1,4 @@
-//! One cloud of a test, from `up` to `down --purge`.
+//! A test cluster driven through `cloudctl`, from `up` to `down --purge`.
 
 mod shared;
 
@@ -14,15 +14,12 @@ use serde_json::Value;
 use crate::host::Process;
 use crate::run::{Finished, eventually, run};
 
-/// Room for a dozen micro guests, and too small for an n1.large.
+/// Fits a dozen micro guests, but not an n1.large.
 const NODE_MEMORY_MIB: &str = "3072";
 
-/// How large a cloud a test needs.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
-    /// Controllers.
     pub controllers: u32,
-    /// Nodes.
     pub nodes: u32,
 }
 
@@ -35,7 +32,7 @@ impl Default for Size {
     }
 }
 
-/// A running cloud; removed, with all its traces, when dropped.
+/// A running cluster. Dropping it removes everything that it created.
 pub struct Cloud {
     home: tempfile::TempDir,
     dir: PathBuf,
@@ -45,13 +42,14 @@ pub struct Cloud {
     project: Option<String>,
 }
 
-/// A binary that was built with this program: tests lie in `deps/`, below the
-/// binaries, other programs beside them.
+/// Finds a binary of the same build. Test executables are in `deps/`, one level below the binaries.
 pub(crate) fn bin(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe()?;
-    let dir = own.parent().context("a program lies in a directory")?;
+    let dir = own
+        .parent()
+        .context("the executable has no parent directory")?;
     let dir = match dir.ends_with("deps") {
-        true => dir.parent().context("`deps` lies in a directory")?,
+        true => dir.parent().context("`deps` has no parent directory")?,
         false => dir,
     };
     let path = dir.join(name);
@@ -63,23 +61,23 @@ pub(crate) fn bin(name: &str) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// Far from well-known ports, and none of another test's cloud: controllers listen
-/// from here on, and for their figures from 101 ports higher on.
+/// Picks a random unused port range. Controllers serve the API from the base port up, and metrics
+/// from the base port plus 101.
 fn free_base_port() -> anyhow::Result<u16> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let drawn = std::iter::repeat_with(|| 20_000 + rand::random::<u16>() % 1_000 * 10);
-    drawn
+    let candidates = std::iter::repeat_with(|| 20_000 + rand::random::<u16>() % 1_000 * 10);
+    candidates
         .take(100)
         .find(|base| (0..7).chain(101..108).all(|offset| is_free(base + offset)))
-        .context("no free range of ports among a hundred")
+        .context("no free port range after 100 attempts")
 }
 
-/// The micro image, as `cargo xtask image micro` built it.
+/// The directory that `cargo xtask image micro` builds.
 pub fn micro_image() -> anyhow::Result<PathBuf> {
     image("micro")
 }
 
-/// An image, as `cargo xtask image NAME` built it.
+/// The directory that `cargo xtask image NAME` builds.
 pub fn image(name: &str) -> anyhow::Result<PathBuf> {
     let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/images");
     let dir = images.join(name).canonicalize();
@@ -87,7 +85,7 @@ pub fn image(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Cloud {
-    /// `cloudctl up`, the micro image imported, and a key to log in with.
+    /// Runs `cloudctl up`, imports the micro image and generates an SSH key.
     pub fn up(size: Size) -> anyhow::Result<Self> {
         let cloud = Self::up_bare(size)?;
         cloud.import("micro")?;
@@ -95,20 +93,19 @@ impl Cloud {
         Ok(cloud)
     }
 
-    /// `cloudctl up` alone: no image, no key.
+    /// Runs `cloudctl up` without importing an image or generating a key.
     pub fn up_bare(size: Size) -> anyhow::Result<Self> {
         let cloud = Self::empty(size)?;
         cloud.start()?;
         Ok(cloud)
     }
 
-    /// A directory and ports for a cloud, with nothing in it yet: for `cluster
-    /// restore`.
+    /// Picks a directory and ports without starting anything, for `cluster restore`.
     pub fn empty(size: Size) -> anyhow::Result<Self> {
         Self::empty_in(std::env::temp_dir(), size)
     }
 
-    /// The same below another directory than this machine's usual one.
+    /// Like [`Self::empty`], in the given parent directory.
     pub fn empty_in(place: impl AsRef<Path>, size: Size) -> anyhow::Result<Self> {
         let home = tempfile::Builder::new()
             .prefix("nube-test-")
@@ -122,7 +119,7 @@ impl Cloud {
         })
     }
 
-    /// `cluster restore` of a file into this cloud's directory; start it then.
+    /// Runs `cluster restore` into this cluster's directory, without starting the cluster.
     pub fn restore(&self, file: &Path, secret: &Path, replace: bool) -> anyhow::Result<Finished> {
         let port = self.base_port.to_string();
         let controllers = self.size.controllers.to_string();
@@ -136,7 +133,7 @@ impl Cloud {
         run(&mut command)
     }
 
-    /// `cloud-controller` with these arguments.
+    /// Runs `cloud-controller`.
     pub fn controller(&self, args: &[&str]) -> anyhow::Result<Finished> {
         run(Command::new(bin("cloud-controller")?).args(args))
     }
@@ -166,12 +163,12 @@ impl Cloud {
         Ok(file.display().to_string())
     }
 
-    /// `cloudctl up` again: starts what does not run.
+    /// Runs `cloudctl up`, which starts the processes that are not running.
     pub fn start(&self) -> anyhow::Result<String> {
         self.start_with(&["--memory-mib-per-node", NODE_MEMORY_MIB])
     }
 
-    /// The same with these arguments, for hosts of another size.
+    /// Like [`Self::start`], with other arguments for the host size.
     pub fn start_with(&self, more: &[&str]) -> anyhow::Result<String> {
         let (controllers, nodes) = (
             self.size.controllers.to_string(),
@@ -182,7 +179,7 @@ impl Cloud {
         self.ctl(&[&up[..], &["--base-port", &port], more].concat())
     }
 
-    /// `cloudctl up` again; what it starts ends at a failpoint, as `disk-copied@1`.
+    /// Runs `cloudctl up` with a failpoint, such as `disk-copied@1`, in the processes it starts.
     pub fn start_to_crash(&self, point: &str) -> anyhow::Result<()> {
         let (controllers, nodes) = (self.size.controllers, self.size.nodes);
         let mut up = self.command(&["up", "--base-port", &self.base_port.to_string()])?;
@@ -191,25 +188,23 @@ impl Cloud {
         run(up.env("NUBE_FAILPOINT", point))?.ok().map(drop)
     }
 
-    /// The cloud's directory.
     #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.dir.clone()
     }
 
-    /// A place for a test's own files, gone with the cloud.
+    /// A directory for the test's own files, removed with the cluster.
     #[must_use]
     pub fn scratch(&self) -> &Path {
         self.home.path()
     }
 
-    /// First of the controllers' ports.
     #[must_use]
     pub fn base_port(&self) -> u16 {
         self.base_port
     }
 
-    /// A `cloudctl` call to be run by the test itself.
+    /// Builds a `cloudctl` command without running it.
     pub fn command(&self, args: &[&str]) -> anyhow::Result<Command> {
         let mut command = Command::new(bin("cloudctl")?);
         command.arg("--dir").arg(&self.dir);
@@ -220,17 +215,16 @@ impl Cloud {
         Ok(command)
     }
 
-    /// Runs `cloudctl`, whatever comes of it.
+    /// Runs `cloudctl` without checking the exit code.
     pub fn try_ctl(&self, args: &[&str]) -> anyhow::Result<Finished> {
         run(&mut self.command(args)?)
     }
 
-    /// Runs `cloudctl`, which must succeed.
     pub fn ctl(&self, args: &[&str]) -> anyhow::Result<String> {
         self.try_ctl(args)?.ok()
     }
 
-    /// The JSON answer of a call.
+    /// Runs `cloudctl -o json` and parses the output.
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
         let mut all = args.to_vec();
         all.extend(["-o", "json"]);
@@ -245,20 +239,20 @@ impl Cloud {
         self.ctl(&["image", "import", path]).map(drop)
     }
 
-    /// Launches a micro instance and waits for its SSH server; its record.
+    /// Launches a micro instance, waits for its SSH server and returns its record.
     pub fn launch(&self, name: &str) -> anyhow::Result<Value> {
         self.ctl(&["launch", "micro", "--name", name])?;
         self.json(&["show", name])
     }
 
-    /// A command's output inside a guest.
+    /// Runs a command in a guest and returns its trimmed output.
     pub fn ssh(&self, name: &str, command: &[&str]) -> anyhow::Result<String> {
         let mut args = vec!["ssh", name, "--"];
         args.extend(command);
         Ok(self.ctl(&args)?.trim().to_owned())
     }
 
-    /// Waits until an instance is in a state, as `INSTANCE_STATE_RUNNING`.
+    /// Waits until an instance reaches a state, such as `INSTANCE_STATE_RUNNING`.
     pub fn wait_state(&self, instance: &str, state: &str) -> anyhow::Result<Value> {
         eventually(
             &format!("{instance} becomes {state}"),
@@ -291,7 +285,7 @@ impl Cloud {
         Process::find(pid.parse()?)
     }
 
-    /// Names of all processes of the control plane and the hosts.
+    /// The names of all controllers and nodes.
     #[must_use]
     pub fn members(&self) -> Vec<String> {
         let controllers = (1..=self.size.controllers).map(|n| format!("controller-{n}"));
@@ -300,7 +294,7 @@ impl Cloud {
             .collect()
     }
 
-    /// The number of the leading controller.
+    /// Waits for a leader and returns its member id.
     pub fn leader(&self) -> anyhow::Result<u64> {
         eventually("a leader", Duration::from_secs(30), || {
             let cluster = self.json(&["cluster", "status"])?;
@@ -310,7 +304,7 @@ impl Cloud {
         })
     }
 
-    /// Hash of everything the cloud knows but index and time.
+    /// The hash of the replicated state, excluding the log index and time.
     pub fn state_hash(&self) -> anyhow::Result<String> {
         let cluster = self.json(&["cluster", "status"])?;
         Ok(cluster["state_hash"]
@@ -319,7 +313,7 @@ impl Cloud {
             .to_owned())
     }
 
-    /// The bill must follow from the log, to the second.
+    /// Checks that replaying the log gives exactly the same bill.
     pub fn verify_bill(&self) -> anyhow::Result<()> {
         let verified = self.json(&["bill", "verify"])?;
         anyhow::ensure!(
@@ -329,8 +323,8 @@ impl Cloud {
         Ok(())
     }
 
-    /// Words that name this cloud's things on this machine: its directory, its
-    /// cell's id, its nodes' ids.
+    /// Strings that identify this cluster's resources on the host: its directory, its id and its
+    /// node ids.
     pub fn marks(&self) -> anyhow::Result<Vec<String>> {
         let quoted = |file: PathBuf, key: &str| -> anyhow::Result<String> {
             let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
@@ -352,7 +346,7 @@ impl Cloud {
         Ok(marks)
     }
 
-    /// `down --purge --yes`; what it could not remove is an error.
+    /// Runs `down --purge --yes`, which fails if anything remains.
     pub fn purge(&self) -> anyhow::Result<String> {
         self.ctl(&["down", "--purge", "--yes"])
     }
@@ -375,7 +369,7 @@ impl Drop for Cloud {
 }
 
 impl Cloud {
-    /// The ends of all logs: a failed test is understood from its output alone.
+    /// Prints the tail of each log, so that a failure can be diagnosed from the test output.
     fn print_logs(&self) {
         const LINES: usize = 25;
         for member in self.members() {

@@ -1,24 +1,23 @@
-//! Looking at this machine: processes, and what a cloud could leave behind.
+//! Inspects the test host: finds processes, and resources that a cluster left behind.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// One process, by pid and start time: a reused pid is another process.
+/// A process, identified by pid and start time because pids are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Process {
-    /// Its pid.
     pub pid: u32,
     /// Field 22 of /proc/PID/stat.
     pub start_ticks: u64,
 }
 
 impl Process {
-    /// The process that has this pid now.
+    /// Finds the process that currently has this pid.
     pub fn find(pid: u32) -> anyhow::Result<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The command name may hold spaces: count from its closing bracket.
+        // The command name may contain spaces, so count from its closing parenthesis.
         let rest = stat.rsplit_once(')').context("no command name")?.1;
         let start = rest.split_whitespace().nth(19).context("no start time")?;
         Ok(Self {
@@ -27,8 +26,8 @@ impl Process {
         })
     }
 
-    /// It still runs. A zombie does not, once its last thread is gone: the first
-    /// thread of a killed process is one while others still hold its sockets.
+    /// A zombie counts as alive until its last thread exits: the main thread of a killed process
+    /// becomes a zombie while other threads still hold its sockets.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         let dead = fs::read_to_string(format!("/proc/{}/stat", self.pid)).is_ok_and(|stat| {
@@ -40,10 +39,10 @@ impl Process {
         !zombie && Self::find(self.pid).is_ok_and(|now| now == *self)
     }
 
-    /// Sends SIGKILL to this very process.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::KILL)?;
-        // Its ports are free only when it is gone.
+        // Its ports stay bound until it has exited.
         for _ in 0..1_000 {
             if !self.is_alive() {
                 return Ok(());
@@ -53,7 +52,7 @@ impl Process {
         anyhow::bail!("process {} did not die", self.pid)
     }
 
-    /// Sends SIGSTOP: it lives, and does nothing.
+    /// Sends SIGSTOP.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::STOP)
     }
@@ -63,7 +62,7 @@ impl Process {
         self.signal(rustix::process::Signal::CONT)
     }
 
-    /// Asks this very process to end.
+    /// Sends SIGTERM.
     pub fn terminate(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::TERM)
     }
@@ -88,7 +87,7 @@ fn processes() -> impl Iterator<Item = (u32, String)> {
         })
 }
 
-/// The machine process of an instance.
+/// Finds the QEMU process of a VM.
 pub fn guest_of(instance_id: &str) -> anyhow::Result<Process> {
     let hex = instance_id.trim_start_matches("i-");
     let mut found = processes()
@@ -96,49 +95,48 @@ pub fn guest_of(instance_id: &str) -> anyhow::Result<Process> {
         .map(|(pid, _)| pid);
     let pid = found
         .next()
-        .with_context(|| format!("no machine process of {instance_id}"))?;
+        .with_context(|| format!("no QEMU process for {instance_id}"))?;
     anyhow::ensure!(
         found.next().is_none(),
-        "{instance_id} has two machine processes"
+        "{instance_id} has two QEMU processes"
     );
     Process::find(pid)
 }
 
-/// The process that stands in a machine's place for a container.
+/// Finds the shim process of a container.
 pub fn shim_of(instance_id: &str) -> anyhow::Result<Process> {
     let hex = instance_id.trim_start_matches("i-");
     for entry in fs::read_dir("/proc")?.flatten() {
         let read = |file| fs::read_to_string(entry.path().join(file)).unwrap_or_default();
         if read("comm").trim() == "nube-container" && read("cgroup").contains(hex) {
             let found = Process::find(entry.file_name().to_string_lossy().parse()?);
-            // One that has ended stays in its cgroup until somebody has waited for it.
+            // An exited process stays in its cgroup until it is reaped.
             if let Some(found) = found.ok().filter(Process::is_alive) {
                 return Ok(found);
             }
         }
     }
-    anyhow::bail!("{instance_id} has no keeper")
+    anyhow::bail!("{instance_id} has no container shim")
 }
 
-/// Every machine process of this host: the instance's id, and the process.
+/// Lists the QEMU processes on this host, each with its instance id.
 #[must_use]
 pub fn machines() -> Vec<(String, Process)> {
     let named = processes().filter_map(|(pid, line)| {
         let (_, rest) = line.split_once(" guest=")?;
         let (instance, _) = rest.split_once(',')?;
-        // One that ended meanwhile is no machine.
+        // Skip processes that have exited since the scan.
         Some((instance.to_owned(), Process::find(pid).ok()?))
     });
     named.filter(|(_, process)| process.is_alive()).collect()
 }
 
-/// Everything on this machine whose name holds a text: processes, files under
-/// the given directories, network namespaces, cgroups.
+/// Processes, files, network devices, network namespaces and cgroups whose names contain a string.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Leftovers(pub Vec<String>);
 
 impl Leftovers {
-    /// Looks for a text (an instance's hexadecimal digits, a cloud's directory).
+    /// Searches for `text`, such as an instance's hex id, on the host and under `dirs`.
     #[must_use]
     pub fn of(text: &str, dirs: &[&Path]) -> Self {
         let mut found = Vec::new();
@@ -148,7 +146,7 @@ impl Leftovers {
                 found.push(format!("process {pid}: {line}"));
             }
         }
-        // Devices of this namespace; those of others go with their namespaces.
+        // Network devices in other namespaces are removed with those namespaces.
         let places = ["/run/netns", "/sys/fs/cgroup", "/sys/class/net"].map(PathBuf::from);
         for place in places
             .iter()
@@ -160,7 +158,7 @@ impl Leftovers {
         Self(found)
     }
 
-    /// An error that lists what was found.
+    /// Fails with the list of leftovers, if there are any.
     pub fn none(&self) -> anyhow::Result<()> {
         anyhow::ensure!(self.0.is_empty(), "left behind:\n{}", self.0.join("\n"));
         Ok(())

@@ -1,6 +1,5 @@
-//! The internet as far as a test needs one: a namespace behind this machine, with
-//! an address of its own and a route to elastic addresses. It counts what passes
-//! with the packet filter, independently of the hosts' own counters.
+//! A mock internet: a network namespace attached to the test host, with its own address and a route
+//! to elastic addresses. It counts traffic with nftables, independently of the agents.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -11,15 +10,15 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::run::run;
 
-/// The machine's end, and the test's own end (TEST-NET-2, RFC 5737).
+/// The host's end of the veth pair (TEST-NET-2, RFC 5737).
 const MACHINE: &str = "198.51.100.1";
 
-/// A namespace that plays the internet; gone when dropped.
+/// The namespace is removed on drop.
 #[derive(Debug)]
 pub struct Internet {
     name: String,
     link: String,
-    /// Tests run side by side, and all of them use the same addresses.
+    /// A lock, because tests run in parallel and all use the same addresses.
     _turn: Option<File>,
 }
 
@@ -28,17 +27,17 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
 }
 
 impl Internet {
-    /// Address of everything out there.
+    /// The only address in the mock internet.
     pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 
-    /// Makes it, as soon as no other test on this machine has one.
+    /// Blocks until no other test on this host has a mock internet.
     pub fn create() -> anyhow::Result<Self> {
         let turn = File::create(std::env::temp_dir().join("nube-internet.lock"))?;
         turn.lock()?;
         Self::make(Some(turn))
     }
 
-    /// A test in a network namespace of its own needs no turn.
+    /// A test in its own network namespace needs no lock.
     pub(crate) fn make(turn: Option<File>) -> anyhow::Result<Self> {
         let pid = std::process::id();
         let internet = Self {
@@ -71,7 +70,7 @@ impl Internet {
         self.run(|| run(Command::new("nft").args(args))?.ok())
     }
 
-    /// Runs work on a thread of its own out there. Sockets made by it stay there.
+    /// Runs `work` on a new thread in the namespace. Sockets that it creates stay there.
     pub fn run<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
@@ -92,7 +91,7 @@ impl Internet {
         })
     }
 
-    /// Bytes of IP packets that came in from the cloud, and that went to it.
+    /// IP bytes received from the cluster, and sent to it.
     pub fn counted(&self) -> anyhow::Result<(u64, u64)> {
         let text = self.nft(&["-j", "list", "counters", "table", "inet", "count"])?;
         let all: serde_json::Value = serde_json::from_str(&text)?;

@@ -1,5 +1,5 @@
-//! Runs a test in network and mount namespaces of its own, where it may change the firewall
-//! and `/etc/resolv.conf` of "the machine".
+//! Runs a test in its own network and mount namespaces, where it may change the firewall and
+//! `/etc/resolv.conf`.
 
 use std::fs::File;
 use std::process::Command;
@@ -43,7 +43,7 @@ pub fn isolated<T: Send>(
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The output of a script in which every command must succeed.
+/// Runs a script with `sh -e` and returns its output.
 pub fn shell(script: &str) -> anyhow::Result<String> {
     run(Command::new("sh").args(["-ec", script]))?.ok()
 }

@@ -1,7 +1,7 @@
-//! A lab: a cloud over several hosts that are cut off from each other at will.
-//! Each controller and each agent lives in a network namespace of its own, made
-//! and joined as real hosts would be (`docs/operations/install.md`): bootstrap, then
-//! tokens. Real programs, real TLS, real disks; only the wire is the test's.
+//! A multi-host cluster with network fault injection.
+//!
+//! Each controller and agent runs in its own network namespace and is set up as in
+//! `docs/operations/install.md`: bootstrap, then join tokens. Only the network is emulated.
 
 mod cuts;
 mod daemon;
@@ -27,16 +27,16 @@ pub use daemon::{Daemon, FAILPOINT};
 use network::Network;
 use slow::Slow;
 
-/// As documented for hosts.
+/// The documented controller port.
 const PORT: u16 = 7101;
 const FIRST_CONTROLLER: u8 = 11;
 const FIRST_HOST: u8 = 31;
 /// A join waits for elections, snapshots and syncs on a busy disk.
 const PATIENCE: Duration = Duration::from_secs(60);
 const CONTEXT: &str = "lab";
-/// Uids of one host's guests, as `bootstrap` deals them out.
+/// Matches the uid range that `bootstrap` assigns to each host.
 const UIDS_PER_HOST: u32 = 4_096;
-/// Above those that `cloudctl up` gives to its clouds.
+/// Above the uids that `cloudctl up` assigns.
 const UIDS_FROM: u32 = 500_000_000;
 
 /// Zone of hosts that run real guests.
@@ -44,20 +44,16 @@ pub const ZONE_REAL: &str = "real";
 /// Zone of hosts whose guests exist in memory only.
 pub const ZONE_SIMULATED: &str = "simulated";
 
-/// What a lab consists of.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Controllers.
     pub controllers: u8,
-    /// Hosts with real guests.
     pub hosts: u8,
-    /// Hosts with simulated guests.
     pub simulated: u8,
     /// Lines for every `controller.toml`.
     pub controller_settings: &'static str,
 }
 
-/// A running cell on its own wire; removed, with all its traces, when dropped.
+/// A running cluster on a private network. Dropping it removes everything that it created.
 pub struct Lab {
     run: String,
     plan: Plan,
@@ -67,8 +63,8 @@ pub struct Lab {
     network: Network,
 }
 
-/// Builds a lab and works with it, on a thread that lives in the lab's hub: what
-/// the work starts reaches the members, and nothing else does.
+/// Builds a lab and runs `work` on a thread in the hub namespace. Only that thread and the threads
+/// and processes it starts can reach the members.
 pub fn within(
     plan: Plan,
     work: impl FnOnce(&mut Lab) -> anyhow::Result<()> + Send,
@@ -100,7 +96,7 @@ impl Lab {
     fn new(run: &str, plan: Plan) -> anyhow::Result<Self> {
         let prefix = format!("nube-lab-{run}-");
         let home = tempfile::Builder::new().prefix(&prefix).tempdir()?;
-        // Guests' users pass through to their files.
+        // The guests' uids need search permission to reach their files.
         fs::set_permissions(
             home.path(),
             std::os::unix::fs::PermissionsExt::from_mode(0o711),
@@ -121,7 +117,7 @@ impl Lab {
         })
     }
 
-    /// The first controller, the others by token, then the hosts.
+    /// Bootstraps the first controller, then joins the other controllers and the hosts.
     fn build(&mut self) -> anyhow::Result<()> {
         self.bootstrap()?;
         for number in 2..=self.plan.controllers {
@@ -161,7 +157,7 @@ impl Lab {
         self.voters(1)
     }
 
-    /// A context that knows the first controllers.
+    /// Saves a `cloudctl` context with the endpoints of the first `controllers` controllers.
     fn remember(&self, controllers: u8) -> anyhow::Result<()> {
         let pki = self.cluster().join("pki");
         let mut command = Command::new(bin("cloudctl")?);
@@ -207,7 +203,7 @@ impl Lab {
         self.settle_controller(name)
     }
 
-    /// The plan's settings instead of those that the file has.
+    /// Overrides keys in `controller.toml` with the plan's settings.
     fn settle_controller(&self, name: &str) -> anyhow::Result<()> {
         let settings = self.plan.controller_settings;
         let key = |line: &str| line.split(" = ").next().map(str::to_owned);
@@ -215,7 +211,7 @@ impl Lab {
         let path = self.dir(name).join("controller.toml");
         let text = fs::read_to_string(&path)?;
         let theirs = |line: &&str| key(line).is_none_or(|key| !ours.contains(&key));
-        // Keys come before the first table.
+        // Top-level TOML keys must precede the first table.
         let lines: Vec<&str> = settings
             .lines()
             .chain(text.lines().filter(theirs))
@@ -232,7 +228,7 @@ impl Lab {
         let mut file = fs::OpenOptions::new().append(true).open(path)?;
         let driver = if real { "qemu" } else { "simulated" };
         let uid_base = UIDS_FROM + UIDS_PER_HOST * u32::from(number);
-        // Several hosts share this machine: each offers a part of it.
+        // The hosts share one physical machine, so each offers only part of it.
         write!(
             file,
             "\ndriver = \"{driver}\"\nuid_base = {uid_base}\nvcpus = 4\nmemory_mib = 4096\n\
@@ -257,19 +253,18 @@ impl Lab {
 }
 
 impl Lab {
-    /// The operator's directory: CA and certificate.
+    /// The directory with the CA and the operator certificate.
     #[must_use]
     pub fn cluster(&self) -> PathBuf {
         self.home.path().join("cell")
     }
 
-    /// A member's own directory.
     #[must_use]
     pub fn dir(&self, member: &str) -> PathBuf {
         self.home.path().join(member)
     }
 
-    /// A place for the test's own files.
+    /// A directory for the test's own files.
     #[must_use]
     pub fn scratch(&self) -> &Path {
         self.home.path()
@@ -310,23 +305,22 @@ impl Lab {
         run(&mut command)
     }
 
-    /// Runs `cloudctl`, which must succeed.
     pub fn ctl(&self, args: &[&str]) -> anyhow::Result<String> {
         self.try_ctl(args)?.ok()
     }
 
-    /// The JSON answer of a call.
+    /// Runs `cloudctl -o json` and parses the output.
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
         let text = self.ctl(&[args, &["-o", "json"]].concat())?;
         serde_json::from_str(&text).with_context(|| format!("{args:?} printed: {text}"))
     }
 
-    /// Starts a member unless it runs.
+    /// Starts a member unless it is running.
     pub fn start(&mut self, member: &str) -> anyhow::Result<()> {
         self.start_to_crash(member, None)
     }
 
-    /// Starts a member that will crash at a point of its program.
+    /// Starts a member, optionally with a failpoint.
     pub fn start_to_crash(&mut self, member: &str, point: Option<&str>) -> anyhow::Result<()> {
         if !self.daemons.contains_key(member) {
             let made = self.describe(member)?;
@@ -350,24 +344,23 @@ impl Lab {
         Ok(Daemon::new(member, bin(program)?, args, &dir))
     }
 
-    /// A member's process.
     pub fn daemon(&mut self, member: &str) -> anyhow::Result<&mut Daemon> {
         let daemon = self.daemons.get_mut(member);
         daemon.with_context(|| format!("{member} was never started"))
     }
 
-    /// Makes the wire so; what was wrong before is no more.
+    /// Replaces the current partitions and packet loss with `cuts`.
     pub fn cut(&self, cuts: &Cuts) -> anyhow::Result<()> {
         cuts.apply(&self.network)
     }
 
-    /// What this member sends takes longer until [`Lab::heal`].
+    /// Delays the member's outgoing packets until [`Lab::heal`].
     pub fn slow_down(&mut self, member: &str, delay: Duration) -> anyhow::Result<()> {
         self.slow.push(Slow::start(&self.network, member, delay)?);
         Ok(())
     }
 
-    /// The wire is whole, every process runs, and none is paused.
+    /// Removes all network faults, restarts dead members and resumes paused ones.
     pub fn heal(&mut self) -> anyhow::Result<()> {
         self.slow.clear();
         self.cut(&Cuts::default())?;
@@ -390,7 +383,7 @@ impl Drop for Lab {
         }
         for daemon in self.daemons.values_mut() {
             if let Err(error) = daemon.kill() {
-                eprintln!("a process of the lab lives on: {error:#}");
+                eprintln!("a lab process was not killed: {error:#}");
             }
         }
         for host in self.real_hosts() {
@@ -402,7 +395,7 @@ impl Drop for Lab {
 }
 
 impl Lab {
-    /// The agents' own command knows what belongs to a host.
+    /// Removes a host's instances with `cloud-agent clean`.
     fn clean(&self, host: &str) -> anyhow::Result<()> {
         let config = self.dir(host).join("agent.toml");
         if !config.exists() {
@@ -414,7 +407,7 @@ impl Lab {
         run(&mut command)?.ok().map(|_| ())
     }
 
-    /// The ends of all logs: a failed test is understood from its output alone.
+    /// Prints the tail of each log, so that a failure can be diagnosed from the test output.
     pub fn print_logs(&self) {
         const LINES: usize = 30;
         for (member, daemon) in &self.daemons {

@@ -1,6 +1,5 @@
-//! Whole clouds for tests: real processes, started and removed as a user would,
-//! through `cloudctl`. What a test may know about the inside (pids, files) is
-//! asked here and nowhere else.
+//! Starts and removes real clusters for tests through `cloudctl`, as a user would. Access to
+//! internals such as pids and files belongs in this crate.
 
 mod cloud;
 mod host;

@@ -1,25 +1,22 @@
-//! Running programs and waiting for things to become true.
+//! Runs programs and polls for conditions.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-/// A program that ended.
 #[derive(Debug, Clone)]
 pub struct Finished {
-    /// What was run, for messages.
+    /// The command line, for error messages.
     pub what: String,
-    /// Its exit code; `None` when a signal ended it.
+    /// `None` if a signal killed the program.
     pub code: Option<i32>,
-    /// Standard output.
     pub out: String,
-    /// Standard error.
     pub err: String,
 }
 
 impl Finished {
-    /// The output of a success; an error that tells all otherwise.
+    /// Returns stdout if the program succeeded, and otherwise an error with all its output.
     pub fn ok(self) -> anyhow::Result<String> {
         anyhow::ensure!(
             self.code == Some(0),
@@ -32,7 +29,7 @@ impl Finished {
         Ok(self.out)
     }
 
-    /// The error text of a failure with this code; an error when it went well.
+    /// Returns stderr if the program exited with `code`, and otherwise an error.
     pub fn refused(self, code: i32) -> anyhow::Result<String> {
         anyhow::ensure!(
             self.code == Some(code),
@@ -46,7 +43,7 @@ impl Finished {
     }
 }
 
-/// Runs a program to its end, with nothing on standard input.
+/// Runs a program to completion with empty standard input.
 pub fn run(command: &mut Command) -> anyhow::Result<Finished> {
     let what = format!("{command:?}");
     let output = command
@@ -61,8 +58,8 @@ pub fn run(command: &mut Command) -> anyhow::Result<Finished> {
     })
 }
 
-/// Asks again until the answer is there, or fails with the last reason. The
-/// limit only ends a test that hangs; nothing is measured with it.
+/// Retries until success, or returns the last error after `limit`. The limit only stops a hung test
+/// and is not a performance requirement.
 pub fn eventually<T>(
     what: &str,
     limit: Duration,

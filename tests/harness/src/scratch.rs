@@ -1,5 +1,5 @@
-//! A file system of any size, in a file that takes only what is written: larger than this
-//! machine's disk, or small enough to be filled.
+//! A loop-mounted file system in a sparse file. It can be larger than the host's disk, or small
+//! enough to fill.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -7,41 +7,39 @@ use std::process::Command;
 
 use crate::run::run;
 
-/// Gone with this value.
+/// Unmounted and removed on drop.
 #[derive(Debug)]
 pub struct Scratch {
     home: tempfile::TempDir,
 }
 
 impl Scratch {
-    /// Of this size, as `truncate` understands it.
+    /// `size` uses the syntax of `truncate --size`.
     pub fn make(size: &str) -> anyhow::Result<Self> {
-        let room = Self {
+        let scratch = Self {
             home: tempfile::Builder::new().prefix("nube-room-").tempdir()?,
         };
-        let file = room.home.path().join("disk");
+        let file = scratch.home.path().join("disk");
         run(Command::new("truncate").args(["--size", size]).arg(&file))?.ok()?;
         let mut format = Command::new("mkfs.ext4");
         run(format.args(["-q", "-F", "-O", "^has_journal"]).arg(&file))?.ok()?;
-        std::fs::create_dir(room.path())?;
+        std::fs::create_dir(scratch.path())?;
         let mut mount = Command::new("mount");
-        run(mount.args(["-o", "loop"]).arg(&file).arg(room.path()))?.ok()?;
-        Ok(room)
+        run(mount.args(["-o", "loop"]).arg(&file).arg(scratch.path()))?.ok()?;
+        Ok(scratch)
     }
 
-    /// Where it is mounted.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         self.home.path().join("room")
     }
 
-    /// Bytes that are free.
     pub fn free_bytes(&self) -> anyhow::Result<u64> {
         let seen = rustix::fs::statvfs(self.path())?;
         Ok(seen.f_bavail * seen.f_frsize)
     }
 
-    /// Takes all but so many bytes, until the file is removed.
+    /// Allocates a file that leaves only `left_bytes` free, and returns its path.
     pub fn fill(&self, left_bytes: u64) -> anyhow::Result<PathBuf> {
         let path = self.path().join("filler");
         let file = File::create(&path)?;
@@ -54,7 +52,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = unmount(&self.path()) {
-            eprintln!("the room was not left: {error:#}");
+            eprintln!("the scratch file system was not unmounted: {error:#}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A cluster whose programs can be exchanged. It runs in a network namespace of its own, so
-//! the addresses and ports in a fixture are always free.
+//! A cluster whose binaries can be swapped for another release's. It runs in its own network
+//! namespace, so the addresses and ports in a fixture are always free.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const RECORDED_HOME: &str = "/tmp/nube-release";
 /// The subnet index also selects the guests' user ids, which no namespace separates. Other
 /// tests take the lowest free index.
 const RECORDED_SUBNET: u8 = 199;
-/// Only ends a test that hangs.
+/// Only stops a hung test.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Runs `test` in a new network namespace, which its threads and processes inherit.
@@ -238,7 +238,7 @@ impl Cluster {
         text
     }
 
-    /// Adds the logs to the error of `test`.
+    /// Prints the logs if `test` fails.
     pub fn check<T>(&mut self, test: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         test(self).inspect_err(|_| eprintln!("{}", self.logs()))
     }

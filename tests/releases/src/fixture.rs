@@ -106,7 +106,7 @@ pub fn record(commit: &str) -> Result<()> {
 /// Runs the scenario, lists the result, makes a backup and stops the cluster.
 pub fn populate(cluster: &Cluster, controllers: u32) -> Result<(Facts, Listings)> {
     let mut scenario = Scenario::run(cluster, controllers)?;
-    // Its reports would change the state after it has been listed.
+    // The agent's reports would change the state after it has been listed.
     cluster.stop("node-1")?;
     let listings = listings::record(cluster, &mut scenario)?;
     eventually("a snapshot that entries follow", PATIENCE, || {

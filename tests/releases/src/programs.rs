@@ -114,7 +114,7 @@ impl Programs {
         if !out.join("image.json").exists() {
             let mut xtask = self.command("xtask");
             xtask.args(["image", name, "--out"]).arg(out);
-            // Otherwise it takes this workspace for its own.
+            // Otherwise xtask would use this workspace instead of the release's.
             xtask.env_remove("CARGO_MANIFEST_DIR");
             run(xtask.current_dir(&self.source))?.ok()?;
         }

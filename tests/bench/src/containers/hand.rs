@@ -1,7 +1,6 @@
-//! The same container without the cloud. What the runtime was told of a running one is read
-//! from its keeper, and told to the runtime again; what the agent makes for it is left out,
-//! or replaced by the plainest thing: no users of its own, the image's files below an
-//! overlay, and one network that is there already.
+//! The container baseline: runs `crun` directly, with the OCI configuration copied from a running
+//! container's shim. It has no user namespace, and uses an overlay on the image's files and an
+//! existing network.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,19 +16,19 @@ use serde_json::{Value, json};
 use super::IMAGE;
 use crate::launch::{LIMIT, banner};
 
-/// The agent tries a port as often.
+/// The same interval as the agent's port probe.
 const PAUSE: Duration = Duration::from_millis(2);
-/// A network for one container at a time, and its address there (for benchmarks, RFC 2544;
-/// clouds on one machine take theirs from the other half of that range).
+/// The network namespace and address for one container at a time. The address is in the RFC 2544
+/// benchmarking range, of which local clusters use the other half.
 const NETWORK: &str = "nube-bench";
 const ENDPOINT: SocketAddr = SocketAddr::new(
     std::net::IpAddr::V4(std::net::Ipv4Addr::new(198, 19, 0, 2)),
     22,
 );
-/// Mounted beside the cgroups that limit containers here. The runtime refuses such hosts.
+/// The cgroup v2 mount on a hybrid host. `crun` rejects such hosts.
 const SECOND_CGROUPS: &str = "/sys/fs/cgroup/unified";
 
-/// How to start containers by hand. They and their mounts end with this value.
+/// Starts baseline containers. Dropping it removes them and their mounts.
 pub struct Hand {
     home: PathBuf,
     config: Value,
@@ -37,7 +36,7 @@ pub struct Hand {
 }
 
 impl Hand {
-    /// As the container of this keeper, which may end afterwards.
+    /// Copies the configuration of this shim's container, which may exit afterwards.
     pub fn like(shim: u32, home: &Path) -> anyhow::Result<Self> {
         fs::create_dir(home)?;
         let bundle = PathBuf::from(format!("/proc/{shim}/root/tmp"));
@@ -89,7 +88,7 @@ impl Hand {
         Ok(seconds)
     }
 
-    /// Seconds until so many are ready, each in a network of its own.
+    /// Seconds until `count` containers are ready, each in its own network namespace.
     pub fn crowd(&self, count: u32) -> anyhow::Result<f64> {
         let begun = Instant::now();
         for number in 1..=count {
@@ -105,7 +104,7 @@ impl Hand {
         Ok(begun.elapsed().as_secs_f64())
     }
 
-    /// Ends whatever was started and not ended.
+    /// Deletes all remaining containers.
     pub fn end_all(&self) -> anyhow::Result<()> {
         let names = run(self.runtime().args(["list", "--quiet"]))?.ok()?;
         names.lines().try_for_each(|name| self.end(name))
@@ -129,7 +128,7 @@ impl Hand {
         let mut mount = self.inside("mount");
         mount.args(["-t", "overlay", "overlay", "-o", &layers]);
         run(mount.arg(dir.join("root")))?.ok()?;
-        // Into a file: the container keeps what it was started with, and a pipe would not end.
+        // Use a file: the container inherits its output, so a pipe would never close.
         let said = File::create(dir.join("said"))?;
         let mut command = self.runtime();
         command.args(["run", "--detach", "--bundle"]).arg(&dir);
@@ -158,7 +157,7 @@ impl Hand {
         command
     }
 
-    /// A program among the mounts of the holder.
+    /// Builds a command that runs in the holder's mount namespace.
     fn inside(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         let holder = self.holder.id().to_string();
@@ -183,7 +182,7 @@ impl Drop for Hand {
     }
 }
 
-/// The container of any host's root, with files in this directory.
+/// Rewrites the configuration to run as the host's root, with its files in `home`.
 fn plain(config: &mut Value, home: &Path) -> anyhow::Result<()> {
     config["root"]["path"] = json!("root");
     config["process"]["terminal"] = json!(false);
@@ -201,7 +200,7 @@ fn plain(config: &mut Value, home: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the agent made for the container, and what it lays over the image's files.
+/// The files that the agent generated for the container and mounts over the image.
 fn files_of_its_own(config: &Value) -> anyhow::Result<BTreeSet<&str>> {
     let mounts = config["mounts"].as_array().context("mounts")?;
     let names = mounts.iter().filter_map(own);

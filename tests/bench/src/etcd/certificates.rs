@@ -1,5 +1,4 @@
-//! Certificates for the peer's members and clients: a CA of its own, and keys
-//! of the kind that our clusters have (ECDSA P-256).
+//! Generates a CA and certificates for etcd, with the same key type as Nube (ECDSA P-256).
 
 use std::fs;
 use std::path::Path;

@@ -1,8 +1,6 @@
-//! The same guest without the cloud: the machine process of a running guest is
-//! read from /proc, and started again by this program. Every descriptor that the
-//! agent passes is replaced by what it stands for, a path. Only the network's
-//! backend is another one, so that nothing has to be set up: QEMU's user network
-//! with a forwarded port instead of a tap.
+//! The VM baseline: reads a running VM's QEMU command line from `/proc` and starts it directly.
+//! Passed descriptors are replaced by paths, and the tap device by user-mode networking with a
+//! forwarded port, which needs no setup.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -17,14 +15,12 @@ use nube_harness::{eventually, run};
 
 use super::LIMIT;
 
-/// Between two attempts at the banner.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The guest says so on its console: from here on it answers or refuses
-/// connections. Earlier ones hang in the user network until it tries again,
-/// which would be charged to the guest.
+/// The guest prints this once its network is up. An earlier connection would stall in QEMU's user
+/// network until a retransmit, and inflate the baseline.
 const NETWORK_IS_UP: &[u8] = b"nube: network";
 
-/// A started machine; ended with this value.
+/// A QEMU process, killed on drop.
 struct Machine(Child);
 
 impl Drop for Machine {
@@ -35,20 +31,18 @@ impl Drop for Machine {
     }
 }
 
-/// How the cloud starts a guest, with paths instead of descriptors where they
-/// are the same for every guest.
+/// The agent's QEMU command line, with paths instead of descriptors for the image's files.
 pub struct Recipe {
     program: PathBuf,
     arguments: Vec<String>,
     base: PathBuf,
     disk_mib: u64,
-    /// The guest's network port.
     mac: String,
     mtu: String,
 }
 
 impl Recipe {
-    /// From a running guest; it may end afterwards.
+    /// Reads the command line of a running QEMU, which may exit afterwards.
     pub fn of(pid: u32, disk_mib: u64) -> anyhow::Result<Self> {
         let process = PathBuf::from(format!("/proc/{pid}"));
         let line = fs::read(process.join("cmdline"))?;
@@ -83,7 +77,7 @@ impl Recipe {
         })
     }
 
-    /// One boot, in a directory of its own: seconds from exec to banner.
+    /// Boots once in a new directory and returns the seconds from exec to the SSH banner.
     pub fn run(&self, dir: &Path) -> anyhow::Result<f64> {
         fs::create_dir(dir)?;
         self.seed(dir)?;
@@ -91,7 +85,7 @@ impl Recipe {
         let mut create = Command::new("qemu-img");
         create.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]);
         run(create.arg(&self.base).arg(dir.join("root.qcow2")).arg(size))?.ok()?;
-        // Free now; nobody else hands out ports here in the meantime.
+        // Assumes that nothing else takes the port before QEMU binds it.
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let mut command = Command::new(&self.program);
         command
@@ -134,7 +128,7 @@ impl Recipe {
         let options = std::iter::once("").chain(self.arguments.iter().map(String::as_str));
         let stand_in = |(argument, option): (&String, &str)| {
             match option {
-                // Not to be taken for a guest of the cloud's.
+                // Rename it, so that it is not mistaken for a Nube instance.
                 "-name" => "guest=by-hand,debug-threads=on".to_owned(),
                 "-blockdev" => argument
                     .replace("/dev/fdset/1", &self.base.display().to_string())
@@ -164,8 +158,8 @@ impl Recipe {
     }
 }
 
-/// The image's disk: what else the process has open beside kernel and initrd.
-/// QEMU renumbers the descriptors of its sets, so the arguments cannot tell.
+/// Finds the base disk: the open image file that is neither kernel nor initrd. QEMU renumbers the
+/// descriptors in its fd sets, so the arguments do not identify it.
 fn base_of(process: &Path, boot: &[PathBuf]) -> anyhow::Result<PathBuf> {
     let images = boot.first().and_then(|kernel| kernel.parent());
     let open = fs::read_dir(process.join("fd"))?.flatten();
@@ -174,7 +168,7 @@ fn base_of(process: &Path, boot: &[PathBuf]) -> anyhow::Result<PathBuf> {
         .context("no base image is open")
 }
 
-/// Returns when a text is seen on the serial console.
+/// Waits until `text` appears on the serial console.
 fn console_says(socket: &Path, text: &[u8]) -> anyhow::Result<()> {
     let mut console = eventually("a console", LIMIT, || Ok(UnixStream::connect(socket)?))?;
     console.set_read_timeout(Some(LIMIT))?;
@@ -187,7 +181,8 @@ fn console_says(socket: &Path, text: &[u8]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the guest's port says first. The user network accepts before the guest.
+/// Reads the server's first bytes. Connecting proves nothing, because QEMU's user network accepts
+/// before the guest does.
 pub fn banner(address: SocketAddr) -> anyhow::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;

@@ -1,10 +1,9 @@
-//! Two ways between two hosts of a running cloud: the cloud's own, which is WireGuard, and
-//! one in clear that exists for this measurement alone.
+//! Switches overlay traffic between WireGuard and an unencrypted path that exists only for this
+//! benchmark.
 //!
-//! The cloud has no switch for encryption. But all that its networks send to other hosts
-//! passes one namespace on each host (`agent/src/host/wireguard.rs`). This file puts a
-//! second device there, on the host's own wire, and a route that is narrower than
-//! WireGuard's. So guests, taps, VXLAN and packet rules are the same on both ways.
+//! Nube cannot turn encryption off, but all overlay traffic passes through one namespace on each
+//! host. This module adds a MACVLAN device there, and a route more specific than WireGuard's.
+//! Guests, taps, VXLAN and firewall rules are the same on both paths.
 //!
 //! ```text
 //!  guest ─ tap ─ vx0 ┬ nw<node> (WireGuard) ─ UDP ─┬ eth0 ═ other host
@@ -21,28 +20,26 @@ use serde_json::Value;
 
 const CLEAR: &str = "clear";
 
-/// How packets go from one host to the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Encrypted,
     Clear,
 }
 
-/// Both ways of two hosts. They end with the hosts.
+/// Both paths between two hosts. The devices are removed with the hosts.
 pub struct Ways([Host; 2]);
 
-/// One host's end.
 struct Host {
-    /// Where packets of its networks leave for other hosts.
+    /// The namespace through which overlay traffic leaves the host.
     namespace: String,
-    /// The cloud's device there.
+    /// The name of the WireGuard device in that namespace.
     wireguard: String,
-    /// What other hosts send to.
+    /// The host's overlay endpoint address.
     address: Ipv4Addr,
 }
 
 impl Ways {
-    /// Adds the way in clear, without using it.
+    /// Adds the unencrypted path without using it.
     pub fn between(cloud: &Cloud) -> anyhow::Result<Self> {
         let answer = cloud.json(&["node", "list"])?;
         let nodes = answer["nodes"].as_array().context("nodes")?;
@@ -51,7 +48,7 @@ impl Ways {
         };
         let ways = Self([Host::add_clear(cloud, one)?, Host::add_clear(cloud, two)?]);
         for (host, other) in ways.each() {
-            // Both hosts have this address twice, so nobody may ask for it by ARP.
+            // Each host has its address in two namespaces, so ARP would be ambiguous.
             let (to, mac) = (other.address.to_string(), mac(other.address));
             let neighbour = ["neigh", "replace", &to, "lladdr", &mac, "dev", CLEAR];
             host.ip(&[&neighbour[..], &["nud", "permanent"]].concat())?;
@@ -59,20 +56,20 @@ impl Ways {
         Ok(ways)
     }
 
-    /// Sends everything between the hosts on this way from now on.
+    /// Routes all traffic between the hosts over this path.
     pub fn choose(&self, way: Way) -> anyhow::Result<()> {
         for (host, other) in self.each() {
             let to = format!("{}/32", other.address);
             match way {
                 Way::Clear => host.ip(&["route", "replace", &to, "dev", CLEAR])?,
-                // WireGuard's route is wider, and was there all the time.
+                // WireGuard's less specific route then applies again.
                 Way::Encrypted => host.ip(&["route", "flush", "exact", &to, "dev", CLEAR])?,
             };
         }
         Ok(())
     }
 
-    /// Bytes that both hosts have sent on this way so far.
+    /// The total bytes that both hosts have sent over this path.
     pub fn sent(&self, way: Way) -> anyhow::Result<u64> {
         let sent = |host: &Host| {
             let device = match way {
@@ -86,7 +83,7 @@ impl Ways {
         Ok(sent(&self.0[0])? + sent(&self.0[1])?)
     }
 
-    /// Who encrypts on these hosts.
+    /// The WireGuard implementation that the hosts use.
     pub fn encrypts(&self) -> anyhow::Result<&'static str> {
         let device = self.0[0].show(&self.0[0].wireguard)?;
         Ok(match device["linkinfo"]["info_kind"].as_str() {
@@ -117,8 +114,8 @@ impl Host {
         outside.args(["ip", "link", "add", "link", "eth0", "name", CLEAR]);
         outside.args(["netns", &host.namespace, "address", &mac(host.address)]);
         run(outside.args(["type", "macvlan", "mode", "bridge"]))?.ok()?;
-        // Between hosts of one machine the kernel would pass on 64 KiB at once. A wire and
-        // WireGuard take no more than a packet of the usual size.
+        // Between hosts on one kernel, GSO would pass 64 KiB at once. A real link and WireGuard
+        // carry only MTU-sized packets.
         host.ip(&["link", "set", CLEAR, "gso_max_segs", "1", "up"])?;
         Ok(host)
     }
@@ -134,9 +131,8 @@ impl Host {
     }
 }
 
-/// The namespace of the host with this address where packets leave for other hosts, and the
-/// cloud's device in it. Names tell nothing: they are made of a number that the agent keeps
-/// to itself.
+/// Finds a host's overlay namespace and WireGuard device by address, because their names are
+/// derived from a number that the agent does not expose.
 fn inner(host: Ipv4Addr) -> anyhow::Result<(String, String)> {
     for entry in fs::read_dir("/run/netns")? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -145,7 +141,7 @@ fn inner(host: Ipv4Addr) -> anyhow::Result<(String, String)> {
         }
         let show = ["-n", &name, "-json", "address", "show", "to"];
         let found = run(Command::new("ip").args(show).arg(host.to_string()))?;
-        // Another cloud's may have gone meanwhile. A device without the address is `{}`.
+        // Another cluster's namespace may be gone by now. A device without the address is `{}`.
         let links: Vec<Value> = serde_json::from_str(&found.out).unwrap_or_default();
         let mut devices = links.iter().filter_map(|link| link["ifname"].as_str());
         if let Some(device) = devices.next() {
@@ -155,7 +151,7 @@ fn inner(host: Ipv4Addr) -> anyhow::Result<(String, String)> {
     anyhow::bail!("{host} has no way to other hosts: does `cloudctl node list` show it ready?")
 }
 
-/// Of the device in clear: one that nobody else has.
+/// A unique MAC address for the unencrypted device.
 fn mac(host: Ipv4Addr) -> String {
     let [a, b, c, d] = host.octets();
     format!("06:00:{a:02x}:{b:02x}:{c:02x}:{d:02x}")

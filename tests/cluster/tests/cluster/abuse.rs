@@ -1,7 +1,7 @@
-//! A hostile network against the leader of a real cloud: whatever is sent, it is
-//! refused or bounded, memory stays flat, no election is lost, and a change goes
-//! through meanwhile. A second cloud on the same machine is left alone: when its
-//! leader falls as well, the machine was busy, and the attack proves nothing.
+//! Sends abusive traffic to the leader of a real cluster. Memory must stay bounded, the leader must
+//! keep its term, and writes must still commit.
+//!
+//! A second, idle cluster is the control: if it also loses its leader, the host was overloaded.
 
 mod wire;
 
@@ -15,7 +15,7 @@ use wire::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, RST_STREAM, Raw, call, frame,
 };
 
-/// Beyond this a controller has kept what it should have refused.
+/// More growth means that a controller buffered data that it should have rejected.
 const GROWTH_KIB_MAX: u64 = 64 * 1024;
 const LORIS: usize = 1_000;
 const STREAMS: u32 = 10_000;
@@ -23,9 +23,9 @@ const RESETS: u32 = 20_000;
 
 struct Watchdog<'a> {
     cloud: &'a Cloud,
-    /// Nobody attacks this one.
+    /// The control cluster, which receives no traffic.
     quiet: &'a Cloud,
-    /// Of both, when they were looked at last.
+    /// The Raft terms of both clusters at the last check.
     terms: (String, String),
     rss_kib: Vec<u64>,
     keys: u32,
@@ -42,7 +42,7 @@ impl<'a> Watchdog<'a> {
         })
     }
 
-    /// A change is committed while the attack goes on.
+    /// Checks that a write commits.
     fn works(&mut self, during: &str) -> anyhow::Result<()> {
         self.keys += 1;
         let name = format!("during-{}", self.keys);
@@ -71,7 +71,7 @@ impl<'a> Watchdog<'a> {
             self.terms.0
         );
         if elected.0 {
-            println!("{after}: both clouds elected a leader anew: the machine is busy");
+            println!("{after}: both clouds held an election: the host is overloaded");
         }
         self.terms = terms;
         Ok(())
@@ -116,10 +116,10 @@ fn a_hostile_network_costs_neither_memory_nor_leadership() -> anyhow::Result<()>
     let runtime = tokio::runtime::Runtime::new()?;
     let mut watchdog = Watchdog::new(&cloud, &quiet)?;
     let (cluster, handle) = (cloud.dir(), runtime.handle());
-    let nobody = wire::tls(&cluster, false)?;
+    let anonymous = wire::tls(&cluster, false)?;
     let operator = wire::tls(&cluster, true)?;
 
-    let loris = handle.spawn(slow_loris(port, nobody.clone()));
+    let loris = handle.spawn(slow_loris(port, anonymous.clone()));
     watchdog.works("slow loris")?;
     let left = handle.block_on(loris)??;
     anyhow::ensure!(left == 0, "{left} dribbling connections are still open");
@@ -152,8 +152,8 @@ fn a_hostile_network_costs_neither_memory_nor_leadership() -> anyhow::Result<()>
     watchdog.flat("endless headers")
 }
 
-/// A thousand connections, half of them before and half after the handshake,
-/// send a byte at a time. How many the server still bears in the end.
+/// Opens connections that send one byte at a time, half of them before and half after the TLS
+/// handshake. Returns how many the server left open.
 async fn slow_loris(port: u16, tls: tokio_rustls::TlsConnector) -> anyhow::Result<usize> {
     let mut all = tokio::task::JoinSet::new();
     for number in 0..LORIS {
@@ -161,25 +161,25 @@ async fn slow_loris(port: u16, tls: tokio_rustls::TlsConnector) -> anyhow::Resul
         all.spawn(async move {
             if number % 2 == 0 {
                 let tcp = TcpStream::connect(("127.0.0.1", port)).await?;
-                // The start of a ClientHello of 16 KiB that never comes.
+                // The start of a 16 KiB ClientHello that is never completed.
                 return dribble(tcp, &[0x16, 3, 1, 0x40, 0, 1, 0, 0x3f, 0xfc]).await;
             }
             match wire::connect(port, &tls).await {
                 Ok(stream) => dribble(stream, PREFACE).await,
-                // Pushed out already: bounded as well.
+                // The server has already evicted the connection.
                 Err(_) => Ok(false),
             }
         });
     }
     let mut left = 0;
     while let Some(ended) = all.join_next().await {
-        // A refused or reset connection is over, too.
+        // A refused or reset connection counts as closed.
         left += usize::from(matches!(ended?, Ok(true)));
     }
     Ok(left)
 }
 
-/// True when the server had not ended it after a minute of single bytes.
+/// Returns true if the connection is still open after a minute of single bytes.
 async fn dribble<S>(mut stream: S, start: &[u8]) -> std::io::Result<bool>
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
@@ -197,7 +197,7 @@ where
     Ok(true)
 }
 
-/// Bytes that are no TLS, and HTTP/2 without any.
+/// Sends random bytes and plaintext HTTP/2.
 async fn noise(port: u16) -> anyhow::Result<()> {
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     for number in 0..200 {
@@ -211,7 +211,7 @@ async fn noise(port: u16) -> anyhow::Result<()> {
             };
             std::iter::repeat_with(&mut draw).take(4_096).collect()
         };
-        // It may be closed before the last byte is out.
+        // The server may close the connection before the last byte.
         let _ = tcp.write_all(&bytes).await;
         let _ = tcp.shutdown().await;
         let mut answer = Vec::new();
@@ -251,8 +251,7 @@ async fn rapid_resets(port: u16, tls: tokio_rustls::TlsConnector) -> anyhow::Res
     Ok(())
 }
 
-/// Messages of 1 GiB and of the largest permitted size, announced and never
-/// sent whole.
+/// Announces messages of 1 GiB and of the maximum size, and never completes them.
 async fn huge_messages(port: u16, tls: tokio_rustls::TlsConnector) -> anyhow::Result<()> {
     const GIB: u32 = 1 << 30;
     const PERMITTED: u32 = 4 << 20;
@@ -266,14 +265,14 @@ async fn huge_messages(port: u16, tls: tokio_rustls::TlsConnector) -> anyhow::Re
     for number in 0..100 {
         connection.send(announced(1 + 2 * number, GIB)).await;
     }
-    // Each is answered, without a byte more.
+    // Each is rejected without waiting for the rest.
     connection
         .until("1 GiB messages", |seen| seen.headers + seen.resets >= 100)
         .await?;
     for number in 100..1_000 {
         connection.send(announced(1 + 2 * number, PERMITTED)).await;
     }
-    // A call behind them: when it is answered, they have all been read.
+    // Once this call is answered, the server has read all earlier frames.
     let last = [
         call(2_001),
         frame(DATA, END_STREAM, 2_001, &[0, 0, 0, 0, 0]),

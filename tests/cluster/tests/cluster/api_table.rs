@@ -1,6 +1,5 @@
-//! Every method, as every identity, with every kind of bad value, generated from
-//! the contract: a method that is added without a row here fails this test. Each
-//! bad call gets a typed error, and nothing changes.
+//! Calls every API method with every identity and every kind of invalid value. Each invalid call
+//! must return a typed error and change nothing. A method without a row here fails the test.
 
 mod repeat;
 
@@ -17,10 +16,11 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MethodDescriptor, Val
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Who may call each method, written down apart from the controller's own table.
-/// `v` viewer, `m` member, `p` admin of the project, `o` operator, `a` admin of
-/// the cell; `s` everybody who is somebody; `*` everybody; `A` agents; `C`
-/// controllers. A letter includes those after it that include its rights.
+/// Who may call each method, maintained separately from the controller's own table.
+///
+/// `v` viewer, `m` member, `p` project admin, `o` operator, `a` cluster admin, `s` any
+/// authenticated user, `*` anyone, `A` agents, `C` controllers. [`CLASSES`] shows which roles
+/// include which.
 const ALLOWED: &str = "
 AccessKeyService: ConfirmAccessKey a, CreateAccessKey s, DeleteAccessKey s, ListAccessKeys s, WhoAmI s
 AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, DisassociateAddress m
@@ -62,7 +62,7 @@ WatchService: Watch v
 
 /// What each class of caller may do, as letters of [`ALLOWED`].
 const CLASSES: [(&str, &str); 11] = [
-    ("nobody", "*"),
+    ("anonymous", "*"),
     ("wrong CA", "*"),
     ("expired certificate", "*"),
     ("unknown key", "*"),
@@ -70,7 +70,7 @@ const CLASSES: [(&str, &str); 11] = [
     ("member", "*svm"),
     ("project admin", "*svmp"),
     ("operator", "*svo"),
-    ("cell admin", "*svmpoa"),
+    ("cluster admin", "*svmpoa"),
     ("agent", "*A"),
     ("controller", "*C"),
 ];
@@ -91,12 +91,12 @@ fn short(method: &MethodDescriptor) -> String {
     format!("{}/{}", method.parent_service().name(), method.name())
 }
 
-/// A cloud with two projects, and a door for each class of caller.
+/// A cluster with two projects, and a client for each class of caller.
 struct World {
     cloud: Cloud,
     agent: Process,
     apis: Vec<(&'static str, Api)>,
-    /// Ids in the project `other`, by the field that may name them.
+    /// Ids of resources in the project `other`, keyed by request field name.
     foreign: BTreeMap<&'static str, String>,
 }
 
@@ -109,7 +109,7 @@ impl World {
         cloud.ctl(&["project", "create", "other"])?;
         let foreign = Self::populate_other(&cloud)?;
         let apis = Self::apis(&cloud)?;
-        // A silent host proves nothing: from here on only calls change anything.
+        // With the agent paused, only the test's calls can change the state.
         let agent = cloud.process("node-1")?;
         agent.pause()?;
         nube_harness::eventually("node-1 is unreachable", Duration::from_secs(60), || {
@@ -171,7 +171,7 @@ impl World {
         let dir = cloud.dir();
         let (wrong_ca, expired) = forged(&dir)?;
         Ok(vec![
-            ("nobody", outsider.clone()),
+            ("anonymous", outsider.clone()),
             (
                 "wrong CA",
                 outsider.clone().with_certificate(wrong_ca.0, wrong_ca.1),
@@ -190,7 +190,7 @@ impl World {
             ("member", token("me", Some("default"), "member")?),
             ("project admin", token("pa", Some("default"), "admin")?),
             ("operator", token("op", None, "operator")?),
-            ("cell admin", Api::operator(cloud)?),
+            ("cluster admin", Api::operator(cloud)?),
             (
                 "agent",
                 outsider.clone().with_files(&dir.join("node-1/tls"))?,
@@ -208,7 +208,7 @@ impl World {
     }
 }
 
-/// The first `id` in an answer, whatever it is wrapped in.
+/// The first `id` in a response, at any depth.
 fn find_id(value: &serde_json::Value) -> Option<String> {
     match value {
         serde_json::Value::Object(map) => match map.get("id").and_then(|id| id.as_str()) {
@@ -222,13 +222,13 @@ fn find_id(value: &serde_json::Value) -> Option<String> {
 
 type Pem = (Vec<u8>, Vec<u8>);
 
-/// An operator's certificate by another CA, and an expired one by the right CA.
+/// Returns an operator certificate from another CA, and an expired one from the cluster's CA.
 fn forged(dir: &std::path::Path) -> anyhow::Result<(Pem, Pem)> {
     use rcgen::{CertificateParams, Issuer, KeyPair, SanType, date_time_ymd};
     let text = std::fs::read_to_string(dir.join("nube.cell"))?;
     let id = text.lines().find_map(|line| line.strip_prefix("id = \""));
     let id = id
-        .context("the cell's id")?
+        .context("the cluster id")?
         .trim_end_matches('"')
         .to_owned();
     let leaf = |expired: bool, issuer: &Issuer<'_, KeyPair>| -> anyhow::Result<Pem> {
@@ -261,7 +261,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 #[test]
 fn every_method_refuses_every_wrong_identity_and_every_bad_value() -> anyhow::Result<()> {
-    // With a choice of providers rustls panics instead of guessing.
+    // rustls panics if several providers are compiled in and none is installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let world = World::new()?;
     let pool = raw::api();
@@ -318,13 +318,13 @@ fn check_identity(
     class: &str,
 ) -> Option<String> {
     let code = answer.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    // A certificate that does not verify ends the connection itself.
+    // A certificate that fails verification closes the connection.
     let unproven = matches!(class, "wrong CA" | "expired certificate");
     let refused = matches!(code, Code::Unauthenticated | Code::PermissionDenied)
         || unproven && matches!(code, Code::Unknown | Code::Unavailable | Code::Cancelled);
     let fault = matches!(code, Code::Internal | Code::DataLoss) || !may && !refused;
-    // A join is let in and then judged by its token. Agents and controllers that
-    // are let in are then held to their own rules.
+    // Anyone may call `Join`, which then checks the token. The handlers for agents and controllers
+    // also have their own checks.
     let by_token = answer
         .as_ref()
         .is_err_and(|status| status.message().contains("join token"));
@@ -333,7 +333,7 @@ fn check_identity(
     (fault || may && !let_in).then(|| format!("{answer:?}"))
 }
 
-/// What must not be accepted in a field, whatever the method.
+/// Values that every method must reject in this field.
 fn bad_values(field: &FieldDescriptor) -> Vec<(&'static str, Value)> {
     let text = |text: &str| Value::String(text.to_owned());
     let known = field.name();
@@ -363,30 +363,29 @@ fn bad_values(field: &FieldDescriptor) -> Vec<(&'static str, Value)> {
 }
 
 const A_QUOTE: &str = "a quote";
-/// Compared with what is kept, and nothing else: any printable text may be.
+/// Filter fields. They are only compared with stored values, so any printable text is valid.
 const SEARCHED: [&str; 2] = ["resource", "actor"];
 
-/// Fields for which the largest number or a strange text is a legal wish, each
-/// with why.
+/// Fields that accept the largest number or arbitrary text.
 const LEGAL: [(&str, &str); 9] = [
     // No limit.
     ("SetProjectQuotaRequest", "quota"),
     ("CreateProjectRequest", "quota"),
-    // Cut to what is kept.
+    // Clamped to the stored length.
     ("ReadSerialLogRequest", "bytes_max"),
     // Output fields of a record are ignored.
     ("RegisterImageRequest", "image"),
     ("PreviewImageRequest", "image"),
-    // A set of labels is judged as a whole; see the value rows of `remove`.
+    // Labels are validated as a set.
     ("LaunchInstancesRequest", "labels"),
     ("SetNodeLabelsRequest", "labels"),
-    // Keys that are not there need no removal.
+    // Removing an absent key succeeds.
     ("SetNodeLabelsRequest", "remove"),
-    // Anything that no event has is an empty list.
+    // A filter that matches nothing returns an empty list.
     ("ListInstancesRequest", "labels"),
 ];
 
-/// A message that a cell admin could send, before one field of it is spoilt.
+/// A cluster admin's request, before one field is made invalid.
 fn base(method: &MethodDescriptor) -> serde_json::Value {
     let request_id = uuid::Uuid::new_v4().to_string();
     let nowhere = "nowhere";
@@ -457,13 +456,13 @@ fn build(method: &MethodDescriptor) -> anyhow::Result<DynamicMessage> {
 }
 
 async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Result<usize> {
-    let api = world.api("cell admin");
+    let api = world.api("cluster admin");
     let channel = api.connect(0).await?;
     let before = world.cloud.state_hash()?;
     let (mut rows, mut wrong) = (0, Vec::new());
     for method in methods {
         let service = method.parent_service().full_name().to_owned();
-        // Agents' and peers' own protocols have their own tables.
+        // The agent and peer protocols are tested separately.
         if !service.starts_with("nube.v1.") || short(method) == "JoinService/RenewCertificate" {
             continue;
         }
@@ -510,7 +509,7 @@ async fn send(
     call(channel, api, &raw::path(method), bytes).await
 }
 
-/// A bad value is refused by a word of ours, never by an accident.
+/// An invalid value must get a validation error with a short, printable message.
 fn check_value(answer: &Result<Option<Bytes>, Status>) -> Option<String> {
     let status = match answer {
         Ok(_) => return Some("accepted".to_owned()),
@@ -533,7 +532,7 @@ fn check_value(answer: &Result<Option<Bytes>, Status>) -> Option<String> {
     (!typed || !clean || status.message().len() > 2_000).then(|| format!("{status:?}"))
 }
 
-/// Ids of another project answer exactly as ids that never were.
+/// Another project's ids must get the same response as ids that do not exist.
 async fn foreign_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Result<usize> {
     let api = world.api("project admin");
     let channel = api.connect(0).await?;

@@ -1,5 +1,5 @@
-//! A backup taken under load comes back as another cloud that knows the same and
-//! is somebody else; a lost majority is survived by what the last one has.
+//! Backup and restore. A backup taken under load restores to a cluster with the same state and a
+//! new identity, and a cluster that lost its quorum is recovered from the last controller.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -37,14 +37,14 @@ fn text<'a>(value: &'a serde_json::Value, key: &str) -> anyhow::Result<&'a str> 
         .with_context(|| format!("{key} in {value:#}"))
 }
 
-/// A secret that outlives its controller.
+/// Copies the cluster secret out of the controller's directory.
 fn saved_secret(cloud: &Cloud) -> anyhow::Result<PathBuf> {
     let saved = cloud.scratch().join("cluster.secret");
     std::fs::copy(cloud.dir().join("controller-1/cluster.secret"), &saved)?;
     Ok(saved)
 }
 
-/// Calls `to` with a certificate and a CA of somebody's; the refusal.
+/// Calls `to`, trusting the CA of `ca` and presenting a certificate of `holder`.
 fn call_as(
     to: &Cloud,
     ca: &Cloud,
@@ -77,7 +77,7 @@ fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
     let keys = make_keys(&old)?;
     let file = old.scratch().join("cell.nube");
     let name = file.to_str().context("a UTF-8 path")?;
-    // Writes go on all the time while the backup is taken.
+    // Keep writing while the backup is taken.
     let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
     let backup = std::thread::scope(|scope| {
         let load = scope.spawn(|| -> anyhow::Result<()> {
@@ -111,7 +111,7 @@ fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
     let hash = text(&backup, "state_hash")?;
     assert_eq!(text(&restored, "state_hash")?, hash);
     assert_ne!(text(&restored, "cluster_id")?, text(&backup, "cluster_id")?);
-    // Each controller has it on its disk, by its own account.
+    // Each controller must report the same state hash from its own disk.
     for number in 1..=3 {
         let config = new
             .dir()
@@ -135,11 +135,11 @@ fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
         assert!(names.contains(&format!("during-{number}")), "{names:?}");
     }
     new.verify_bill()?;
-    keys_sleep(&new, &keys)?;
+    keys_are_suspended(&new, &keys)?;
     outsiders(&old, &new)
 }
 
-/// Asks with an access key of either cell; the answer says who it is.
+/// Runs `whoami` with the access key in the file `token`.
 fn whoami(cloud: &Cloud, token: &Path) -> anyhow::Result<nube_harness::Finished> {
     let file = cloud.scratch().join("key.toml");
     let config = format!(
@@ -153,7 +153,7 @@ fn whoami(cloud: &Cloud, token: &Path) -> anyhow::Result<nube_harness::Finished>
     cloud.try_ctl(&["whoami", "--config", file])
 }
 
-/// Two keys of an admin, each with its secret in a file.
+/// Creates two admin access keys and returns their ids and token files.
 fn make_keys(cloud: &Cloud) -> anyhow::Result<[(String, PathBuf); 2]> {
     cloud.ctl(&["principal", "create", "ann"])?;
     cloud.ctl(&["principal", "role", "ann", "admin", "--cell"])?;
@@ -169,8 +169,8 @@ fn make_keys(cloud: &Cloud) -> anyhow::Result<[(String, PathBuf); 2]> {
     Ok([make("kept.token")?, make("stolen.token")?])
 }
 
-/// Finding 18: one of them was deleted after the backup. The backup does not know.
-fn keys_sleep(new: &Cloud, keys: &[(String, PathBuf); 2]) -> anyhow::Result<()> {
+/// Restored keys are suspended until confirmed, since one may have been deleted after the backup.
+fn keys_are_suspended(new: &Cloud, keys: &[(String, PathBuf); 2]) -> anyhow::Result<()> {
     let [(kept, token), (_, stolen)] = keys;
     for token in [token, stolen] {
         let refused = whoami(new, token)?.refused(7)?;
@@ -181,10 +181,10 @@ fn keys_sleep(new: &Cloud, keys: &[(String, PathBuf); 2]) -> anyhow::Result<()> 
     whoami(new, stolen)?.refused(7).map(drop)
 }
 
-/// Nobody of one cell is heard by the other, whatever CA the caller believes.
+/// Neither cluster accepts the other's certificates, whichever CA the caller trusts.
 fn outsiders(old: &Cloud, new: &Cloud) -> anyhow::Result<()> {
-    // The way of asking works: the cell's own operator is let in, its own agent
-    // and controller get past TLS and are told that this is not for them.
+    // Control: the cluster's operator is accepted, and its agent and controller pass TLS and then
+    // fail authorization.
     call_as(new, new, new, "pki/operator")?.ok()?;
     for own in ["node-1/tls", "controller-2/tls"] {
         let text = call_as(new, new, new, own)?.refused(7)?;
@@ -192,10 +192,10 @@ fn outsiders(old: &Cloud, new: &Cloud) -> anyhow::Result<()> {
     }
     for (here, there) in [(new, old), (old, new)] {
         for certificate in ["pki/operator", "node-1/tls", "controller-2/tls"] {
-            // Believing the right CA, with a certificate of the other one.
+            // The caller trusts this cluster's CA and presents the other cluster's certificate.
             let text = call_as(here, here, there, certificate)?.refused(4)?;
             assert!(!text.contains("may not call"), "{certificate}: {text}");
-            // Believing its own CA: it does not speak to the stranger.
+            // The caller trusts the other cluster's CA, so it rejects the server.
             let text = call_as(here, there, there, certificate)?.refused(4)?;
             assert!(text.contains("certificate"), "{certificate}: {text}");
         }
@@ -215,7 +215,7 @@ fn a_lost_majority_is_survived_by_what_the_last_controller_has() -> anyhow::Resu
     import(&cloud, "last-write")?;
     let (secret, names) = (saved_secret(&cloud)?, key_names(&cloud)?);
     let old = cloud.json(&["cluster", "status"])?;
-    // The leader holds everything that was acknowledged; the others are gone.
+    // The leader has every acknowledged write. Destroy the other controllers.
     let left = cloud.leader()?;
     for number in (1..=3).filter(|number| *number != left) {
         let member = format!("controller-{number}");

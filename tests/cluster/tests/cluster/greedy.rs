@@ -1,8 +1,8 @@
-//! The greedy neighbour: for each thing that one caller can take, one takes all that he
-//! gets, and holds it. Meanwhile another one with a project of his own proves who he is,
-//! launches, reads his audit and his guest's log, and an operator looks at the cell, each
-//! over a new connection. How long that took is printed and not judged: a caller who is
-//! kept out gets an error, or no answer at all.
+//! Noisy neighbor test. One tenant exhausts each per-caller limit in turn. Meanwhile another tenant
+//! authenticates, launches and reads its audit and serial logs, and an operator reads the cluster
+//! status, each over a new connection.
+//!
+//! Latencies are printed but not checked: a starved caller gets an error or no response at all.
 
 use std::any::Any;
 use std::future::Future;
@@ -26,16 +26,16 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-/// Long enough for a machine that does much else; a starved caller waits for ever.
+/// Generous enough for a loaded host, since a starved caller would wait forever.
 const SERVED: Duration = Duration::from_secs(60);
-/// Calls under way at once of the greedy one.
+/// Concurrent calls of the greedy tenant.
 const AT_ONCE: usize = 64;
 
-/// Something that can be taken, and its share as `limits.rs` has it.
+/// A shared resource and the controller's per-caller limit on it.
 struct Pool {
     what: &'static str,
     share: &'static str,
-    /// How often he tries.
+    /// How many times the greedy tenant tries to acquire it.
     tries: usize,
 }
 
@@ -66,13 +66,13 @@ const POOLS: [Pool; 8] = [
         tries: 300,
     },
     Pool {
-        what: "proofs of the bill",
+        what: "bill verifications",
         share: "one replay for all",
         tries: 64,
     },
     Pool {
         what: "changes, events",
-        share: "his own past",
+        share: "its own history",
         tries: 3_000,
     },
     Pool {
@@ -82,17 +82,17 @@ const POOLS: [Pool; 8] = [
     },
 ];
 
-/// The pool that he goes on asking for after a refusal, without waiting.
+/// The one pool for which the greedy tenant ignores refusals and retry delays.
 const REQUESTS: &str = "requests";
 
-/// What a try brought: something to hold on to, or a refusal.
+/// A handle that holds the resource, or a refusal.
 type Taken = Result<Box<dyn Any + Send>, Status>;
 
 fn held(thing: impl Any + Send) -> Taken {
     Ok(Box::new(thing))
 }
 
-/// A project, one who is a member of it, and his key.
+/// Creates a project with one member and one instance, and returns the member's client.
 fn tenant(cloud: &Cloud, name: &str) -> anyhow::Result<Api> {
     let place = ["--project", name];
     let image = micro_image()?;
@@ -108,7 +108,7 @@ fn tenant(cloud: &Cloud, name: &str) -> anyhow::Result<Api> {
     Ok(Api::outsider(cloud)?.with_token(token))
 }
 
-/// One try of the greedy one.
+/// Makes one attempt to acquire the resource.
 async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow::Result<Taken> {
     let image_file = |size_bytes| {
         let sha256 = format!("{number:064x}");
@@ -120,7 +120,7 @@ async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow
     };
     Ok(match pool.what {
         "connections" => {
-            // The first request proves who he is.
+            // The first request attributes the connection to the caller.
             let own = api.connect(0).await?;
             let request = api.request(v1::WhoAmIRequest {})?;
             let mut client = AccessKeyServiceClient::new(own.clone());
@@ -143,7 +143,7 @@ async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow
             }
         }
         "image bytes" => {
-            // The room stays reserved when the bytes do not come.
+            // The quota stays reserved although the bytes never arrive.
             let request = api.request(image_file(1 << 30))?;
             let upload = ImageServiceClient::new(channel).upload_blob(request).await;
             match upload {
@@ -154,7 +154,7 @@ async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow
         "streams to guests" => {
             let open = v1::TunnelOpen {
                 instance: "own".to_owned(),
-                // Nobody listens there.
+                // Nothing listens on this port.
                 port: 9,
                 wait_ms: 600_000,
                 knock: false,
@@ -180,7 +180,7 @@ async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow
             let mut client = AccessKeyServiceClient::new(channel);
             client.who_am_i(request).await.and_then(held)
         }
-        "proofs of the bill" => {
+        "bill verifications" => {
             let request = api.request(v1::VerifyBillRequest {})?;
             let mut client = BillingServiceClient::new(channel);
             client.verify_bill(request).await.and_then(held)
@@ -198,7 +198,7 @@ async fn take(pool: &Pool, api: &Api, channel: Channel, number: usize) -> anyhow
     })
 }
 
-/// Tries again when he was too fast, after the time that he was told.
+/// Retries a rate-limited call after the delay in its `RetryInfo`.
 async fn take_slowly(
     pool: &Pool,
     api: &Api,
@@ -216,7 +216,7 @@ async fn take_slowly(
     }
 }
 
-/// Ends a call when it is dropped.
+/// Returns a guard that aborts the task on drop.
 fn ends<T: Send + 'static>(task: tokio::task::JoinHandle<T>) -> impl Any + Send {
     struct Ends(tokio::task::AbortHandle);
     impl Drop for Ends {
@@ -227,7 +227,7 @@ fn ends<T: Send + 'static>(task: tokio::task::JoinHandle<T>) -> impl Any + Send 
     Ends(task.abort_handle())
 }
 
-/// Takes until he is refused, or has tried as often as the pool says.
+/// Acquires the resource until it is refused or `pool.tries` is reached.
 async fn take_all(pool: &Pool, api: &Api) -> anyhow::Result<Vec<Box<dyn Any + Send>>> {
     // One connection has 1,024 streams.
     let channels = [api.connect(0).await?, api.connect(0).await?];
@@ -244,7 +244,7 @@ async fn take_all(pool: &Pool, api: &Api) -> anyhow::Result<Vec<Box<dyn Any + Se
         match under_way.next().await {
             None => return Ok(taken),
             Some(Ok(Ok(thing))) => taken.push(thing),
-            // A connection that is refused ends in the middle of something.
+            // A refused connection appears as a transport error.
             Some(Ok(Err(_)) | Err(_)) => refused += 1,
         }
     }
@@ -261,7 +261,7 @@ async fn timed<T>(
     Ok(begun.elapsed())
 }
 
-/// What the others wait for.
+/// Column heads for the other callers' latencies.
 const STEPS: [&str; 5] = ["LOG IN", "LAUNCH", "AUDIT", "GUEST'S LOG", "OPERATOR"];
 
 async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec<Duration>> {
@@ -292,7 +292,7 @@ async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec
         let mut client = EventServiceClient::new(quiet.connect(0).await?);
         let events = client.list_events(request).await?.into_inner().events;
         let first = events.iter().any(|event| event.action == "project.create");
-        anyhow::ensure!(first, "his first event is gone");
+        anyhow::ensure!(first, "the quiet tenant's first event was evicted");
         Ok(())
     };
     let log = async {
@@ -302,7 +302,7 @@ async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec
         })?;
         let mut client = InstanceServiceClient::new(quiet.connect(0).await?);
         let mut log = client.read_serial_log(request).await?.into_inner();
-        log.message().await?.context("something is in it")
+        log.message().await?.context("the serial log is empty")
     };
     let look = async {
         let request = operator.request(v1::GetClusterRequest::default())?;
@@ -324,7 +324,7 @@ fn row(what: &str, share: &str, got: &str, waited: &[String]) {
 }
 
 #[test]
-fn whoever_takes_all_he_can_keeps_nobody_out() -> anyhow::Result<()> {
+fn a_greedy_tenant_does_not_starve_others() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -336,10 +336,10 @@ fn whoever_takes_all_he_can_keeps_nobody_out() -> anyhow::Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         for (round, pool) in POOLS.iter().enumerate() {
             let taking = take_all(pool, &greedy);
-            // Changes and proofs are over when they are answered: the others come meanwhile.
+            // These calls hold nothing after they return, so the other callers run concurrently.
             let lasts = !matches!(
                 pool.what,
-                "proofs of the bill" | "changes, events" | REQUESTS
+                "bill verifications" | "changes, events" | REQUESTS
             );
             let (taken, waited) = if lasts {
                 let taken = taking.await?;
@@ -355,7 +355,7 @@ fn whoever_takes_all_he_can_keeps_nobody_out() -> anyhow::Result<()> {
                 .collect();
             row(pool.what, pool.share, &got, &waited);
             let all = taken.len() == pool.tries && (lasts || pool.what == REQUESTS);
-            anyhow::ensure!(!all, "{}: he got all that he asked for", pool.what);
+            anyhow::ensure!(!all, "{}: the limit was not enforced", pool.what);
         }
         Ok(())
     })

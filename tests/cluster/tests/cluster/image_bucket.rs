@@ -22,8 +22,7 @@ const SIZE: Size = Size {
     nodes: 1,
 };
 
-/// An S3 server whose buckets are the directories in `dir`; its address. It ends with
-/// the runtime.
+/// Serves each directory in `dir` as an S3 bucket until the runtime stops. Returns the URL.
 fn serve(runtime: &Runtime, dir: &Path) -> anyhow::Result<String> {
     let files = s3s_fs::FileSystem::new(dir);
     let files = files.map_err(|error| anyhow::anyhow!("{}: {error:?}", dir.display()))?;
@@ -45,7 +44,7 @@ fn home(cloud: &Cloud, number: u32) -> PathBuf {
     cloud.dir().join(format!("controller-{number}"))
 }
 
-/// One line above everything else.
+/// Prepends `image_bucket` to each controller's configuration.
 fn configure(cloud: &Cloud, endpoint: &str) -> anyhow::Result<()> {
     let line = format!(
         "image_bucket = {{ endpoint = \"{endpoint}\", name = \"{BUCKET}\", \
@@ -59,7 +58,7 @@ fn configure(cloud: &Cloud, endpoint: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Begins anew with this key.
+/// Restarts the controllers with this S3 secret key.
 fn restart(cloud: &Cloud, secret: &str) -> anyhow::Result<()> {
     for number in 1..=SIZE.controllers {
         cloud.process(&format!("controller-{number}"))?.kill()?;
@@ -72,7 +71,7 @@ fn restart(cloud: &Cloud, secret: &str) -> anyhow::Result<()> {
     cloud.start().map(drop)
 }
 
-/// Whole files in the bucket.
+/// Counts the complete files in the bucket.
 fn files(server: &Path) -> usize {
     let files = fs::read_dir(server.join(BUCKET).join("sha256"));
     let files = files.into_iter().flatten().flatten();
@@ -100,7 +99,7 @@ fn a_cloud_moves_its_images_into_a_bucket() -> anyhow::Result<()> {
     let next = "see that the key in `credentials` of `image_bucket` is right";
     assert!(logs.contains(next), "{logs}");
 
-    // What was imported before comes along, and its directory can go.
+    // Existing images are copied to the bucket, so the image directory can be removed.
     restart(&cloud, "a secret")?;
     eventually("files in the bucket", Duration::from_secs(120), || {
         anyhow::ensure!(files(&server) == FILES, "{}", files(&server));
@@ -111,7 +110,7 @@ fn a_cloud_moves_its_images_into_a_bucket() -> anyhow::Result<()> {
     assert_eq!(cloud.ssh("web", &["hostname"])?, "web");
     cloud.ctl(&import)?;
 
-    // No controller is needed for the files that it took.
+    // The files stay available without the controller that received them.
     cloud.process("controller-1")?.kill()?;
     let file = cloud.scratch().join("out.raw").display().to_string();
     cloud.ctl(&["image", "export", "again", &file])?;

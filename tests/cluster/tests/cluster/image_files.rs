@@ -1,5 +1,5 @@
-//! Image files where each controller has a directory of its own: a majority has them when
-//! an import is answered, and the loss of the controller that took them is no loss.
+//! Image replication between controllers with separate directories. A majority has the files when
+//! an import returns, so they survive the loss of the controller that received them.
 
 use std::ffi::CStr;
 use std::fs;
@@ -21,15 +21,14 @@ fn home(cloud: &Cloud, number: u32) -> PathBuf {
     cloud.dir().join(format!("controller-{number}"))
 }
 
-/// Image files in a controller's own directory; those that are still on their way have a
-/// longer name.
+/// Counts a controller's complete image files. Partial files have longer names.
 fn files(cloud: &Cloud, number: u32) -> usize {
     let files = fs::read_dir(home(cloud, number).join("images/sha256"));
     let files = files.into_iter().flatten().flatten();
     files.filter(|file| file.file_name().len() == 64).count()
 }
 
-/// A volume on which there is never room for an image; it ends with the test.
+/// A tmpfs too small for any image, unmounted on drop.
 struct Small(PathBuf);
 
 impl Small {
@@ -49,7 +48,7 @@ impl Drop for Small {
     }
 }
 
-/// Each controller gets a directory of its own, and the third one no room in it.
+/// Gives each controller its own image directory. The third one's is too small.
 fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
     for number in 1..=SIZE.controllers {
         cloud.process(&format!("controller-{number}"))?.kill()?;
@@ -64,7 +63,7 @@ fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
     Ok(small)
 }
 
-/// A client's configuration that names one controller alone.
+/// Writes a client configuration with a single controller endpoint.
 fn client_of(cloud: &Cloud, number: u16) -> anyhow::Result<String> {
     let text = fs::read_to_string(cloud.dir().join("client.toml"))?;
     let rest = text.split_once(']').context("a list of endpoints")?.1;
@@ -78,7 +77,7 @@ fn client_of(cloud: &Cloud, number: u16) -> anyhow::Result<String> {
 fn export_from_third(cloud: &Cloud, to: &str) -> anyhow::Result<()> {
     let file = cloud.scratch().join(to).display().to_string();
     let third = client_of(cloud, 3)?;
-    // It compares what came with the digest of what was registered.
+    // The export verifies the data against the registered digest.
     cloud.ctl(&["image", "export", "micro", &file, "--config", &third])?;
     Ok(())
 }
@@ -89,14 +88,14 @@ fn an_image_outlives_the_controller_that_took_it() -> anyhow::Result<()> {
     let _small = separate(&cloud)?;
     let image = micro_image()?;
     let image = image.to_str().context("a UTF-8 path")?;
-    // The third one would refuse it, for want of room.
+    // The third controller would reject the upload for lack of space.
     let first = client_of(&cloud, 1)?;
     cloud.ctl(&["image", "import", image, "--config", &first])?;
     let copies = [1, 2, 3].map(|number| files(&cloud, number));
     assert_eq!(copies, [FILES, FILES, 0]);
     export_from_third(&cloud, "before.raw")?;
 
-    // One that lost its files gets them again.
+    // A controller that lost its files fetches them again.
     cloud.process("controller-2")?.kill()?;
     fs::remove_dir_all(home(&cloud, 2).join("images"))?;
     cloud.start()?;
@@ -105,7 +104,7 @@ fn an_image_outlives_the_controller_that_took_it() -> anyhow::Result<()> {
         Ok(())
     })?;
 
-    // Now the other one is lost with everything that it had.
+    // Destroy the controller that received the upload.
     cloud.process("controller-1")?.kill()?;
     fs::remove_dir_all(home(&cloud, 1))?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;

@@ -1,4 +1,4 @@
-//! Names, sizes, ports, labels and text files as people type and save them.
+//! Input handling: the usual ways to write names, sizes, ports, labels and text files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +28,7 @@ fn an_image_keeps_its_name_and_its_memory() -> anyhow::Result<()> {
     cloud.ctl(&[&import[..], &["ubuntu-24.04", "--version", "1.2"]].concat())?;
     let preview = |more: &[&str]| {
         let launch = ["launch", "ubuntu-24.04:1.2", "--dry-run", "-o", "json"];
-        // Other tests may have taken the host's room.
+        // Other tests may have used up the host's capacity.
         let answer = cloud.try_ctl(&[&launch, more].concat())?;
         anyhow::ensure!(matches!(answer.code, Some(0 | 6)), "{}", answer.err);
         Ok(serde_json::from_str::<serde_json::Value>(&answer.out)?)

@@ -1,5 +1,5 @@
-//! A1 and A3 on real processes: leaders die under a stream of writes; what was
-//! acknowledged stays, and every request has one effect.
+//! A1 and A3 on real processes: leaders are killed during a series of writes. Acknowledged writes
+//! survive, and each request takes effect once.
 
 use nube_harness::{Cloud, Size};
 
@@ -25,7 +25,7 @@ fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
     })?;
     for number in 0..KEYS {
         if KILLS.contains(&number) {
-            // Two of three remain; the dead one is started again right away.
+            // Two of three remain. The killed one is restarted after the write.
             cloud
                 .process(&format!("controller-{}", cloud.leader()?))?
                 .kill()?;
@@ -69,7 +69,7 @@ fn a_repeated_request_has_one_effect_and_a_reused_id_is_refused() -> anyhow::Res
         ])
     };
     let first = import("once", &one)?.ok()?;
-    // The answer was lost, the leader died: the client asks again.
+    // Simulate a lost response: the leader dies and the client retries.
     cloud
         .process(&format!("controller-{}", cloud.leader()?))?
         .kill()?;

@@ -1,5 +1,5 @@
-//! Who the controllers are changes while everything runs: real processes that
-//! join by token, are removed, and come back from old disks.
+//! Membership changes in a running cluster: controllers join by token, are removed, and restart
+//! from stale disks.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -14,10 +14,9 @@ const SIZE: Size = Size {
     controllers: 3,
     nodes: 1,
 };
-/// A change of members waits for elections, snapshots and syncs on a busy disk.
+/// A membership change waits for elections, snapshots and syncs on a busy disk.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a test does with one cloud.
 struct TestCluster {
     cloud: Cloud,
 }
@@ -80,7 +79,7 @@ impl TestCluster {
         Ok(command)
     }
 
-    /// All addresses that a member ever has: a client goes on to the next one.
+    /// Adds every possible member to the client's endpoints. The client skips unreachable ones.
     fn widen_client(&self) -> anyhow::Result<()> {
         let path = self.cloud.dir().join("client.toml");
         let text = std::fs::read_to_string(&path)?;
@@ -135,7 +134,7 @@ impl TestCluster {
         })
     }
 
-    /// A controller started by hand: its exit is the test's to see.
+    /// Starts a controller as a child process, so that the test sees its exit status.
     fn start(&self, number: u16) -> anyhow::Result<Child> {
         let program = PathBuf::from(self.cloud.command(&[])?.get_program());
         let log = std::fs::File::create(self.cloud.scratch().join(format!("by-hand-{number}")))?;
@@ -153,7 +152,7 @@ impl TestCluster {
     }
 }
 
-/// Mutations and reads that never stop; every failure is kept.
+/// Runs mutations and reads until `over` is set, and returns the failures.
 fn load(
     cluster: &TestCluster,
     number: usize,
@@ -182,7 +181,7 @@ fn load(
     failures
 }
 
-/// Runs `work` under load; not one call may fail.
+/// Runs `work` under load. No call may fail.
 fn under_load(
     cluster: &TestCluster,
     work: impl FnOnce() -> anyhow::Result<()>,
@@ -217,11 +216,11 @@ fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Resu
         for number in [4, 5] {
             let token = cluster.token("cluster", &format!("spare-{number}"))?;
             cluster.join(&token, number)?.ok()?;
-            // `up` starts what lies in the cloud's directory.
+            // `up` starts every member in the cluster's directory.
             cluster.cloud.start()?;
         }
         cluster.settled(&[1, 2, 3, 4, 5])?;
-        // The leader goes, and with it one more of the first.
+        // Remove the leader and one other original member.
         let leader = cluster.cloud.leader()?;
         let other = (1..=3).find(|id| *id != leader).context("another")?;
         for id in [leader, other] {
@@ -232,7 +231,7 @@ fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Resu
         let rest: Vec<u64> = (1..=5).filter(|id| ![leader, other].contains(id)).collect();
         cluster.settled(&rest)
     })?;
-    // The host follows: it is ready, and remembers the controllers of today.
+    // The agent must have persisted the current list of controllers.
     cluster.cloud.start()?;
     let remembered = cluster.cloud.dir().join("node-1/data/journal/controllers");
     eventually("the agent knows today's controllers", PATIENCE, || {
@@ -264,7 +263,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
     let process = cluster.process(3)?;
     process.kill()?;
     cluster.ended(process, "a killed process ends")?;
-    // The disk is lost; a copy of it turns up again later.
+    // Simulate a lost disk, and keep a copy to restore later.
     let (data, kept) = (
         cluster.home(3).join("data"),
         cluster.cloud.scratch().join("kept"),
@@ -284,7 +283,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
     let mut fourth = cluster.start(4)?;
     cluster.settled(&[1, 2, 4])?;
 
-    // The old data return: the process is told that it is nobody, and ends.
+    // With its old data restored, the controller learns that it was removed and exits.
     std::fs::rename(&kept, &data)?;
     let mut third = cluster.start(3)?;
     anyhow::ensure!(
@@ -293,7 +292,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
     );
     let said = cluster.said(3)?;
     anyhow::ensure!(said.contains("was removed"), "{said}");
-    // And it never starts again.
+    // Later starts fail too.
     let mut third = cluster.start(3)?;
     anyhow::ensure!(!third.wait()?.success(), "a removed member does not start");
     cluster.settled(&[1, 2, 4])?;
@@ -312,27 +311,27 @@ fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
     };
     let token = cluster.token("cluster", "spare")?;
     let elsewhere = |name: &str| cluster.cloud.scratch().join(name);
-    // Unknown: another secret under the right fingerprint.
+    // An unknown secret with the correct CA fingerprint.
     let (whole, _) = token.rsplit_once('.').context("three parts")?;
     let unknown = format!("{whole}.{}", "A".repeat(43));
     let unknown = refused(cluster.join(&unknown, 4)?)?;
-    // As a host, with a controller's token.
+    // A host joins with a controller's token.
     let mut command = cluster.join_command(&token, &elsewhere("host"))?;
     assert_eq!(refused(run(&mut command)?)?, unknown);
-    // Another cloud's fingerprint: nothing is sent.
+    // With another cluster's fingerprint, the client does not send the token.
     let (prefix, rest) = token.split_once('.').context("three parts")?;
     let other = format!("{prefix}.{}{}", "00".repeat(32), &rest[64..]);
     let text = cluster.join(&other, 4)?.refused(1)?;
     anyhow::ensure!(text.contains("not of the cloud"), "{text}");
 
     cluster.join(&token, 4)?.ok()?;
-    // The same key again, as after a lost answer; then another key.
+    // A retry with the same key succeeds, as after a lost response. Another key is rejected.
     std::fs::remove_file(cluster.home(4).join("controller.toml"))?;
     let again = cluster.join(&token, 4)?.ok()?;
     anyhow::ensure!(again.contains("\"member_id\": \"4\""), "{again}");
     assert_eq!(refused(cluster.join(&token, 5)?)?, unknown, "spent");
 
-    // A host that answers keeps its name.
+    // The name of a reachable host cannot be reused.
     let text = cluster
         .cloud
         .try_ctl(&["node", "add", "node-1"])?
@@ -365,7 +364,7 @@ fn the_removal_that_would_stop_the_cluster_is_refused() -> anyhow::Result<()> {
     })?;
     let numbers = format!("1 of 2 voters would answer and 2 are needed; silent: {dead}");
     anyhow::ensure!(text.contains(&numbers), "{text}");
-    // The silent one itself may go.
+    // The unreachable member itself can be removed.
     cluster
         .cloud
         .ctl(&["cluster", "remove", &dead.to_string()])?;

@@ -1,15 +1,15 @@
-//! A whole cell on a wire of its own, cut, slowed, killed and paused, round after
-//! round, under clients that never stop. After each round everything is whole
-//! again, and the judges look: nothing acknowledged is lost (A1), reads were
-//! current (A2), no request had two effects (A3), states are equal (A4), watches
-//! have no gap (A9), all comes to rest (A10), no guest ran twice (C1) or noticed
-//! (C12), and the bill is exact (D1).
+//! Injects partitions, delays, kills and pauses into a real cluster under constant load.
 //!
-//! `NUBE_ROUNDS` says how many rounds (default 5), `NUBE_SEED` where their seeds
-//! begin, `NUBE_STRIDE` how far apart they are (default 1; a seed's kind is its
-//! remainder, so 19 plays one kind again and again), `NUBE_KILLS` how many leaders
-//! die for the failover figure (default 10); `NUBE_REPLACE=0` leaves out the host
-//! whose `replace` guest begins anew elsewhere.
+//! After each round the faults are healed and the invariants are checked: no acknowledged write is
+//! lost (A1), reads are linearizable (A2), no request took effect twice (A3), replicas are equal
+//! (A4), watches have no gaps (A9), the cluster converges (A10), no guest ran twice (C1) or was
+//! interrupted (C12), and the bill is exact (D1).
+//!
+//! - `NUBE_ROUNDS`: number of rounds (default 5).
+//! - `NUBE_SEED`: seed of the first round (default 0).
+//! - `NUBE_STRIDE`: step between seeds (default 1). A stride of 19 repeats one kind of fault.
+//! - `NUBE_KILLS`: leader kills for the failover measurement (default 10).
+//! - `NUBE_REPLACE=0`: skip the test of `--on-host-failure replace`.
 
 mod checker;
 mod client;
@@ -32,19 +32,18 @@ use nube_harness::micro_image;
 use client::Controllers;
 use round::Rounds;
 
-/// Five controllers: with three, a ring and a bridge are the same, and a minority
-/// is one. Real guests on two hosts, the load's on a third.
+/// Five controllers, because with three a ring has no cut and a minority is a single member. Two
+/// hosts run real guests, and a simulated one runs the load's instances.
 const PLAN: Plan = Plan {
     controllers: 5,
     hosts: 2,
     simulated: 1,
-    // Often enough that members which were away get one, and that crashes meet one.
+    // Frequent enough that lagging members receive snapshots and crashes interrupt them.
     controller_settings: "snapshot_every_entries = 300",
 };
 const ROUNDS: u64 = 5;
 const KILLS: u64 = 10;
 
-/// A number from the environment.
 fn number(name: &str, default: u64) -> anyhow::Result<u64> {
     match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}: `{text}`")),
@@ -59,7 +58,7 @@ fn a_cluster_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()
     let seed = number("NUBE_SEED", 0)?;
     let kills = number("NUBE_KILLS", KILLS)?;
     lab::within(PLAN, |lab| {
-        // Made here: its threads live where the lab's clients do.
+        // Created here so that its threads inherit the hub's network namespace.
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
@@ -106,7 +105,7 @@ fn play(
         played.play(lab, seed).with_context(|| {
             format!(
                 "round {seed} ({:?}); the same faults again: NUBE_SEED={seed} NUBE_ROUNDS=1 \
-                 NUBE_KILLS=0 cargo xtask programs clouds --only partitions::a_cell",
+                 NUBE_KILLS=0 cargo xtask programs clouds --only partitions::a_cluster",
                 faults::Kind::of(seed)
             )
         })?;

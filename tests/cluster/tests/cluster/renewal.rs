@@ -1,5 +1,4 @@
-//! Certificates of a minute: every process renews its own, over and over, and
-//! nobody notices.
+//! With one-minute certificates, every process renews repeatedly without interrupting service.
 
 mod late;
 mod operator;
@@ -14,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    // With a choice of providers rustls panics. An error means that one is chosen already.
+    // rustls panics without a default provider. An error means that one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(work)
@@ -49,8 +48,8 @@ fn certificates_of_a_minute_are_renewed_and_nobody_notices() -> anyhow::Result<(
         anyhow::ensure!(text != short, "no such key in {}", path.display());
         std::fs::write(&path, short)?;
     }
-    // Controllers take the shorter life at their start. An agent keeps the certificate that
-    // it has, so it gets a short one here.
+    // Controllers apply the shorter lifetime at startup. An agent keeps its existing certificate,
+    // so issue it a short one here.
     let dir = cloud.dir().display().to_string();
     cloud
         .controller(&["certify", "--dir", &dir, "node-1"])?
@@ -64,8 +63,8 @@ fn certificates_of_a_minute_are_renewed_and_nobody_notices() -> anyhow::Result<(
         first.push((member, life, cloud.process(member)?));
     }
     for (member, before, _) in &first {
-        // Beyond the end of the first: the second was made from it, and the
-        // connections that the first had opened are over.
+        // A certificate issued after the first one expired shows that the second one worked, since
+        // connections opened with the first have been closed by then.
         let what = format!("a third certificate of {member}");
         eventually(&what, Duration::from_secs(200), || {
             let now = life(&cloud, member)?;

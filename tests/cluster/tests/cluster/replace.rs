@@ -1,5 +1,5 @@
-//! C1 and D3 on real processes: a host is lost, what may be replaced begins anew
-//! elsewhere, the rest waits, and the host that returns clears away what left.
+//! C1 and D3 on real processes. When a host is lost, its `replace` instances restart elsewhere and
+//! the others wait. When the host returns, it deletes the replaced instances.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually, guest_of};
 use serde_json::Value;
 
-/// Silence, every lease, a round of the leader, a boot; several times over.
+/// Several times the sum of failure detection, lease expiry, a scheduling pass and a boot.
 const FAILOVER: Duration = Duration::from_secs(120);
 
 fn launch(cloud: &Cloud, name: &str, policy: &str) -> anyhow::Result<Value> {
@@ -23,7 +23,7 @@ fn text<'a>(instance: &'a Value, field: &str) -> anyhow::Result<&'a str> {
     instance[field].as_str().context(field.to_owned())
 }
 
-/// Runs on another host than this one.
+/// Checks that the instance runs on a host other than `from`.
 fn moved(cloud: &Cloud, name: &str, from: &str) -> anyhow::Result<Value> {
     let now = cloud.json(&["show", name])?;
     let runs = now["state"] == "INSTANCE_STATE_RUNNING" && now["node_reachable"] == true;
@@ -42,18 +42,17 @@ fn a_lost_host_is_fenced_and_its_instance_begins_again_elsewhere() -> anyhow::Re
     let (id, host) = (text(&web, "id")?, text(&web, "node_name")?);
     assert_eq!(text(&pet, "node_name")?, host, "packed");
 
-    // Its agent stands still. The guest that needs a lease ends without it; the
-    // other one goes on.
+    // With the agent paused, the leased guest is killed and the other one keeps running.
     let (web_ran, pet_runs) = (guest_of(id)?, guest_of(text(&pet, "id")?)?);
     let agent = cloud.process(host)?;
     agent.pause()?;
-    let placed = eventually("web has a new place", FAILOVER, || {
+    let placed = eventually("web is placed on another host", FAILOVER, || {
         let now = cloud.json(&["show", "web"])?;
         anyhow::ensure!(now["node_name"] != host, "{now:#}");
         Ok(())
     });
     placed?;
-    assert!(!web_ran.is_alive(), "it ends before it begins elsewhere");
+    assert!(!web_ran.is_alive(), "it stops before it starts elsewhere");
     let now = eventually("web runs", FAILOVER, || moved(&cloud, "web", host))?;
     assert_eq!(now["private_ip"], web["private_ip"]);
     assert_eq!(now["ssh_host_public_key"], web["ssh_host_public_key"]);
@@ -66,8 +65,8 @@ fn a_lost_host_is_fenced_and_its_instance_begins_again_elsewhere() -> anyhow::Re
     let scenario = cloud.ctl(&["why", "web"])?;
     assert!(scenario.contains("placed anew on"), "{scenario}");
 
-    // It is back: its own instance never stopped, what left is cleared away, and
-    // one machine alone has the replaced one's id.
+    // After the host returns, the `keep` instance is still running, the old copy is deleted, and
+    // only one VM has the replaced instance's id.
     agent.resume()?;
     eventually("the host is ready and clean", FAILOVER, || {
         let node = cloud.json(&["node", "show", host])?;

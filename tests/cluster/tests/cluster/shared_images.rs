@@ -1,4 +1,4 @@
-//! Images that two projects launch from, as their people see them.
+//! Sharing and publishing images across projects.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use anyhow::Context;
 use nube_harness::{Cloud, Size, eventually, micro_image};
 use serde_json::Value;
 
-/// The arguments as the project `bee` gives them.
+/// Prepends `--project bee`.
 fn bee<'a>(args: &[&'a str]) -> Vec<&'a str> {
     [&["--project", "bee"], args].concat()
 }
 
-/// What `bee` is told of an image that it has no right to, without the name that it asked for.
+/// The error that `bee` gets for an inaccessible image, with the image name masked.
 fn refusal(cloud: &Cloud, verb: &[&str], image: &str) -> anyhow::Result<String> {
     let text = cloud
         .try_ctl(&bee(&[verb, &[image]].concat()))?
@@ -19,7 +19,7 @@ fn refusal(cloud: &Cloud, verb: &[&str], image: &str) -> anyhow::Result<String> 
     Ok(text.replace(image, "IMAGE"))
 }
 
-/// Nothing tells an image or a project that is there from one that is not.
+/// Errors must not reveal whether an image or project exists.
 fn nothing_is_learned(cloud: &Cloud, id: &str) -> anyhow::Result<()> {
     for verb in [&["launch"][..], &["image", "show"], &["image", "delete"]] {
         let never = refusal(cloud, verb, "nobody/nothing")?;
@@ -35,7 +35,7 @@ fn listed(cloud: &Cloud) -> anyhow::Result<Vec<Value>> {
     Ok(list["images"].as_array().cloned().unwrap_or_default())
 }
 
-/// Waits until the machine of `bee` is in a state, and not on this host.
+/// Waits until the instance of `bee` is in `state` on a host other than `not_on`.
 fn wait_for(cloud: &Cloud, state: &str, not_on: &str) -> anyhow::Result<Value> {
     eventually(&format!("web is {state}"), Duration::from_secs(120), || {
         let now = cloud.json(&bee(&["show", "web"]))?;
@@ -56,7 +56,7 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
     let id = id.as_str().context("an id")?;
     nothing_is_learned(&cloud, id)?;
 
-    // The same answer, whether there is such a project or not.
+    // The response does not reveal whether the project exists.
     for project in ["bee", "nobody"] {
         let said = cloud.ctl(&["image", "share", "micro", "--with", project])?;
         assert!(said.contains(&format!("shared with {project}")), "{said}");
@@ -97,7 +97,7 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
         &[&launch[..], &["--on-host-failure", "replace"]].concat()
     ))?;
 
-    // What runs goes on, is started again and can be copied: its disk is its own.
+    // After unsharing, an existing instance can still be restarted and cloned.
     let said = cloud.try_ctl(&["image", "unshare", "micro", "--with", "bea"])?;
     assert!(said.refused(1)?.contains("not shared"));
     cloud.ctl(&["image", "unshare", "micro", "--with", "bee"])?;
@@ -110,7 +110,7 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
     let said = cloud.try_ctl(&["image", "delete", "micro"])?.refused(1)?;
     assert!(said.contains("1 instances of other projects"), "{said}");
 
-    // Its next host has never seen the image, and gets the files.
+    // The replacement host has not cached the image, and must be allowed to download it.
     let host = web["node_name"].as_str().context("a host")?;
     let agent = cloud.process(host)?;
     agent.pause()?;
@@ -121,7 +121,7 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
 
 #[test]
 fn a_public_name_is_everybodys_and_means_the_newest_version_that_is_public() -> anyhow::Result<()> {
-    // Through any of three controllers, each as far as it is.
+    // Three controllers, so that calls may reach one that lags.
     let cloud = Cloud::up(Size {
         controllers: 3,
         nodes: 1,

@@ -1,5 +1,4 @@
-//! The greedy neighbour: whatever can be taken has an owner, a share and an end.
-//! One takes all that he can; meanwhile others are served.
+//! Floods of unauthenticated calls must not grow the Raft log or break the connection.
 
 use anyhow::Context;
 use futures::StreamExt;
@@ -16,7 +15,7 @@ const ONE: Size = Size {
 };
 
 fn up() -> anyhow::Result<Cloud> {
-    // The second test of this program finds it there.
+    // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     Cloud::up_bare(ONE)
 }
@@ -27,7 +26,7 @@ fn log_index(cloud: &Cloud) -> anyhow::Result<u64> {
     Ok(index.parse()?)
 }
 
-/// Anybody can learn the CA's fingerprint from the TLS chain, and make up the rest.
+/// Anyone can read the CA's fingerprint from the TLS chain and guess the rest of a token.
 #[test]
 fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
     const TOKENS: u64 = 2_000;
@@ -52,20 +51,20 @@ fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
             }
         });
         for answer in futures::future::join_all(calls).await {
-            // Who sends so many is told to wait, from some point on.
+            // Later calls are rate limited.
             let refused = [Code::Unauthenticated, Code::ResourceExhausted];
             anyhow::ensure!(answer.is_err_and(|code| refused.contains(&code)));
         }
         Ok(())
     })?;
-    // Time goes on in the log as well, once a second.
+    // The leader also appends a clock entry once a second.
     let grown = log_index(&cloud)? - before;
     anyhow::ensure!(grown < TOKENS / 4, "{grown} entries for {TOKENS} tokens");
     Ok(())
 }
 
-/// The server answers such calls before it has read them, and HTTP/2 ends a connection on
-/// which that seems to go wrong too often.
+/// The server rejects these calls before reading them, and HTTP/2 closes a connection that has too
+/// many stream errors.
 #[test]
 fn refusals_leave_the_connection_to_the_other_calls() -> anyhow::Result<()> {
     let cloud = up()?;
@@ -78,7 +77,7 @@ fn refusals_leave_the_connection_to_the_other_calls() -> anyhow::Result<()> {
         });
         let mut answers = futures::stream::iter(calls).buffer_unordered(64);
         while let Some(answer) = answers.next().await {
-            let status = answer.err().context("nobody is let in")?;
+            let status = answer.err().context("an anonymous call was accepted")?;
             anyhow::ensure!(status.code() == Code::Unauthenticated, "{status:?}");
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Keys as OpenSSH makes them: taken, and known by the fingerprint OpenSSH prints.
+//! Imports SSH public keys in common formats and compares their fingerprints with OpenSSH's.
 
 use nube_harness::{Cloud, run};
 

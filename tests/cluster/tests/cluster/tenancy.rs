@@ -1,5 +1,5 @@
-//! C2 for tenants on real processes: as many as the quota says, whoever asks at
-//! once and whoever dies meanwhile; and what ends, ends everywhere.
+//! C2 on real processes: quotas hold under concurrent launches and leader failure. Also tests that
+//! deleting an access key revokes it on every controller.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tonic::Code;
 const PARALLEL: usize = 100;
 const QUOTA: usize = 10;
 
-/// One launch by a patient client: the same request id until there is an answer.
+/// Launches one instance, retrying with the same request id until there is a final response.
 async fn launch(api: &Api, number: usize) -> anyhow::Result<Result<(), tonic::Status>> {
     let message = v1::LaunchInstancesRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
@@ -43,7 +43,7 @@ async fn launch(api: &Api, number: usize) -> anyhow::Result<Result<(), tonic::St
     anyhow::bail!("launch {number} never had an answer")
 }
 
-/// A hundred at once; how many were accepted.
+/// Sends [`PARALLEL`] launches at once and returns how many were accepted.
 fn storm(cloud: &Cloud, kill_leader: bool) -> anyhow::Result<usize> {
     let api = Api::operator(cloud)?.in_project("small");
     let accepted = AtomicUsize::new(0);
@@ -142,7 +142,7 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        // On every controller at once: none is behind for longer than an entry.
+        // Open a watch on every controller, since each must notice the deletion.
         let mut streams = Vec::new();
         for number in 0..api.count() {
             let request = api.request(v1::WatchRequest::default())?;
@@ -180,7 +180,6 @@ fn a_deleted_access_key_ends_calls_and_open_watches() -> anyhow::Result<()> {
     })
 }
 
-/// What a call with a token answers.
 async fn create_key(
     api: &Api,
     message: &v1::CreateAccessKeyRequest,
@@ -192,7 +191,7 @@ async fn create_key(
     Ok(answer.map(tonic::Response::into_inner))
 }
 
-/// Request ids stand in the audit, which everybody in the project reads.
+/// Request ids are in the audit log, which every project member can read.
 #[test]
 fn a_weaker_key_gets_no_secret_of_a_greater_one_and_ends_none() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -247,7 +246,7 @@ fn a_weaker_key_gets_no_secret_of_a_greater_one_and_ends_none() -> anyhow::Resul
     })
 }
 
-/// A client that does not heed the end of its call goes on sending.
+/// Revocation must also stop a client that ignores the end of its call and keeps sending.
 #[test]
 fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<()> {
     use v1::console_request::Message;
@@ -270,7 +269,7 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
     ];
     let made = cloud.json(&[&create[..], &place].concat())?;
     let api = Api::outsider(&cloud)?.with_token(made["token"].as_str().context("a token")?);
-    let says = |text: &str| -> anyhow::Result<()> {
+    let log_contains = |text: &str| -> anyhow::Result<()> {
         let log = cloud.ctl(&["logs", "web"])?;
         anyhow::ensure!(log.contains(text), "no {text:?} in the log: {log}");
         Ok(())
@@ -280,17 +279,17 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
         let (keys, typed) = futures::channel::mpsc::unbounded();
         let press = |message| {
             let message = Some(message);
-            // After the end nobody may be there to take it.
+            // The receiver may be gone once the call has ended.
             let _ = keys.unbounded_send(v1::ConsoleRequest { message });
         };
         let instance = "web".to_owned();
         press(Message::Open(v1::ConsoleOpen { instance }));
         let mut client = InstanceServiceClient::new(api.connect(0).await?);
-        // Held and not read: its end is not noticed.
+        // Never read, so the client does not notice that the stream has ended.
         let answer = client.open_console(api.request(typed)?).await?;
         press(Message::Data("\necho typed-$((40+2))\n".into()));
-        eventually("the console obeys", Duration::from_secs(60), || {
-            says("typed-42")
+        eventually("the console accepts input", Duration::from_secs(60), || {
+            log_contains("typed-42")
         })?;
 
         let blob = v1::Blob {
@@ -317,12 +316,16 @@ fn a_deleted_key_types_nothing_more_and_stores_nothing_more() -> anyhow::Result<
         anyhow::ensure!(status.code() == Code::Unauthenticated, "{status:?}");
         tokio::time::sleep(Duration::from_secs(5)).await;
         press(Message::Data("\necho late-$((40+3))\n".into()));
-        // What came later is in the log: so would be what came before.
+        // Once this later line is in the log, the earlier input would be too if it had been
+        // accepted.
         cloud.ssh("web", &["sleep 3; echo after-$((40+4)) > /dev/console"])?;
         eventually("the log goes on", Duration::from_secs(60), || {
-            says("after-44")
+            log_contains("after-44")
         })?;
-        anyhow::ensure!(says("late-43").is_err(), "a deleted key still types");
+        anyhow::ensure!(
+            log_contains("late-43").is_err(),
+            "a deleted key still types"
+        );
         drop(answer);
         Ok(())
     })

@@ -1,5 +1,5 @@
-//! A9 on real processes: a watcher that is cut off again and again, and goes on
-//! at another controller each time, sees every change once and in order.
+//! A9 on real processes: a watcher that repeatedly disconnects and resumes on another controller
+//! receives every change once and in order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +15,11 @@ use tonic::Code;
 
 const CUTS: usize = 50;
 
-/// What one watcher has seen, in its own order.
 #[derive(Default)]
 struct Seen {
-    /// The newest revision: where to go on from.
+    /// The revision to resume from.
     revision: u64,
-    /// Each change once: (revision, id, removed).
+    /// (revision, id, removed)
     changes: Vec<(u64, String, bool)>,
 }
 
@@ -43,7 +42,7 @@ impl Seen {
     }
 }
 
-/// Makes and deletes keys until it is told to stop; each effect in its order.
+/// Creates and deletes keys until `stop` is set. Returns the changes in order.
 async fn write(api: &Api, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bool)>> {
     let mut effects = Vec::new();
     let mut number = 0;
@@ -73,7 +72,7 @@ async fn write(api: &Api, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bool
     Ok(effects)
 }
 
-/// One stream, cut after some messages.
+/// Opens a watch and drops it after `count` messages.
 async fn follow(api: &Api, number: usize, seen: &mut Seen, count: usize) -> anyhow::Result<()> {
     let request = api.request(v1::WatchRequest {
         after_revision: seen.revision,
@@ -123,7 +122,7 @@ fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
         cuts?;
         anyhow::Ok((seen, effects?))
     })?;
-    // The rest, without a cut.
+    // Receive the remaining changes.
     runtime.block_on(async {
         while seen.changes.len() < effects.len() {
             follow(&api, 1, &mut seen, 1).await?;
@@ -155,7 +154,8 @@ fn a_revision_that_is_no_longer_kept_is_called_compacted() -> anyhow::Result<()>
         controllers: 1,
         nodes: 1,
     })?;
-    // Keeps what it has since its own start alone: entry 1 is before that.
+    // A controller keeps only the changes since its start, which excludes revision 1 after a
+    // restart.
     cloud.process("controller-1")?.kill()?;
     cloud.start()?;
     let api = Api::operator(&cloud)?;

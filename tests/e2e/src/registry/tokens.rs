@@ -74,7 +74,7 @@ pub fn serve(directory: &Path) -> anyhow::Result<Value> {
 }
 
 impl Server {
-    /// Grants the known user whatever is asked for, and refuses everybody else.
+    /// Grants any scope to the known user and refuses all others.
     fn answer(&self, client: TcpStream) -> anyhow::Result<()> {
         let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(&self.tls))?, client);
         let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);

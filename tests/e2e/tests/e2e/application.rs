@@ -1,6 +1,5 @@
-//! An application's image, from a registry or as `docker save` writes it, runs its service
-//! among the machines of a network and behind a load balancer; its owner sees what it
-//! prints and how it ends.
+//! Application containers, imported from a registry or a `docker save` archive: they serve other
+//! instances and a load balancer, and report their output and exit status.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -14,11 +13,10 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, Header};
 
-/// Of whoever made the image.
+/// The image author's machine id, which instances must not inherit.
 const MACHINE_ID: &str = "0123456789abcdef0123456789abcdef\n";
 
-/// An image of two layers: the micro system, and a page over it. Its process is a web
-/// server.
+/// Builds a web server image of two layers: the micro system, and a page.
 fn image(cloud: &Cloud) -> anyhow::Result<PathBuf> {
     let below = nube_harness::image("micro-container")?.join("root.tar");
     let below = std::fs::read(below)?;
@@ -97,14 +95,14 @@ fn an_application_serves_its_neighbours_and_tells_how_it_ends() -> anyhow::Resul
     assert!(cloud.ctl(&["logs", "web"])?.contains("response:200"));
     behind_a_load_balancer(&cloud, &internet, "page")?;
 
-    // Another command and variables; its exit code is told.
+    // Override the command and environment. The exit code must be reported.
     let script = "echo \"$GREETING, $COLOUR, $(id -u) in $(pwd)\"; ls /etc/shells; \
         cat /etc/machine-id; exit 7";
     let words = ["--command=ash", "--command=-c", "--command", script];
     let launch = ["launch", "page", "--name", "job", "--wait", "none"];
     let env = ["--env", "GREETING=of the owner"];
     cloud.ctl(&[&launch[..], &env, &words].concat())?;
-    // A copy has the same settings, and is somebody else.
+    // A clone has the same settings and its own identity.
     for name in ["job", "heir"] {
         let ended = cloud.wait_state(name, "INSTANCE_STATE_FAILED")?;
         let reason = ended["reason"].as_str().context("a reason")?;
@@ -119,12 +117,12 @@ fn an_application_serves_its_neighbours_and_tells_how_it_ends() -> anyhow::Resul
         }
     }
 
-    // One that begins again, until somebody stops it.
+    // With a restart policy, it restarts until it is stopped.
     let launch = ["launch", "page", "--name", "again", "--wait", "none"];
     let words = ["--restart=on-failure", "--command=ash", "--command=-c"];
     let script = ["--command", "echo begun; sleep 0.2; exit 1"];
     cloud.ctl(&[&launch[..], &words, &script].concat())?;
-    eventually("it begins again", Duration::from_secs(30), || {
+    eventually("it restarts", Duration::from_secs(30), || {
         let said = cloud.ctl(&["logs", "again"])?;
         anyhow::ensure!(said.matches("begun").count() >= 3, "{said}");
         Ok(())
@@ -163,7 +161,7 @@ fn what_others_have_built_comes_from_a_registry() -> anyhow::Result<()> {
     behind_a_load_balancer(&cloud, &internet, "saved")
 }
 
-/// Two of them behind one address of the internet, until the first one is stopped.
+/// Puts two instances behind one elastic address, then stops the first.
 fn behind_a_load_balancer(cloud: &Cloud, internet: &Internet, image: &str) -> anyhow::Result<()> {
     cloud.ctl(&["launch", image, "--name", "web-2", "--label", "app=page"])?;
     let address = cloud.json(&["address", "allocate", "front"])?;

@@ -1,4 +1,4 @@
-//! Bad input gets an error that names field and rule, and changes nothing.
+//! Invalid input gets an error that names the field and the rule, and changes nothing.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ const INVALID: i32 = 1;
 const NOT_FOUND: i32 = 3;
 const NO_CAPACITY: i32 = 6;
 
-/// (arguments, exit code, words of the error).
+/// Rows of (arguments, exit code, expected parts of the error).
 fn table(scratch: &str) -> Vec<(Vec<String>, i32, Vec<&'static str>)> {
     let row = |line: &str, code, words: &[&'static str]| {
         let args = line
@@ -105,8 +105,8 @@ fn every_refusal_names_its_rule_and_changes_nothing() -> anyhow::Result<()> {
     noise_on_every_port(&cloud)
 }
 
-/// Proofs of life of hosts are committed now and then: a bracket that one of
-/// them fell into is tried again.
+/// Checks that `act` leaves the state hash unchanged. Retries, because a host heartbeat may be
+/// committed in between.
 fn unchanged(cloud: &Cloud, act: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     const ATTEMPTS: u32 = 4;
     for _ in 0..ATTEMPTS {
@@ -119,7 +119,7 @@ fn unchanged(cloud: &Cloud, act: impl Fn() -> anyhow::Result<()>) -> anyhow::Res
     anyhow::bail!("the state hash changed {ATTEMPTS} times in a row")
 }
 
-/// Random bytes, half a TLS record, plain HTTP: the processes stay.
+/// Random bytes, a truncated TLS record and plain HTTP must not crash any process.
 fn noise_on_every_port(cloud: &Cloud) -> anyhow::Result<()> {
     let before: Vec<_> = cloud
         .members()
@@ -135,7 +135,7 @@ fn noise_on_every_port(cloud: &Cloud) -> anyhow::Result<()> {
         for bytes in [&noise, &plain, &http2, &half] {
             let mut stream = TcpStream::connect(("127.0.0.1", port))?;
             stream.set_write_timeout(Some(Duration::from_secs(2)))?;
-            // The other side may hang up in the middle: that is its right.
+            // The server may close the connection early.
             let _ = stream.write_all(bytes);
         }
     }

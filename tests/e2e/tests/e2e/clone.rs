@@ -1,5 +1,4 @@
-//! Templates and clones of guests that go on: what was on the disk is there,
-//! and who the machine is has been made anew.
+//! Images and clones of running VMs keep the disk's contents and get a new identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -7,7 +6,7 @@ use std::process::Stdio;
 use anyhow::Context;
 use nube_harness::{Cloud, Size, guest_of};
 
-/// Who a guest is, read from inside of it, one `name=value` a line.
+/// Prints the guest's identity as `name=value` lines.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo smbios-uuid=$(cat /sys/class/dmi/id/product_uuid); \
     echo instance-id=$(cat /var/lib/nube/instance-id); \
@@ -32,7 +31,7 @@ fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(fields)
 }
 
-/// No two machines share anything of what they are.
+/// Asserts that no two guests share any identity value.
 fn all_differ(guests: &[BTreeMap<String, String>]) {
     for field in guests[0].keys() {
         let values: BTreeSet<_> = guests.iter().map(|guest| &guest[field]).collect();
@@ -40,8 +39,8 @@ fn all_differ(guests: &[BTreeMap<String, String>]) {
     }
 }
 
-/// What the cloud says of it is what the guest finds.
-fn identity_is_told(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
+/// Checks that `cloudctl identity` matches what the guest sees.
+fn identity_matches(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let inside = who(cloud, name)?;
     let told = cloud.json(&["identity", name])?;
     for (field, told_as) in [
@@ -64,15 +63,15 @@ fn identity_is_told(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String
 }
 
 #[test]
-fn clones_of_a_guest_that_runs_are_machines_of_their_own() -> anyhow::Result<()> {
+fn clones_of_a_running_vm_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 2,
     })?;
     cloud.launch("web")?;
     cloud.ssh("web", &["echo written before > kept; sync"])?;
-    let source = identity_is_told(&cloud, "web")?;
-    // Several at once, of one guest.
+    let source = identity_matches(&cloud, "web")?;
+    // Clone the same source concurrently.
     let clone = |args: &[&str]| -> anyhow::Result<_> {
         let mut command = cloud.command(&[&["clone", "web"], args].concat())?;
         Ok(command.stdout(Stdio::null()).spawn()?)
@@ -85,13 +84,17 @@ fn clones_of_a_guest_that_runs_are_machines_of_their_own() -> anyhow::Result<()>
     let mut guests = vec![source.clone()];
     for name in names {
         assert_eq!(cloud.ssh(name, &["cat kept"])?, "written before");
-        guests.push(identity_is_told(&cloud, name)?);
+        guests.push(identity_matches(&cloud, name)?);
     }
     all_differ(&guests);
-    assert_eq!(who(&cloud, "web")?["boot"], source["boot"], "it went on");
+    assert_eq!(
+        who(&cloud, "web")?["boot"],
+        source["boot"],
+        "it was not restarted"
+    );
 
     cloud.ctl(&["reboot", "other", "--wait"])?;
-    let after = identity_is_told(&cloud, "other")?;
+    let after = identity_matches(&cloud, "other")?;
     for (field, before) in &guests[3] {
         let stays = !["boot", "random"].contains(&field.as_str());
         assert_eq!(&after[field] == before, stays, "{field}");

@@ -1,5 +1,5 @@
-//! The serial console and its log, as a user has them: a login without network
-//! and keys, a log that goes on over lost agents and controllers.
+//! The serial console works without a network or keys, and its log survives agent and controller
+//! restarts.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use nube_harness::{Cloud, Size, eventually, guest_of};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A `cloudctl` that runs beside the test; ended with it.
+/// A background `cloudctl` process, killed on drop.
 struct Beside {
     child: Child,
     out: std::path::PathBuf,
@@ -55,13 +55,13 @@ impl Beside {
 
 impl Drop for Beside {
     fn drop(&mut self) {
-        // Ended already, mostly.
+        // It has usually exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Types lines into the console and returns what the guest says.
+/// Types lines into the console and returns the guest's output.
 fn on_console(cloud: &Cloud, name: &str, lines: &str) -> anyhow::Result<String> {
     let mut child = cloud
         .command(&["console", name, "--linger", "10"])?
@@ -108,7 +108,7 @@ fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()
     print_in_guest(&cloud, "printed-later")?;
     log.wait_for("printed-later")?;
 
-    // Printed while no agent runs, and in the log all the same.
+    // Output printed while no agent is running must still be logged.
     print_in_guest(
         &cloud,
         "agent-falls; (sleep 2; echo without-an-agent > /dev/console) &",
@@ -144,7 +144,7 @@ fn the_second_client_takes_over_and_the_terminal_is_restored() -> anyhow::Result
     first.keys()?.write_all(b"\necho first-$((2+2))\n")?;
     first.wait_for("first-4")?;
 
-    // On a terminal: its settings before and after are the same.
+    // On a terminal, the settings must be restored afterwards.
     let command = cloud.command(&["console", "web"])?;
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();

@@ -1,5 +1,5 @@
-//! Containers beside machines: one command line each, one network, one list, one
-//! bill; and what a container takes of its host ends at its limits.
+//! Containers share the commands, networks, list and bill with VMs, and cannot exceed their
+//! resource limits.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,6 @@ const ONE: Size = Size {
     nodes: 1,
 };
 
-/// A cloud that has the image for containers as well.
 fn cloud(size: Size) -> anyhow::Result<Cloud> {
     let cloud = Cloud::up(size)?;
     let image = nube_harness::image("micro-container")?;
@@ -34,30 +33,29 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
         controllers: 1,
         nodes: 2,
     })?;
-    let hall = launch(&cloud, "box", &[])?;
+    let container = launch(&cloud, "box", &[])?;
     let machine = cloud.launch("vm")?;
-    assert_eq!(hall["kind"], "INSTANCE_KIND_CONTAINER");
+    assert_eq!(container["kind"], "INSTANCE_KIND_CONTAINER");
     assert_eq!(machine["kind"], "INSTANCE_KIND_MACHINE");
-    // One network: by name, both ways.
+    // They reach each other by DNS name.
     for (from, to) in [("box", "vm"), ("vm", "box")] {
         assert_eq!(cloud.ssh(from, &["hostname"])?, from);
         let name = format!("{to}.default.internal");
-        // A guest that has just begun does not answer on its IPv6 address until it has
-        // made sure that nobody else uses it.
+        // A new guest does not answer on its IPv6 address until duplicate address detection ends.
         eventually("no packet is lost", Duration::from_secs(20), || {
             let said = cloud.ssh(from, &["ping", "-c", "2", "-W", "5", &name])?;
             anyhow::ensure!(said.contains(" 0% packet loss"), "{from} to {to}: {said}");
             Ok(())
         })?;
     }
-    identity(&cloud, &hall)?;
+    identity(&cloud, &container)?;
     one_group(&cloud)?;
-    // One list, one bill.
+    // Both appear in the same list and bill.
     let list = cloud.json(&["list"])?;
     assert_eq!(list["instances"].as_array().map(Vec::len), Some(2));
     let bill = cloud.json(&["bill"])?;
     let lines = bill["lines"].as_array().context("lines")?;
-    for (record, size) in [(&hall, "c1.micro"), (&machine, "n1.micro")] {
+    for (record, size) in [(&container, "c1.micro"), (&machine, "n1.micro")] {
         let billed = |line: &&serde_json::Value| {
             (&line["resource_id"], line["resource"].as_str()) == (&record["id"], Some(size))
         };
@@ -66,7 +64,7 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
         assert_eq!(line["kind"], record["kind"]);
     }
     cloud.verify_bill()?;
-    // Nobody pays for a machine and gets a container.
+    // The instance type must match the kind of image.
     for (image, size, like) in [
         ("micro-container", "n1.small", "c1.small"),
         ("micro", "c1.medium", "n1.medium"),
@@ -75,7 +73,7 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
         let text = refused.refused(1)?;
         assert!(text.contains(&format!("take {like}")), "{text}");
     }
-    // Nobody gets one who asked for more, or whose project does.
+    // No container is launched if the request or the project requires stronger isolation.
     let more = ["launch", "micro-container", "--isolation", "hardware"];
     cloud.try_ctl(&more)?.refused(6)?;
     let min = |min| cloud.ctl(&["project", "isolation", "default", "--min", min]);
@@ -87,7 +85,7 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the cloud says of it is what it finds.
+/// Checks that the instance record matches what the container sees.
 fn identity(cloud: &Cloud, record: &serde_json::Value) -> anyhow::Result<()> {
     let machine_id = cloud.ssh("box", &["cat", "/etc/machine-id"])?;
     let uuid = record["machine_uuid"].as_str().context("a UUID")?;
@@ -102,7 +100,7 @@ fn identity(cloud: &Cloud, record: &serde_json::Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A rule that goes away ends the way to both.
+/// Security group changes apply to both VMs and containers.
 fn one_group(cloud: &Cloud) -> anyhow::Result<()> {
     cloud.ctl(&["security-group", "create", "shut"])?;
     let reaches = |from: &str, to: &str| {
@@ -113,12 +111,12 @@ fn one_group(cloud: &Cloud) -> anyhow::Result<()> {
         assert!(reaches(from, to)?);
         cloud.ctl(&["security-group", "attach", to, "shut"])?;
         cloud.ctl(&["security-group", "detach", to, "default"])?;
-        eventually("the way is shut", Duration::from_secs(10), || {
+        eventually("traffic is blocked", Duration::from_secs(10), || {
             anyhow::ensure!(!reaches(from, to)?, "{from} still reaches {to}");
             Ok(())
         })?;
         cloud.ctl(&["security-group", "attach", to, "default"])?;
-        eventually("the way is open", Duration::from_secs(10), || {
+        eventually("traffic is allowed", Duration::from_secs(10), || {
             anyhow::ensure!(reaches(from, to)?, "{from} does not reach {to}");
             Ok(())
         })?;
@@ -135,7 +133,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     cloud.ssh("box", &["echo kept > /srv/file"])?;
     let boot = || cloud.ssh("box", &["stat", "-c", "%Z", "/proc/1"]);
 
-    // The agent dies; the container does not notice, and is adopted.
+    // The container survives an agent crash and is adopted.
     let before = boot()?;
     cloud.process("node-1")?.kill()?;
     cloud.start()?;
@@ -143,7 +141,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     assert_eq!(shim(&record)?, first);
     assert_eq!(boot()?, before);
 
-    // Off and on, from outside and from inside: the disk stays.
+    // The disk survives stops and reboots, from outside and inside.
     cloud.ctl(&["stop", "box"])?;
     cloud.wait_state("box", "INSTANCE_STATE_STOPPED")?;
     assert!(!first.is_alive());
@@ -163,11 +161,11 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
         Ok(())
     })?;
     kept()?;
-    assert_eq!(shim(&record)?, again, "one run, as of a machine");
+    assert_eq!(shim(&record)?, again, "the shim survives a reboot");
     cloud.ctl(&["reboot", "box", "--wait"])?;
     kept()?;
 
-    // Whoever kills its keeper ends it with all its processes.
+    // Killing the shim kills all processes of the container.
     shim(&record)?.kill()?;
     cloud.wait_state("box", "INSTANCE_STATE_FAILED")?;
     cloud.ctl(&["start", "box"])?;
@@ -181,7 +179,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     cloud.verify_bill()
 }
 
-/// It sees what it has rented, and its own use of it.
+/// `/proc` and `/sys` show the container's own limits and usage.
 fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
     let said = |line: &str| cloud.ssh("calm", &[line]);
     let kib = |name: &str| -> anyhow::Result<i64> {
@@ -190,7 +188,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
         Ok(number.parse()?)
     };
     assert_eq!(kib("MemTotal")?, 128 * 1024);
-    // `cat` reads in another way than `grep`.
+    // `cat` uses different system calls than `grep`.
     assert!(said("cat /proc/meminfo")?.starts_with("MemTotal:"));
     let before = kib("MemFree")?;
     said("dd if=/dev/zero of=/dev/shm/full bs=1M count=40 2>/dev/null")?;
@@ -201,7 +199,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
     assert_eq!(said("grep -c ^processor /proc/cpuinfo")?, "1");
     assert_eq!(said("grep -c ^cpu[0-9] /proc/stat")?, "1");
     assert_eq!(said("cat /sys/devices/system/cpu/online")?, "0");
-    // Its clock began with it, and so did its first process.
+    // Uptime, boot time and the start time of PID 1 count from the container's start.
     let up =
         said("cat /proc/uptime; cut -d' ' -f22 /proc/1/stat; date +%s; grep btime /proc/stat")?;
     let up: Vec<f64> = up
@@ -213,7 +211,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
     };
     assert!(seconds < 100.0 && first_ticks < 300.0, "{up:?}");
     assert!((now_s - begun_s - seconds).abs() < 3.0, "{up:?}");
-    // Its load is its own work.
+    // The load average counts only its own processes.
     said("timeout 3 dd if=/dev/zero of=/dev/null; true")?;
     let load: f64 = said("cut -d' ' -f1 /proc/loadavg")?.parse()?;
     assert!((0.01..0.5).contains(&load), "{load}");
@@ -229,20 +227,20 @@ fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     launch(&cloud, "calm", &[])?;
     own_machine(&cloud)?;
     let greedy = |line: &str| cloud.try_ctl(&["ssh", "greedy", "--", line]);
-    // Its disk's share of the host's: a busy host can only make this longer.
+    // Disk bandwidth is limited. A busy host can only make this slower.
     let begun = Instant::now();
     greedy("dd if=/dev/zero of=/srv/big bs=1M count=512 conv=fsync && rm /srv/big")?.ok()?;
     let seconds = begun.elapsed().as_secs_f64();
     assert!(seconds > 3.5, "512 MiB in {seconds} s, of 128 a second");
-    // A disk of 1 GiB, and not a byte of the host's.
+    // The disk is limited to 1 GiB.
     let filled = greedy("dd if=/dev/zero of=/srv/big bs=1M count=2000; rm /srv/big")?;
     assert!(filled.err.contains("No space left"), "{}", filled.err);
-    // 128 MiB of memory: what wants more is killed, and nothing else.
+    // Memory is limited to 128 MiB, and only the offending process is killed.
     let eaten = greedy("tail -c 1000000000 /dev/zero; echo ended with $?")?;
     assert!(eaten.out.contains("ended with 137"), "{}", eaten.out);
-    // Processes without end.
+    // The number of processes is limited.
     greedy("for n in $(seq 3000); do sleep 20 & done 2>/dev/null; true")?;
-    assert!(greedy_shim.is_alive(), "others are ended before it");
+    assert!(greedy_shim.is_alive(), "the shim must survive");
     assert_eq!(cloud.ssh("calm", &["hostname"])?, "calm");
     cloud.launch("vm")?;
     Ok(())

@@ -1,5 +1,5 @@
-//! Containers grow, go back and are copied as machines are: what was in them is there, who
-//! they are is told by the cloud, and the one that is copied goes on.
+//! Resize, snapshot and clone for containers. Copies keep the files and get a new identity, and the
+//! source keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use nube_harness::{Cloud, Process, Size, eventually, shim_of};
 
-/// Who a container is, read from inside of it, one `name=value` a line.
+/// Prints the container's identity as `name=value` lines.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo instance-id=$(cat /var/lib/nube/instance-id); \
     echo hostname=$(hostname); \
     echo mac=$(cat /sys/class/net/eth0/address); \
     echo addresses=$(ip address show dev eth0 scope global | grep -o 'inet6* [^ ]*'); \
     echo host-key=$(dropbearkey -y -f /run/nube/host-key | grep ^ssh-)";
-/// Files of every kind, and one of the image that is gone.
+/// Creates files of several types and deletes one that came from the image.
 const PLANT: &str = "cd /srv && echo written before >kept && ln kept twin && mkfifo pipe && \
     mkdir -m 1770 own && echo x >own/file && chown -R 1000:65533 own && chmod 4711 own/file && \
     ln -s /nowhere link && rm /etc/shells";
@@ -24,7 +24,6 @@ const LOOK: &str = "cd /srv && stat -c '%n %F %u:%g %a %h' kept twin pipe own ow
 const ROOT_MIB: &str = "df -m / | tail -1 | awk '{ print $2 }'";
 const MEMORY_MIB: &str = "awk '/MemTotal/ { print int($2 / 1024) }' /proc/meminfo";
 
-/// A cloud with a container that is called `box`.
 fn cloud(nodes: u32) -> anyhow::Result<(Cloud, String)> {
     let controllers = 1;
     let cloud = Cloud::up(Size { controllers, nodes })?;
@@ -44,7 +43,7 @@ fn number(cloud: &Cloud, command: &str) -> anyhow::Result<u64> {
     text.parse().with_context(|| format!("{command}: {text}"))
 }
 
-/// The kernel lets only those enlarge a mounted disk who may exceed limits.
+/// Growing a mounted file system requires `CAP_SYS_RESOURCE`.
 fn may_grow_mounted() -> anyhow::Result<bool> {
     const SYS_RESOURCE: u64 = 1 << 24;
     let status = std::fs::read_to_string("/proc/self/status")?;
@@ -60,14 +59,14 @@ fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
     let shim = shim_of(&id)?;
     let disk = |mib: u64| -> anyhow::Result<()> {
         let seen = number(&cloud, ROOT_MIB)?;
-        // Tables take a part of it.
+        // File system metadata takes part of the disk.
         anyhow::ensure!((mib * 9 / 10..=mib).contains(&seen), "{seen} of {mib} MiB");
         anyhow::ensure!(cloud.ssh("box", &["cat", "/srv/kept"])? == "written before");
         Ok(())
     };
     disk(1024)?;
     let said = cloud.ctl(&["resize", "box", "--disk", "3"])?;
-    assert_eq!(shim_of(&id)?, shim, "it went on");
+    assert_eq!(shim_of(&id)?, shim, "it was not restarted");
     if may_grow_mounted()? {
         assert!(said.contains("disk of 3 GiB\n"), "{said}");
     } else {
@@ -75,7 +74,7 @@ fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
         cloud.ctl(&["reboot", "box", "--wait"])?;
     }
     disk(3 * 1024)?;
-    // The room is there, and no more than that.
+    // The new space is usable, and is the limit.
     cloud.ssh("box", &["fallocate -l 2000m /srv/large"])?;
     let full = cloud.try_ctl(&["ssh", "box", "--", "fallocate -l 2000m /srv/more"])?;
     assert!(full.err.contains("No space left"), "{}", full.err);
@@ -108,21 +107,21 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
     cloud.ssh("box", &[PLANT])?;
     let (who, files) = (cloud.ssh("box", &[WHO])?, cloud.ssh("box", &[LOOK])?);
     let shim = shim_of(&id)?;
-    // One file is always as long as the other, or by one letter longer.
+    // In a consistent copy, `first` is as long as `second` or one byte longer.
     let write = "while :; do printf x >>/srv/first; printf x >>/srv/second; done";
     cloud.ssh("box", &[&format!("({write}) </dev/null >/dev/null 2>&1 &")])?;
     cloud.ctl(&["snapshot", "create", "before", "--from", "box"])?;
-    assert_eq!(shim_of(&id)?, shim, "it went on");
+    assert_eq!(shim_of(&id)?, shim, "it was not restarted");
     goes_on(shim)?;
     cloud.ssh(
         "box",
         &["echo later >/srv/kept; rm -r /srv/own; echo x >/etc/shells"],
     )?;
 
-    // Twice: each time with a disk of its own.
+    // Restore twice: changes after the first restore must not alter the snapshot.
     for _ in 0..2 {
         cloud.ctl(&["snapshot", "restore", "before", "--wait"])?;
-        assert_eq!(cloud.ssh("box", &[WHO])?, who, "it is still who it was");
+        assert_eq!(cloud.ssh("box", &[WHO])?, who, "its identity is unchanged");
         assert_eq!(cloud.ssh("box", &[LOOK])?, files);
         let lengths = cloud.ssh("box", &["stat -c %s /srv/first /srv/second"])?;
         let lengths: Result<Vec<i64>, _> = lengths.lines().map(str::parse).collect();
@@ -148,27 +147,27 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
         .lines()
         .map(|line| line.split_whitespace().take(2).collect::<Vec<_>>());
     assert!(lines.any(|words| words == ["before", "snapshot"]), "{bill}");
-    // The files stay with the container that rests on them.
+    // The container keeps its files after the snapshot it was restored from is deleted.
     cloud.ctl(&["snapshot", "delete", "cold"])?;
     cloud.ctl(&["reboot", "box", "--wait"])?;
     assert_eq!(cloud.ssh("box", &["cat /srv/own/file"])?, "x");
     cloud.verify_bill()
 }
 
-/// What the container writes becomes longer, seen from outside: nobody is asked for it.
+/// Checks from the host, without the agent, that the container is still writing.
 fn goes_on(shim: Process) -> anyhow::Result<()> {
     let path = format!("/proc/{}/root/tmp/root/srv/first", shim.pid);
     let length = || anyhow::Ok(std::fs::metadata(&path)?.len());
     let before = length()?;
     eventually("it writes", Duration::from_secs(10), || {
-        anyhow::ensure!(length()? > before, "it stands still at {before}");
+        anyhow::ensure!(length()? > before, "the file is stuck at {before}");
         Ok(())
     })
 }
 
-/// The agent dies while its container cannot write.
+/// The agent crashes while the container's file system is frozen.
 #[test]
-fn a_container_goes_on_when_the_agent_dies_at_the_worst_snapshot() -> anyhow::Result<()> {
+fn a_container_goes_on_when_the_agent_dies_during_a_freeze() -> anyhow::Result<()> {
     let (cloud, id) = cloud(1)?;
     let write = "(while :; do printf x >>/srv/first; done) </dev/null >/dev/null 2>&1 &";
     cloud.ssh("box", &[write])?;
@@ -198,7 +197,7 @@ fn a_container_goes_on_when_the_agent_dies_at_the_worst_snapshot() -> anyhow::Re
     goes_on(shim)
 }
 
-/// What the cloud says of it is what the container finds.
+/// Checks that `cloudctl identity` matches what the container sees.
 fn identity(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let text = cloud.ssh(name, &[WHO])?;
     let fields = text.lines().filter_map(|line| line.split_once('='));
@@ -236,9 +235,8 @@ fn copies_of_a_container_are_containers_of_their_own() -> anyhow::Result<()> {
     let image = cloud.json(&["image", "create", "golden", "--from", "box"])?;
     assert_eq!(image["disk_format"], "DISK_FORMAT_ROOTFS");
     cloud.ctl(&["launch", "golden", "--name", "gold"])?;
-    // A copy of a copy, too.
     cloud.ctl(&["clone", "copy-1", "second"])?;
-    assert_eq!(shim_of(&id)?, shim, "it went on");
+    assert_eq!(shim_of(&id)?, shim, "it was not restarted");
     let names = ["box", "copy-1", "copy-2", "gold", "second"];
     let mut all = Vec::new();
     for name in names {

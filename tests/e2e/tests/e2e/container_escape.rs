@@ -1,5 +1,5 @@
-//! Root of a container tries to get out: every known way is refused, and the table of
-//! them is printed. systemd has a part of the cgroups to divide, and nothing else more.
+//! Checks that the container sandbox refuses each operation in `guest/escape.rs`, and prints the
+//! results. A systemd container may additionally manage its delegated cgroup.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,9 +7,9 @@ use std::process::Command;
 use anyhow::Context;
 use nube_harness::{Cloud, Size, run};
 
-/// Attempts that must have been made: a shorter table has lost some.
+/// Fewer results mean that some checks did not run.
 const ATTEMPTS_MIN: usize = 70;
-/// Of a system with systemd: the cgroup that it moves to is its own, below its limits.
+/// A systemd container may move processes within its own cgroup, which is below its limits.
 const OWN: &str = "ALLOWED write /sys/fs/cgroup/cgroup.procs";
 
 #[test]
@@ -20,18 +20,18 @@ fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
     })?;
     let image = nube_harness::image("micro-container")?;
     cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
-    cloud.ctl(&["launch", "micro-container", "--name", "cell"])?;
+    cloud.ctl(&["launch", "micro-container", "--name", "box"])?;
     cloud.ctl(&["launch", "micro-container", "--name", "neighbour"])?;
 
-    let allowed = attempt(&cloud, "cell")?;
+    let allowed = attempt(&cloud, "box")?;
     assert!(allowed.is_empty(), "{allowed:#?}");
 
     addresses_of_others(&cloud)?;
-    // A program that belongs to root and says so gives no rights.
+    // A setuid root program gains no privileges.
     let raised = "cp escape /srv/raised && chmod 4755 /srv/raised && \
                   echo guest:x:1000:1000::/:/bin/sh >> /etc/passwd && \
                   su guest -c '/srv/raised uid'";
-    assert_eq!(cloud.ssh("cell", &[raised])?, "1000");
+    assert_eq!(cloud.ssh("box", &[raised])?, "1000");
     assert_eq!(cloud.ssh("neighbour", &["hostname"])?, "neighbour");
     Ok(())
 }
@@ -49,7 +49,7 @@ fn nobody_gets_out_of_a_container_with_systemd() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes all attempts in a container; those that were not refused.
+/// Runs `guest/escape.rs` in a container and returns the operations that were allowed.
 fn attempt(cloud: &Cloud, guest: &str) -> anyhow::Result<Vec<String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/escape.rs");
     let program = cloud.scratch().join("escape");
@@ -60,7 +60,7 @@ fn attempt(cloud: &Cloud, guest: &str) -> anyhow::Result<Vec<String>> {
     let here = program.to_str().context("a UTF-8 path")?;
     cloud.ctl(&["scp", here, &format!("{guest}:escape")])?;
 
-    // Something that only the host has, and doors that are the cloud's own.
+    // A path that exists only on the host, and the cluster's own endpoints.
     let marker = cloud.scratch().to_str().context("a UTF-8 path")?;
     let nodes = cloud.json(&["node", "list"])?;
     let host = nodes["nodes"][0]["overlay_address"]
@@ -81,12 +81,13 @@ fn attempt(cloud: &Cloud, guest: &str) -> anyhow::Result<Vec<String>> {
     Ok(allowed.map(str::to_owned).collect())
 }
 
-/// The metadata service goes by the source address: nobody takes a neighbour's.
+/// The metadata service trusts the source address, so a container must not be able to add another
+/// instance's address.
 fn addresses_of_others(cloud: &Cloud) -> anyhow::Result<()> {
     let neighbour = cloud.json(&["show", "neighbour"])?;
     let address = neighbour["private_ip"].as_str().context("an address")?;
     let take = format!("ip address add {address}/32 dev eth0");
-    let taken = cloud.try_ctl(&["ssh", "cell", "--", &take])?;
+    let taken = cloud.try_ctl(&["ssh", "box", "--", &take])?;
     assert_ne!(taken.code, Some(0), "{}", taken.out);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! kill -9 of every process of the cloud: nothing acknowledged is lost, nothing
-//! happens twice, guests go on, and the bill stays exact.
+//! Kills the cluster's processes with SIGKILL. No acknowledged write is lost or applied twice,
+//! guests keep running, and the bill stays exact.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
         "{text}\n{}",
         String::from_utf8_lossy(&ended.stdout)
     );
-    // Once: one record, one machine process, one ledger row.
+    // The launch took effect once: one record, one QEMU process, one ledger row.
     let list = cloud.json(&["list"])?;
     let instances = list["instances"].as_array().context("instances")?;
     assert_eq!(instances.len(), 2, "{list:#}");
@@ -56,7 +56,7 @@ fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
         .context("it is listed")?;
     guest_of(&id_of(during)?)?;
     assert_eq!(usage(&cloud, &id_of(during)?)?.len(), 1);
-    // Nothing acknowledged is missing; the other guest never noticed.
+    // No acknowledged write is missing, and the other guest is unaffected.
     assert!(guest.is_alive());
     assert_eq!(cloud.ssh("before", &["hostname"])?, "before");
     assert!(
@@ -65,7 +65,7 @@ fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
             .is_some_and(|k| k.len() == 1)
     );
     cloud.verify_bill()?;
-    // The dead one comes back and catches up.
+    // The killed controller restarts and catches up.
     cloud.start()?;
     eventually("three controllers agree", Duration::from_secs(30), || {
         let status = cloud.ctl(&["status"])?;
@@ -97,7 +97,7 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
     assert_eq!(after[0]["start_index"], before[0]["start_index"]);
     assert_eq!(after[0]["ended_at_ms"], "0", "the run is still open");
     cloud.verify_bill()?;
-    // Its hands work again.
+    // The new agent can manage the adopted VM.
     cloud.ctl(&["delete", "steady"])?;
     cloud.wait_state(&id, "INSTANCE_STATE_DELETED")?;
     assert!(!guest.is_alive());
@@ -119,7 +119,7 @@ fn everything_dies_at_once() -> anyhow::Result<()> {
     }
     doomed.kill()?;
     cloud.start()?;
-    // The one whose machine is alive is adopted, the other one boots again.
+    // The surviving VM is adopted, and the killed one boots again.
     cloud.wait_state("kept", "INSTANCE_STATE_RUNNING")?;
     assert_eq!(guest_of(&kept)?, guest);
     assert_eq!(boot_id(&cloud, "kept")?, boot);

@@ -14,7 +14,7 @@ const SMALL: Size = Size {
     nodes: 1,
 };
 
-/// A cloud with a key to log in with and Debian, whose host rents out this much.
+/// Starts a cluster with an SSH key, the Debian image and a host of this capacity.
 fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
     let cloud = Cloud::empty(SMALL)?;
     let (memory, disk) = (memory_mib.to_string(), disk_mib.to_string());
@@ -30,7 +30,7 @@ fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
     Ok(cloud)
 }
 
-/// All that two Debian guests could have in common, before cloud-init has run.
+/// Prints values that must differ between Debian guests, even before cloud-init has run.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo smbios-uuid=$(sudo cat /sys/class/dmi/id/product_uuid); \
     echo command-line=$(cat /proc/cmdline); \
@@ -95,8 +95,8 @@ fn debian_is_a_whole_system() -> anyhow::Result<()> {
         script.to_str().context("a UTF-8 path")?,
     ];
     let mut guests = Vec::new();
-    // The first one boots; the others continue from the moment that its host keeps. Each
-    // makes room for the next: a disk has 10 GiB.
+    // The first VM boots, and the others resume from the boot snapshot. Each is deleted before the
+    // next, because a disk takes 10 GiB.
     for name in ["boots", "continues", "too"] {
         let launch = ["launch", "debian-12", "--name", name];
         cloud.ctl(&[&launch[..], &["--wait-timeout", "3600"], &more].concat())?;
@@ -130,7 +130,7 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     assert_eq!(inside("sudo cat /var/told")?, "told");
     user_data::ends(cloud, name, "SUCCEEDED", "cloud-init finished")?;
     assert_eq!(inside("systemctl --failed --no-legend")?, "");
-    // What made way for the first login has its share of the processor again.
+    // Services that were set to idle priority until the first login have normal priority again.
     assert_eq!(inside("systemctl is-system-running --wait")?, "running");
     // The cgroups of units that have ended may stay, without processes.
     let yielding = "for file in $(grep -rl 1 /sys/fs/cgroup --include cpu.idle); do \
@@ -145,12 +145,12 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
 }
 
 const CLONES: usize = 20;
-/// What else a network and the system's own services know a machine by.
+/// Further identifiers that the network and system services use.
 const ALSO: &str = "echo dbus-id=$(cat /var/lib/dbus/machine-id || cat /etc/machine-id); \
     echo mac=$(cat /sys/class/net/e*/address); \
     echo addresses=$(ip -o address show scope global | grep -o 'inet6* [^ ]*')";
 
-/// One that runs has a web server. Its clones have it too, and are machines of their own.
+/// Clones of a running web server also serve, and each has its own identity.
 #[test]
 #[ignore = "long: boots twenty-one emulated Debian VMs"]
 fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
@@ -196,8 +196,8 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     }
     println!("all logged in to after {:?}", begun.elapsed());
     nothing_is_shared(&guests)?;
-    // The owner's services begin after a login could. Twenty systems that begin at once on two
-    // emulated processors need half an hour for that; one needs a minute.
+    // User services start after SSH is ready. That takes half an hour for twenty VMs emulated on
+    // two cores and a minute for one, so delete all but the last.
     let last = names.pop().context("a clone")?;
     let others = names.iter().map(String::as_str);
     cloud.ctl(
@@ -209,7 +209,7 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     is_served_by(&last)
 }
 
-/// What the cloud says of a guest is what the guest finds.
+/// Checks that `cloudctl identity` matches what the guest sees.
 fn is_told(cloud: &Cloud, name: &str, who: &BTreeMap<String, String>) -> anyhow::Result<()> {
     let told = cloud.json(&["identity", name])?;
     assert_eq!(told["machine_uuid"], who["smbios-uuid"].as_str());

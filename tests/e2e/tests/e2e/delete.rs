@@ -1,4 +1,4 @@
-//! Delete is accepted in every state, always finishes, and leaves nothing.
+//! Deletion is accepted in every state, always completes, and leaves nothing behind.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn in_every_state_and_while_the_host_is_down() -> anyhow::Result<()> {
         nodes: 1,
     })?;
 
-    // Before the host has begun, and while it boots.
+    // Before the VM starts, and while it boots.
     for name in ["pending", "starting"] {
         cloud.ctl(&["launch", "micro", "--name", name, "--wait", "none"])?;
         let id = id_of(&cloud, name)?;
@@ -39,7 +39,6 @@ fn in_every_state_and_while_the_host_is_down() -> anyhow::Result<()> {
         nothing_is_left(&cloud, &id)?;
     }
 
-    // Running, stopping, stopped, failed.
     for name in ["running", "stopping", "stopped", "failed"] {
         cloud.launch(name)?;
         let id = id_of(&cloud, name)?;
@@ -56,21 +55,21 @@ fn in_every_state_and_while_the_host_is_down() -> anyhow::Result<()> {
             _ => {}
         }
         cloud.ctl(&["delete", name])?;
-        // Again: harmless.
+        // A repeated deletion is harmless.
         cloud.try_ctl(&["delete", &id])?;
         cloud.wait_state(&id, "INSTANCE_STATE_DELETED")?;
         nothing_is_left(&cloud, &id)?;
     }
 
-    // While the host is down: gone for its owner at the latest when the host is
-    // known to be silent, gone for good when the host is back.
+    // With the agent down, the instance is reported as deleted no later than when the host becomes
+    // unreachable. Its resources are removed when the agent returns.
     cloud.launch("orphan")?;
     let id = id_of(&cloud, "orphan")?;
     let guest = guest_of(&id)?;
     cloud.process("node-1")?.kill()?;
     cloud.ctl(&["delete", "orphan"])?;
     cloud.wait_state(&id, "INSTANCE_STATE_DELETED")?;
-    assert!(guest.is_alive(), "nobody was there to end it");
+    assert!(guest.is_alive(), "no agent was running to kill it");
     cloud.start()?;
     eventually("the host cleans up", Duration::from_secs(60), || {
         anyhow::ensure!(!guest.is_alive(), "the guest still runs");

@@ -119,7 +119,7 @@ http {
 
 /// Installs the three servers and their clients into one archive.
 fn debian(archive: &Path) -> anyhow::Result<()> {
-    // What is mounted for maintainer scripts is gone with the process.
+    // A private mount namespace, so that mounts for maintainer scripts do not leak.
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation=private", "mmdebstrap"]);
     // mmdebstrap does not read this machine's apt configuration.

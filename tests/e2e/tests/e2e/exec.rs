@@ -1,5 +1,5 @@
-//! Commands in containers, as a user has them: streams, exit codes and a terminal of their
-//! own, no more rights than the container, and an end with whoever asked for them.
+//! `cloudctl exec` in containers: streams, exit codes, terminals and privileges, and killing the
+//! command when its client goes away.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use nube_harness::{Cloud, Finished, Size, eventually};
 
-/// After the right to a command, or its client, has gone.
+/// The time within which a command must be killed after it loses its client or permission.
 const END: Duration = Duration::from_secs(5);
 
 fn cloud() -> anyhow::Result<Cloud> {
@@ -19,7 +19,7 @@ fn cloud() -> anyhow::Result<Cloud> {
     Ok(cloud)
 }
 
-/// A script in the container, with options of `exec` before it.
+/// Runs a script in the container. `options` are passed to `exec`.
 fn exec(cloud: &Cloud, options: &[&str], script: &str) -> anyhow::Result<Finished> {
     let words = ["--", "ash", "-c", script];
     cloud.try_ctl(&[&["exec", "box"], options, &words].concat())
@@ -70,7 +70,7 @@ fn a_command_has_streams_and_a_code_of_its_own() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From a file through the container into another one.
+/// Pipes a file through `cat` in the container.
 fn a_megabyte(cloud: &Cloud) -> anyhow::Result<()> {
     let path = cloud.scratch().join("megabyte");
     let sent: Vec<u8> = (0..1_u32 << 20).map(|n| (n % 251) as u8).collect();
@@ -100,7 +100,7 @@ fn nobody_reads(cloud: &Cloud) -> anyhow::Result<()> {
 #[test]
 fn a_command_has_no_more_rights_than_its_container() -> anyhow::Result<()> {
     let cloud = cloud()?;
-    // Rights, limits and namespaces are those of its first process.
+    // Capabilities, cgroups and namespaces match those of PID 1.
     let script = "for p in 1 self; do grep -E '^(Cap|NoNew|Seccomp:)' /proc/$p/status; \
                   cat /proc/$p/cgroup; ls -l /proc/$p/ns | sed -n 's/.*-> //p'; echo; done";
     let said = exec(&cloud, &[], script)?.ok()?;
@@ -109,17 +109,17 @@ fn a_command_has_no_more_rights_than_its_container() -> anyhow::Result<()> {
     for expected in ["Seccomp:\t2", "pid:[", "user:[", "mnt:["] {
         assert!(first.contains(expected), "no {expected:?} in {first}");
     }
-    // It has its three streams open, and `ls` the directory that it lists.
+    // Only the standard streams and the directory that `ls` lists are open.
     let open = exec(&cloud, &[], "exec ls /proc/self/fd")?.ok()?;
     assert_eq!(open, "0\n1\n2\n3\n");
-    // What it takes is taken from the container: 128 MiB of memory.
+    // The command counts against the container's 128 MiB memory limit.
     let eaten = exec(
         &cloud,
         &[],
         "tail -c 1000000000 /dev/zero; echo ended with $?",
     )?;
     assert!(eaten.out.contains("ended with 137"), "{eaten:?}");
-    // No descriptor of the runtime leads to a directory of the host.
+    // No inherited descriptor leads to a host directory.
     for number in 3..40 {
         let cwd = format!("/proc/self/fd/{number}");
         exec(&cloud, &["--cwd", &cwd], "pwd; ls")?.refused(126)?;
@@ -147,7 +147,7 @@ fn a_terminal_has_the_size_of_its_window() -> anyhow::Result<()> {
     let missing = cloud.try_ctl(&["exec", "-t", "box", "no-such-program"])?;
     let missing = missing.refused(127)?;
     assert!(missing.contains("no-such-program"), "{missing}");
-    // A terminal without one here: its input ends, and so does who reads it.
+    // With `-t` and piped input, end of input still reaches the command.
     let mut command = cloud.command(&["exec", "-t", "box", "cat"])?;
     let mut child = command
         .stdin(Stdio::piped())
@@ -164,11 +164,11 @@ fn a_terminal_has_the_size_of_its_window() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A command that runs until somebody ends it.
+/// A long-running `cloudctl exec`, killed on drop.
 struct Running(Child);
 
 impl Running {
-    /// Returns when it has begun. Nothing more is read of what it prints.
+    /// Returns after the first six bytes of output, and reads no more.
     fn start(mut command: Command) -> anyhow::Result<Self> {
         let child = command
             .stdin(Stdio::piped())
@@ -183,13 +183,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Ended already, mostly.
+        // It has usually exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Waits until no process of the container has this in its command line.
+/// Waits until no process in the container has `mark` in its command line.
 fn gone(cloud: &Cloud, mark: &str, since: Instant) -> anyhow::Result<()> {
     let limit = END.saturating_sub(since.elapsed());
     eventually(&format!("{mark} has ended"), limit, || {
@@ -199,7 +199,7 @@ fn gone(cloud: &Cloud, mark: &str, since: Instant) -> anyhow::Result<()> {
     })
 }
 
-/// `client.toml` of somebody with an access key, and the id of that.
+/// Creates an access key. Returns a client configuration that uses it, and its id.
 fn key(cloud: &Cloud) -> anyhow::Result<(PathBuf, String)> {
     let token = cloud.scratch().join("bob.token");
     let place = ["--project", "default"];
@@ -240,12 +240,12 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
         let words = ["exec", "box", "ash", "-c", script];
         Running::start(cloud.command(&[options, &words].concat())?)
     };
-    // It leaves a child behind that heeds no request, and one whose output nobody reads.
+    // One script has a child that ignores SIGHUP. The other blocks on output that is never read.
     let deaf = "trap '' HUP; sleep 111111 & echo begun; sleep 222222";
     let loud = "echo begun; yes 333333";
 
     let mut killed = start(&[], deaf)?;
-    // The command itself ends also where it has left its session.
+    // The command is killed even if it starts a new session.
     let mut strayed = start(&[], "echo begun; exec setsid sleep 444444")?;
     killed.0.kill()?;
     strayed.0.kill()?;
@@ -261,7 +261,7 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
     for mark in ["111111", "222222", "333333"] {
         gone(&cloud, mark, since)?;
     }
-    let code = eventually("its client is told", END, || {
+    let code = eventually("its client exits", END, || {
         silent.0.try_wait()?.context("it still runs")
     })?;
     assert_eq!(code.code(), Some(7));
@@ -275,7 +275,7 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
     gone(&cloud, "111111", since + late)?;
     gone(&cloud, "222222", since + late)?;
 
-    // What the container itself ends, it ends without leaving anything on the host.
+    // Stopping the container must also clean up a running command.
     let _last = start(&[], deaf)?;
     cloud.ctl(&["stop", "box", "--force", "--wait"])?;
     cloud.verify_bill()

@@ -72,7 +72,7 @@ fn a_tenant_cannot_choose_a_host(cloud: &Cloud) -> anyhow::Result<()> {
     let config = cloud.config_with_token(&token)?;
     let launch = ["--config", &config, "launch", "micro", "--dry-run"];
     cloud.ctl(&launch)?;
-    // The answer does not tell which hosts exist.
+    // The error does not reveal which hosts exist.
     for node in ["node-2", "nowhere"] {
         let refused = cloud.try_ctl(&[&launch[..], &["--node", node]].concat())?;
         assert!(refused.refused(7)?.contains("needs a role in the cluster"));

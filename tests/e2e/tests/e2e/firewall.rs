@@ -1,6 +1,5 @@
-//! Security groups on running guests: a rule that comes or goes counts at once,
-//! and a connection that lost its permission ends. An agent that starts anew cuts
-//! nothing.
+//! Security group changes apply to running guests immediately, and end connections that are no
+//! longer allowed. An agent restart interrupts no connection.
 
 use std::time::{Duration, Instant};
 
@@ -35,11 +34,14 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     let rule = |verb| ["security-group", verb, "server"];
     let begun = Instant::now();
     let added = cloud.json(&[&rule("add-rule")[..], &open, &["--from", "default"]].concat())?;
-    eventually("the rule counts", Duration::from_secs(20), || {
+    eventually("the rule applies", Duration::from_secs(20), || {
         anyhow::ensure!(port()? == "open", "not yet");
         Ok(())
     })?;
-    println!("a rule counts, login included, after {:?}", begun.elapsed());
+    println!(
+        "a rule applies, including the SSH login, after {:?}",
+        begun.elapsed()
+    );
     assert!(passes()?, "what is open is explained as open");
 
     agents_start_again_unnoticed(&cloud, &probe, address)?;
@@ -54,7 +56,7 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     cloud.ctl(&[&rule("remove-rule")[..], &[id]].concat())?;
     let said = held.answer()?;
     println!(
-        "the connection: {said}; {:?} after the rule went",
+        "the connection: {said}; {:?} after the rule was removed",
         removed.elapsed()
     );
     assert!(said.contains("ended after"), "{said}");
@@ -62,8 +64,8 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     Ok(())
 }
 
-/// Both agents are killed and started again under a connection that ticks. The
-/// login goes through an agent, so the probe is left alone meanwhile.
+/// Restarts both agents during an active connection. The probe runs detached because SSH sessions
+/// go through an agent.
 fn agents_start_again_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> anyhow::Result<()> {
     probe.leave(cloud, "client", &["ticks", server, "7000", "12"])?;
     std::thread::sleep(Duration::from_secs(2));
@@ -76,7 +78,7 @@ fn agents_start_again_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> a
         anyhow::ensure!(said.contains("lasted") || said.contains("ended"), "{said}");
         Ok(said)
     })?;
-    println!("while both agents started anew: {said}");
+    println!("while both agents restarted: {said}");
     assert!(said.contains("lasted"), "{said}");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The disk fills up. What is asked for then is refused in words and leaves nothing; what runs
-//! goes on; and with room again, the same commands work.
+//! Behavior on a full disk: requests fail with a clear error and leave nothing behind, guests lose
+//! no data, and the same commands succeed once space is freed.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use nube_e2e::{configure_agent, doctor};
 use nube_harness::{Cloud, Scratch, Size, eventually, guest_of, isolated, micro_image, shell};
 
 const MIB: u64 = 1 << 20;
-/// Controllers leave as much to their log.
+/// The space that controllers reserve for the Raft log.
 const RESERVED: u64 = 1024 * MIB;
-/// Logs grow meanwhile.
+/// Allowance for logs that grow during the test.
 const GROWTH: u64 = 16 * MIB;
 
 #[test]
-fn a_full_disk_refuses_in_words_and_keeps_nothing() -> anyhow::Result<()> {
-    let room = Scratch::make("16G")?;
+fn a_full_disk_gives_clear_errors_and_no_leftovers() -> anyhow::Result<()> {
+    let scratch = Scratch::make("16G")?;
     let cloud = Cloud::empty_in(
-        room.path(),
+        scratch.path(),
         Size {
             controllers: 1,
             nodes: 1,
@@ -46,23 +46,23 @@ fn a_full_disk_refuses_in_words_and_keeps_nothing() -> anyhow::Result<()> {
         &["clone", "web", "copy"],
         &["snapshot", "create", "before", "--from", "web"],
     ];
-    let filler = room.fill(RESERVED / 2)?;
-    let before = room.free_bytes()?;
+    let filler = scratch.fill(RESERVED / 2)?;
+    let before = scratch.free_bytes()?;
     for command in commands {
         let refused = cloud.try_ctl(command)?;
         println!("{command:?}: {}", refused.err);
         assert!(matches!(refused.code, Some(1 | 6)), "{refused:?}");
         assert!(refused.err.contains("room"), "{refused:?}");
     }
-    eventually("all room is given back", Duration::from_secs(30), || {
-        let now = room.free_bytes()?;
+    eventually("all space is freed", Duration::from_secs(30), || {
+        let now = scratch.free_bytes()?;
         anyhow::ensure!(
             now + GROWTH > before,
             "{now} bytes free instead of {before}"
         );
         Ok(())
     })?;
-    // A guest that continues needs next to nothing.
+    // A VM that resumes from a boot snapshot needs almost no space.
     cloud.launch("small")?;
     assert_eq!(cloud.ssh("web", &["cat kept"])?, "written");
 
@@ -100,7 +100,7 @@ fn await_pause(cloud: &Cloud, paused: bool) -> anyhow::Result<()> {
 #[test]
 fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Result<()> {
     isolated(|_| {
-        let room = Scratch::make("4G")?;
+        let scratch = Scratch::make("4G")?;
         let cloud = Cloud::up(Size {
             controllers: 1,
             nodes: 1,
@@ -110,15 +110,15 @@ fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Resul
         shell(&format!(
             "cp -a {} {}",
             data.display(),
-            room.path().display()
+            scratch.path().display()
         ))?;
-        configure_agent(&cloud, "node-1", "data_dir", &room.path().join("data"))?;
+        configure_agent(&cloud, "node-1", "data_dir", &scratch.path().join("data"))?;
         let id = cloud.launch("web")?["id"].clone();
         let id = id.as_str().context("an id")?;
         let qemu = guest_of(id)?;
         cloud.ssh("web", &[WRITER])?;
 
-        let filler = room.fill(0)?;
+        let filler = scratch.fill(0)?;
         await_pause(&cloud, true)?;
         let billed = billed_seconds(&cloud)?;
         let check = doctor::failure(&cloud, &[], "paused instances")?;

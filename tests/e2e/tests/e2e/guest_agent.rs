@@ -1,5 +1,4 @@
-//! What needs a word with a machine's inside: commands, files, and copies of its disk while
-//! programs write.
+//! Features that use the guest agent: `exec`, `cp`, and consistent snapshots of a disk in use.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -10,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use nube_harness::{Cloud, Finished, Size, eventually, guest_of};
 
-/// The guest agent starts after the SSH server, and again when it was ended.
+/// The guest agent starts after the SSH server, and restarts if it is killed.
 const AGENT: Duration = Duration::from_secs(30);
-/// Ends the guest agent and who starts it again.
+/// Kills the guest agent and the script that restarts it.
 const WITHOUT_AGENT: &str = "killall finish; killall qemu-ga";
 
 fn cloud() -> anyhow::Result<Cloud> {
@@ -55,7 +54,7 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
     let audit = cloud.ctl(&["events", "web"])?;
     assert!(audit.contains("instance.exec") && !audit.contains("exit 7"));
 
-    // It ends with its client, and so does what it has started.
+    // The command and its children are killed when the client exits.
     let mut command =
         cloud.command(&["exec", "web", "--", "ash", "-c", "sleep 7777 & sleep 7778"])?;
     let mut client = command.stdin(Stdio::null()).spawn()?;
@@ -71,7 +70,7 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
         Ok(())
     })?;
 
-    // The next agent of the host reaches it as well.
+    // A restarted host agent reconnects to the guest agent.
     cloud.process("node-1")?.kill()?;
     cloud.start()?;
     cloud.wait_state("web", "INSTANCE_STATE_RUNNING")?;
@@ -98,7 +97,7 @@ fn a_container_takes_files_without_a_program_for_it() -> anyhow::Result<()> {
     ])?;
     cloud.ctl(&["exec", "box", "rm", "/usr/bin/tar"])?;
     files_go_there_and_back(&cloud, "box")?;
-    // `/tmp` is a file system of the container's own, and links lead through its root.
+    // `/tmp` is a separate mount, and symlinks resolve within the container's root.
     cloud.ctl(&["exec", "box", "ln", "-s", "/tmp", "/srv/away"])?;
     let file = cloud.scratch().join("file");
     fs::write(&file, "text")?;
@@ -108,7 +107,7 @@ fn a_container_takes_files_without_a_program_for_it() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A directory with one of each kind, and a file of some megabytes.
+/// Copies a tree with a directory, a script, a symlink and a large file in both directions.
 fn files_go_there_and_back(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     let tree = cloud.scratch().join(format!("tree-{name}"));
     fs::create_dir_all(tree.join("deep"))?;
@@ -127,7 +126,7 @@ fn files_go_there_and_back(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
                 sha256sum </srv/new/deep/large; ls /var/tmp";
     let said = cloud.ctl(&["exec", name, "--", "ash", "-c", look])?;
     assert!(said.starts_with("750 0 0\nran\n"), "{said}");
-    // Into a directory that is there, and what is in it alone.
+    // Copy into an existing directory. `DIR/.` copies only the contents.
     cloud.ctl(&["cp", &format!("{source}/script"), &format!("{name}:/srv")])?;
     cloud.ctl(&["cp", &format!("{source}/deep/."), &format!("{name}:/srv")])?;
     let said = cloud.ctl(&["exec", name, "--", "ls", "/srv"])?;
@@ -153,8 +152,8 @@ fn files_go_there_and_back(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Three copies of a disk that is written to: with the guest agent, without it, and when the
-/// host's agent dies while the guest's programs wait.
+/// Snapshots a disk in use three times: with the guest agent, with a host agent that crashes while
+/// the file system is frozen, and without the guest agent.
 #[test]
 fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     let cloud = cloud()?;
@@ -169,11 +168,11 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
         let count = || cloud.ssh("web", &["wc -c <lines"]);
         let before = count()?;
         eventually("it writes", AGENT, || {
-            anyhow::ensure!(count()? != before, "it stands still at {before}");
+            anyhow::ensure!(count()? != before, "the file is stuck at {before}");
             Ok(())
         })
     };
-    // Nobody asks for it to be written back.
+    // No `sync`: the freeze must flush this write.
     cloud.ssh("web", &["echo just written > kept"])?;
     let copy = cloud.json(&["snapshot", "create", "still", "--from", "web"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_AT_REST", "{copy}");
@@ -189,7 +188,7 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     assert!(!log.contains("recovery"), "its disk needed a repair: {log}");
     cloud.ctl(&["delete", "copy", "--wait"])?;
 
-    // The agent dies while the guest's programs cannot write.
+    // The host agent crashes while the guest's file system is frozen.
     let guest = guest_of(&id)?;
     cloud.process("node-1")?.kill()?;
     let mut up = cloud.command(&["up", "--controllers", "1", "--nodes", "1"])?;
@@ -207,24 +206,24 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     })?;
     copying.kill()?;
     copying.wait()?;
-    // Nobody else is there to let it write.
+    // The file system must thaw without the host agent.
     let disk = Command::new("find")
         .arg(cloud.dir())
         .args(["-name", "root-1.qcow2"])
         .output()?;
     let disk = String::from_utf8(disk.stdout)?;
     let written = || anyhow::Ok(fs::metadata(disk.trim())?.modified()?);
-    // What was under way when the programs had to wait is written by then.
+    // Let writes that were in flight before the freeze complete.
     std::thread::sleep(Duration::from_secs(2));
     let before = written()?;
     eventually("it writes", AGENT, || {
-        anyhow::ensure!(written()? != before, "its disk stands still");
+        anyhow::ensure!(written()? != before, "its disk is still frozen");
         Ok(())
     })?;
     cloud.start()?;
     cloud.wait_state("web", "INSTANCE_STATE_RUNNING")?;
     writes(&cloud)?;
-    assert_eq!(guest_of(&id)?, guest, "it went on");
+    assert_eq!(guest_of(&id)?, guest, "it was not restarted");
 
     cloud.ssh("web", &[WITHOUT_AGENT])?;
     let said = cloud.try_ctl(&["snapshot", "create", "cut", "--from", "web"])?;

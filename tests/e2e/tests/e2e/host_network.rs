@@ -45,8 +45,8 @@ fn guests_work_beside_other_network_software_and_never_reach_the_host() -> anyho
     })
 }
 
-/// As systemd-resolved has it, and only since after the agent's start. Every name has the
-/// address of the test's internet.
+/// Runs a loopback resolver like systemd-resolved, set up after the agent has started. It resolves
+/// every name to the mock internet.
 fn resolver_on_loopback(cloud: &Cloud) -> anyhow::Result<()> {
     let socket = UdpSocket::bind("127.0.0.53:53")?;
     std::thread::spawn(move || {
@@ -112,7 +112,7 @@ fn doctor_finds_dropped_forwarding(cloud: &Cloud, probe: &str) -> anyhow::Result
     cloud.ctl(&[&["doctor"], &launch[..]].concat()).map(drop)
 }
 
-/// The node's own addresses, and its neighbour on the LAN.
+/// The node's own addresses and its LAN gateway.
 fn closed_addresses(cloud: &Cloud) -> anyhow::Result<Vec<String>> {
     let script = "ip -4 -o address | awk '$2 != \"lo\" { sub(\"/.*\", \"\", $4); print $4 }'
                   ip -4 route show default | awk '{ print $3 }'";
@@ -135,7 +135,7 @@ fn await_packets(cloud: &Cloud, counter: &str, least: u64) -> anyhow::Result<()>
     })
 }
 
-/// The guest keeps trying, and the node counts what arrives while its agent is stopped.
+/// The guest keeps sending, and the node counts what arrives while its agent is paused.
 fn a_flush_opens_nothing(cloud: &Cloud) -> anyhow::Result<()> {
     let (closed, open) = (closed_addresses(cloud)?.join(" "), Internet::ADDRESS);
     let round = format!("for to in {closed} {open}; do nc -w 1 $to {PORT} & done; sleep 0.3");
@@ -155,7 +155,7 @@ fn a_flush_opens_nothing(cloud: &Cloud) -> anyhow::Result<()> {
         on_node(cloud, &format!("nft '{rules}'"))?;
         await_packets(cloud, "open", 8)?;
         anyhow::ensure!(packets(cloud, "closed")? == 0, "the guest reached the host");
-        // Without the network's own table they do arrive, so the counter can tell.
+        // Control: without the network's own table, the packets do arrive.
         shell(
             "for name in $(ls /run/netns); do
                  ip netns exec $name nft delete table inet nube_guard || true

@@ -1,5 +1,5 @@
-//! Systems from elsewhere: a disk as VirtualBox, VMware and Hyper-V keep it becomes an
-//! image by one command, starts, takes its name and keys, and leaves again.
+//! Imports and exports VirtualBox, VMware and Hyper-V disks. Each imports with one command, boots,
+//! and gets its host name and keys.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ const SMALL: Size = Size {
     nodes: 1,
 };
 
-/// Formats as `qemu-img` writes them: ending, arguments.
+/// File extensions and their `qemu-img` arguments.
 const FORMATS: [(&str, &[&str]); 3] = [
     ("vmdk", &["-O", "vmdk"]),
     ("vdi", &["-O", "vdi"]),
@@ -52,11 +52,11 @@ fn ova(cloud: &Cloud, raw: &Path) -> anyhow::Result<PathBuf> {
     Ok(scratch.join("packed.ova"))
 }
 
-/// Starts a guest of an image and asks it who it is.
+/// Boots an image and checks the guest's host name.
 fn boot(cloud: &Cloud, image: &str, name: &str) -> anyhow::Result<()> {
     cloud.ctl(&["launch", image, "--name", name])?;
     assert_eq!(cloud.ssh(name, &["hostname"])?, name);
-    // Not the kernel that Nube gives to its own images: the disk started by itself.
+    // `BOOT_IMAGE` shows that the disk's own boot loader ran, rather than a direct kernel boot.
     let line = cloud.ssh(name, &["cat", "/proc/cmdline"])?;
     assert!(line.contains("BOOT_IMAGE="), "{line}");
     cloud.ctl(&["delete", name, "--wait"]).map(drop)
@@ -73,7 +73,7 @@ fn every_format_boots_before_and_after_its_export() -> anyhow::Result<()> {
     import_and_move(&["ova", "vmdk", "vdi", "vhd"], true)
 }
 
-/// Imports every format, then moves those with these endings to another cluster and boots them.
+/// Imports every format, then moves those in `endings` to another cluster and boots them.
 fn import_and_move(endings: &[&str], boot_before: bool) -> anyhow::Result<()> {
     let cloud = Cloud::up(SMALL)?;
     let raw = disk::bootable(&micro_image()?, cloud.scratch())?;
@@ -91,7 +91,7 @@ fn import_and_move(endings: &[&str], boot_before: bool) -> anyhow::Result<()> {
     assert!(all_equal(&digests), "{digests:?}");
     exports_are_whole(&cloud, &raw)?;
 
-    // Out, and into another cloud: also as the archive that VirtualBox and VMware take.
+    // Export each image and import it into a second cluster.
     let other = Cloud::up_bare(SMALL)?;
     other.ctl(&["ssh-key", "generate", "me"])?;
     for ending in endings {
@@ -108,7 +108,7 @@ fn import_and_move(endings: &[&str], boot_before: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What leaves as raw is the disk that came, byte for byte.
+/// A raw export is byte for byte the imported disk.
 fn exports_are_whole(cloud: &Cloud, raw: &Path) -> anyhow::Result<()> {
     let back: PathBuf = cloud.scratch().join("back.raw");
     cloud.ctl(&["image", "export", "from-vmdk", text(&back)?])?;

@@ -1,5 +1,4 @@
-//! A disc that installs a system: imported by one command, it starts in a machine with an empty
-//! disk, and what it has installed starts from then on.
+//! An installer ISO boots in a VM with an empty disk, and the installed system boots from then on.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,7 +10,7 @@ use nube_e2e::disk;
 use nube_harness::{Cloud, Size, micro_image, run};
 
 const GRUB: &str = "/usr/lib/grub/i386-pc";
-/// Runs instead of the system's own first program. The disk has to be there before.
+/// The installer's init: waits for the disk, writes the system to it and reboots.
 const INSTALL: &str = "#!/bin/busybox sh
 /bin/busybox mount -t proc proc /proc
 mount -t devtmpfs dev /dev
@@ -24,7 +23,7 @@ sync
 reboot -f
 ";
 
-/// A file of the initial root, appended to that of the image: later files win.
+/// Builds a cpio archive to append to the image's initrd. Later files override earlier ones.
 fn overlay(micro: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
     let raw = disk::bootable(micro, scratch)?;
     let (top, packed) = (scratch.join("top"), scratch.join("top.cpio"));
@@ -81,7 +80,7 @@ fn a_disc_installs_a_system_that_starts_from_then_on() -> anyhow::Result<()> {
     let image = cloud.json(&["image", "import", disc.to_str().context("a UTF-8 path")?])?;
     assert_eq!(image["disk_format"], "DISK_FORMAT_CD");
 
-    // The disc needs nobody; a person would sit at `cloudctl console`.
+    // This installer is unattended. An interactive one would need `cloudctl console`.
     cloud.ctl(&["launch", "system", "--name", "box", "--type", "n1.small"])?;
     let from_disk = |name: &str| -> anyhow::Result<()> {
         let line = cloud.ssh(name, &["cat", "/proc/cmdline"])?;
@@ -94,7 +93,7 @@ fn a_disc_installs_a_system_that_starts_from_then_on() -> anyhow::Result<()> {
     cloud.ctl(&["reboot", "box", "--wait"])?;
     assert_eq!(cloud.ssh("box", &["cat kept"])?, "written");
 
-    // What is installed becomes an image like others, without the disc.
+    // An image of the installed system boots without the ISO.
     cloud.ctl(&["image", "create", "installed", "--from", "box"])?;
     cloud.ctl(&[
         "launch",

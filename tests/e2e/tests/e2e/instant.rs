@@ -1,5 +1,4 @@
-//! Instant start: guests continue from a moment that their host keeps of the image,
-//! and each is a machine of its own.
+//! VMs resume from the image's boot snapshot, and each gets its own identity.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,8 +7,7 @@ use anyhow::Context;
 use nube_e2e::boot_snapshot::{facts, kept, nothing_is_shared, stage};
 use nube_harness::{Cloud, Size, eventually};
 
-/// All that a guest could have in common with another, read from inside of it: who it
-/// is, and what it draws at random. One `name=value` a line.
+/// Prints identity and random values that must differ between guests, as `name=value` lines.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo smbios-uuid=$(cat /sys/class/dmi/id/product_uuid); \
     echo firmware=$(sha256sum </sys/firmware/dmi/tables/DMI); \
@@ -35,7 +33,7 @@ fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 #[test]
-fn guests_that_continue_are_machines_of_their_own() -> anyhow::Result<()> {
+fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 1,
@@ -79,7 +77,7 @@ fn guests_that_continue_are_machines_of_their_own() -> anyhow::Result<()> {
     }
     nothing_is_shared(&guests)?;
 
-    // Whoever continued once is a guest like any other, and boots from then on.
+    // After a resume, later starts are full boots that keep the identity.
     cloud.ctl(&["stop", "next-1"])?;
     cloud.wait_state("next-1", "INSTANCE_STATE_STOPPED")?;
     cloud.ctl(&["start", "next-1"])?;
@@ -102,17 +100,17 @@ fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
         nodes: 1,
     })?;
     cloud.launch("first")?;
-    let has_boot_snapshot = kept(&cloud, KEPT_WITHIN)?;
-    // The next agent has it from its disk alone.
-    let mut bytes = std::fs::read(&has_boot_snapshot)?;
+    let snapshot = kept(&cloud, KEPT_WITHIN)?;
+    // Restart the agent so that it reads the corrupted file from disk.
+    let mut bytes = std::fs::read(&snapshot)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     cloud.process("node-1")?.kill()?;
-    std::fs::write(&has_boot_snapshot, bytes)?;
+    std::fs::write(&snapshot, bytes)?;
     cloud.start()?;
     cloud.launch("second")?;
     assert_eq!(stage(&cloud, "second")?, "INSTANCE_STAGE_RUNNING");
-    // It was made anew, and serves.
+    // The boot snapshot is rebuilt and used.
     kept(&cloud, KEPT_WITHIN)?;
     cloud.launch("third")?;
     assert_eq!(stage(&cloud, "third")?, "INSTANCE_STAGE_CONTINUED");

@@ -1,5 +1,5 @@
-//! Internet access: out by NAT while the gateway is there, in by elastic addresses
-//! that move between hosts, and a bill that equals what somebody else counted.
+//! Internet access: outbound NAT through the gateway, inbound elastic addresses that move between
+//! hosts, and billed traffic that matches an independent count.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -38,7 +38,7 @@ fn guests_reach_the_internet_and_elastic_addresses_reach_guests() -> anyhow::Res
     traffic_is_counted(&cloud, &internet, &probe)
 }
 
-/// Says to each client where it came from.
+/// Starts an HTTP server that returns each client's source address.
 fn mirror(internet: &Internet) -> anyhow::Result<u16> {
     let listener = internet.run(|| Ok(TcpListener::bind("0.0.0.0:0")?))?;
     let port = listener.local_addr()?.port();
@@ -82,7 +82,7 @@ fn out_through_the_gateway(
             Ok(())
         },
     )?;
-    // An elastic address is the guest's way out as well.
+    // An elastic address is also the source address of outbound traffic.
     let address = cloud.json(&["address", "allocate", "www"])?;
     let address = address["address"].as_str().context("address")?;
     cloud.ctl(&["address", "associate", "www", "one"])?;
@@ -97,7 +97,7 @@ fn out_through_the_gateway(
     )
 }
 
-/// Who answers on an elastic address, within so long.
+/// Returns the host name of the guest that answers on an elastic address.
 fn who(internet: &Internet, address: &str, limit: Duration) -> anyhow::Result<String> {
     let to: SocketAddr = format!("{address}:7000").parse()?;
     internet.run(|| {
@@ -137,7 +137,7 @@ fn an_address_moves(cloud: &Cloud, internet: &Internet) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// 32 MiB out of a guest: what the bill says against what the internet received.
+/// Downloads 32 MiB from a guest and compares the billed bytes with those received.
 fn traffic_is_counted(cloud: &Cloud, internet: &Internet, probe: &Probe) -> anyhow::Result<()> {
     let shown = cloud.json(&["address", "show", "www"])?;
     let address = shown["address"].as_str().context("address")?.to_owned();

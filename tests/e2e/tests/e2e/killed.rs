@@ -1,6 +1,5 @@
-//! Agent, controller and host die at each step of an import, a copy, a snapshot and an instant
-//! start. What was asked for can be asked for again; nothing half-made is in its way, and
-//! nothing of it is billed.
+//! Crashes the agent, controller or host at each step of an import, clone, snapshot and resume. A
+//! retry must succeed, and no partial result may remain or be billed.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,20 +9,20 @@ use nube_e2e::boot_snapshot::{kept, stage};
 use nube_harness::{Cloud, Size, eventually, guest_of, micro_image};
 use serde_json::Value;
 
-/// Far more than a step takes on a busy machine.
+/// Far longer than a step takes on a loaded host.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Who dies, where, and of what command.
+/// A process that crashes at a failpoint during a command.
 struct Death<'a> {
     member: &'a str,
     point: &'a str,
     command: &'a [&'a str],
-    /// The host loses power: its guests die as well.
+    /// Also kill the guests, as in a power failure.
     with_guests: bool,
 }
 
 impl Death<'_> {
-    /// Lets it happen, brings back what died, and asks for the same once more.
+    /// Triggers the crash, restarts the process and retries the command.
     fn play(&self, cloud: &Cloud) -> anyhow::Result<()> {
         let (member, point) = (self.member, self.point);
         println!("{member} dies at {point}: {}", self.command.join(" "));
@@ -50,7 +49,7 @@ impl Death<'_> {
         }
         cloud.start()?;
         all_run(cloud)?;
-        // A launch that was committed goes on without whoever asked for it.
+        // A committed launch completes without its client.
         let name = self.command.last().copied().unwrap_or_default();
         let is_there = self.command[0] == "launch" && cloud.json(&["show", name]).is_ok();
         if !is_there {
@@ -74,8 +73,8 @@ fn all_run(cloud: &Cloud) -> anyhow::Result<()> {
     })
 }
 
-/// The host has nothing that it cannot explain, and the ledger has one open row for each file
-/// that somebody asked for. What clones rest on costs nothing.
+/// The host reports no unknown instances, and the ledger has one open row for each image and
+/// snapshot that a user created. Backing images of clones are free.
 fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
     eventually("nothing is left", PATIENCE, || {
         let node = cloud.json(&["node", "show", "node-1"])?;
@@ -88,7 +87,7 @@ fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
     for (kind, list) in [("image", "images"), ("snapshot", "snapshots")] {
         let found = cloud.json(&[kind, "list"])?;
         let found = found[list].as_array().context("a list")?;
-        // Images say of which instance they are a copy, if they are for its clones or snapshots.
+        // `clones_of` is set on images that only back an instance's clones or snapshots.
         let asked = found.iter().filter(|one| match one["clones_of"].as_str() {
             Some(instance) => instance.is_empty(),
             None => true,
@@ -102,7 +101,7 @@ fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-fn whoever_dies_in_the_middle_leaves_nothing_half_made() -> anyhow::Result<()> {
+fn a_crash_at_any_step_leaves_no_partial_result() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 1,
         nodes: 1,
@@ -125,7 +124,7 @@ fn whoever_dies_in_the_middle_leaves_nothing_half_made() -> anyhow::Result<()> {
     }
     cloud.ctl(&import)?;
 
-    // The first guest boots, and its host makes the moment that later ones continue from.
+    // The first VM boots, and its host creates the boot snapshot for later ones.
     let launch = |name| ["launch", "micro", "--name", name];
     play("node-1", "moment-made@1", false, &launch("web"))?;
     cloud.ctl(&["launch", "micro", "--name", "next"])?;

@@ -1,5 +1,5 @@
-//! A load balancer: spreads over its healthy targets, leaves out a killed one,
-//! and drains one without breaking what it is doing.
+//! A load balancer spreads connections over healthy targets, skips a killed one, and drains one
+//! without breaking its open connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
     ];
     cloud.ctl(&create)?;
     let healthy = |count: usize| {
-        eventually("targets are judged", Duration::from_secs(60), || {
+        eventually("health checks complete", Duration::from_secs(60), || {
             let shown = cloud.json(&["load-balancer", "show", "web"])?;
             let targets = shown["targets"].as_array().context("targets")?;
             let good = targets.iter().filter(|t| t["state"] == "healthy").count();
@@ -69,13 +69,13 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
     let answers = spread(120)?;
     println!("spread: {answers:?}");
     assert!(answers.values().all(|count| *count >= 20), "{answers:?}");
-    // Guests of the network reach it by its private address, targets too.
+    // Guests in the network, including targets, reach it at its private address.
     let shown = cloud.json(&["load-balancer", "show", "web"])?;
     let private = shown["private_ip"].as_str().context("private_ip")?;
     assert_eq!(probe.ask(&cloud, "a", &["connect", private, "80"])?, "open");
 
-    // Draining: a slow answer of each target is under way. That none of so many
-    // clients meets `b` has a chance of one in ten thousand.
+    // Drain `b` while slow responses are in progress. The chance that none of the 24 clients
+    // reaches `b` is below one in ten thousand.
     let slow: Vec<_> = std::thread::scope(|scope| {
         let slow: Vec<_> = (0..24).map(|_| scope.spawn(|| ask(81))).collect();
         std::thread::sleep(Duration::from_millis(1_000));
@@ -88,7 +88,7 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
         let answer = answer.map_err(|_| anyhow::anyhow!("a client panicked"))?;
         *finished.entry(answer?).or_default() += 1;
     }
-    println!("answers under way when `b` was drained, all whole: {finished:?}");
+    println!("responses completed while `b` was draining: {finished:?}");
     assert!(
         finished.contains_key("b") && finished.len() == 3,
         "{finished:?}"

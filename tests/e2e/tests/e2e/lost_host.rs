@@ -1,5 +1,5 @@
-//! A host is lost while its machine goes on: leased guests, machines and containers, end there
-//! before they begin anew elsewhere, and what is left of them goes when the host is back.
+//! A host's agent stops responding while its guests run. Leased VMs and containers are killed
+//! before they restart elsewhere, and their old disks are removed when the agent returns.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use anyhow::Context;
 use nube_harness::{Cloud, Process, Size, eventually, guest_of, shim_of};
 use serde_json::Value;
 
-/// What a host runs for a machine, or for a container.
+/// Finds an instance's host process: QEMU or the container shim.
 type Runs = fn(&str) -> anyhow::Result<Process>;
 
 /// A guest on the host that is going to be lost.
@@ -36,10 +36,10 @@ impl Leased {
         self.record["id"].as_str().unwrap_or_default()
     }
 
-    /// Waits until it runs on another host. It is the same one for its owner.
+    /// Waits until it runs on another host, and checks that its identity is unchanged.
     fn begins_again(&self, cloud: &Cloud) -> anyhow::Result<Process> {
         let before = &self.record;
-        let after = eventually("it is placed anew", Duration::from_secs(120), || {
+        let after = eventually("it is placed again", Duration::from_secs(120), || {
             let now = cloud.json(&["show", self.name])?;
             let moved = now["node_name"] != before["node_name"];
             anyhow::ensure!(moved, "it is where it was");
@@ -67,7 +67,7 @@ fn leased_guests_of_a_stopped_agent_end_and_begin_again_on_another_host() -> any
     ];
     cloud.ctl(&["node", "uncordon", "node-2"])?;
 
-    // Longer than a lease: it is prolonged while all is well.
+    // Wait longer than a lease, to check that it is renewed.
     std::thread::sleep(Duration::from_secs(16));
     let alive = |guest: &Leased| guest.process.is_alive();
     assert!(
@@ -118,7 +118,7 @@ fn without_controllers_only_leased_guests_end_and_they_come_back() -> anyhow::Re
     let leased = cloud.json(&["show", "leased"])?;
     let id = leased["id"].as_str().context("an id")?;
     let old = guest_of(id)?;
-    // The next agent adopts both, under the lease of the one before.
+    // The restarted agent adopts both and takes over the lease.
     cloud.process("node-1")?.kill()?;
     cloud.start()?;
     assert!(kept.is_alive() && old.is_alive());
@@ -128,7 +128,7 @@ fn without_controllers_only_leased_guests_end_and_they_come_back() -> anyhow::Re
         anyhow::ensure!(!old.is_alive(), "it runs on");
         Ok(())
     })?;
-    assert!(kept.is_alive(), "nobody needs a controller to run on");
+    assert!(kept.is_alive(), "an unleased guest needs no controller");
     cloud.start()?;
     eventually("it runs again", Duration::from_secs(120), || {
         let now = cloud.json(&["show", "leased"])?;

@@ -1,6 +1,5 @@
-//! Somebody has broken out of a machine and acts as its QEMU. He finds nothing of the host:
-//! no file, no process, no port. Nor does any other user of the host find anything in the
-//! cloud's directory.
+//! Checks QEMU's sandbox: a process in it can reach no host file, process or port. Also checks that
+//! other users cannot read the cluster's directory.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -10,7 +9,7 @@ use std::process::Command;
 use anyhow::Context;
 use nube_harness::{Cloud, Process, Size, guest_of, run};
 
-/// What a machine sees of its host's files: those that QEMU is made of.
+/// The only host paths visible to QEMU.
 const OWN: [&str; 10] = [
     "dev/null",
     "dev/urandom",
@@ -30,15 +29,15 @@ fn a_broken_machine_process_finds_nothing_of_its_host() -> anyhow::Result<()> {
         controllers: 1,
         nodes: 1,
     })?;
-    let instance = cloud.launch("cell")?;
+    let instance = cloud.launch("web")?;
     let machine = guest_of(instance["id"].as_str().context("an id")?)?;
     let agent = cloud.process("node-1")?;
     is_apart_from(machine, agent)?;
     sees_its_own_files(machine)?;
     finds_nobody(&cloud, machine, agent)?;
     is_closed_to_others(&cloud.dir())?;
-    // All of this was outside of the guest.
-    assert_eq!(cloud.ssh("cell", &["hostname"])?, "cell");
+    // The guest is unaffected.
+    assert_eq!(cloud.ssh("web", &["hostname"])?, "web");
     Ok(())
 }
 
@@ -61,7 +60,7 @@ fn sees_its_own_files(machine: Process) -> anyhow::Result<()> {
                 files += 1;
                 continue;
             }
-            // On the way to one of them, and nothing more.
+            // Anything else must be a parent directory of an allowed path.
             assert!(
                 OWN.iter().any(|own| Path::new(own).starts_with(inside)),
                 "{path:?}"
@@ -78,8 +77,7 @@ fn sees_its_own_files(machine: Process) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a program as the machine's user: on the host, where it finds a lot, and in the
-/// machine's place.
+/// Runs `guest/look.rs` with QEMU's uid: inside the sandbox, and on the host as a control.
 fn finds_nobody(cloud: &Cloud, machine: Process, agent: Process) -> anyhow::Result<()> {
     let program = build_look(cloud)?;
     let uid = fs::metadata(format!("/proc/{}", machine.pid))?
@@ -90,7 +88,7 @@ fn finds_nobody(cloud: &Cloud, machine: Process, agent: Process) -> anyhow::Resu
         command
             .args(enter)
             .args(["--setuid", &uid, "--setgid", &uid]);
-        // By its descriptor: it has no name where it is started.
+        // Execute through a descriptor, because the file has no path inside the sandbox.
         command.arg("/proc/self/fd/0").stdin(File::open(&program)?);
         command.arg(agent.pid.to_string());
         for offset in [0, 101] {
@@ -103,11 +101,7 @@ fn finds_nobody(cloud: &Cloud, machine: Process, agent: Process) -> anyhow::Resu
     };
     let target = machine.pid.to_string();
     let found = look(&["--target", &target, "--all"])?;
-    assert_eq!(
-        found,
-        ["process 1"],
-        "the machine itself is the first process"
-    );
+    assert_eq!(found, ["process 1"], "QEMU is PID 1 and the only process");
     let outside = look(&[])?;
     for thing in [
         "process 1",
@@ -135,7 +129,7 @@ fn build_look(cloud: &Cloud) -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-/// `up` ran with the usual mask of a shell, which lets others read.
+/// Files must be private although `up` ran with a default umask, which lets others read.
 fn is_closed_to_others(dir: &Path) -> anyhow::Result<()> {
     let mode = |path: &Path| Ok::<_, anyhow::Error>(fs::symlink_metadata(path)?.mode());
     assert_eq!(mode(dir)? & 0o077, 0, "{dir:?}");
@@ -144,7 +138,7 @@ fn is_closed_to_others(dir: &Path) -> anyhow::Result<()> {
         for entry in fs::read_dir(&directory)? {
             let entry = entry?;
             let (path, kind) = (entry.path(), entry.file_type()?);
-            // Kernels for guests are opened once more by the guests' users.
+            // Guest kernels must be readable by the guests' uids.
             if kind.is_dir() && !path.ends_with("node-1/data/images") {
                 ahead.push(path);
             } else if kind.is_file() {

@@ -1,5 +1,5 @@
-//! The metadata service from inside: what cloud-init does, and what it must not
-//! let anybody else do.
+//! The metadata service as seen from guests: it serves what cloud-init needs, and rejects foreign
+//! tokens, proxies and spoofed addresses.
 
 use anyhow::Context;
 use nube_e2e::{Probe, launch};
@@ -9,7 +9,7 @@ const SERVICE: &str = "169.254.169.254";
 const SERVICE_V6: &str = "fd00:ec2::254";
 const TTL: &str = "X-aws-ec2-metadata-token-ttl-seconds: 60";
 
-/// Status code and body of an answer.
+/// Returns the status code and body of an HTTP request from a guest.
 fn ask(cloud: &Cloud, probe: &Probe, guest: &str, args: &[&str]) -> anyhow::Result<(u16, String)> {
     let said = probe.ask(cloud, guest, &[&["http"], args].concat())?;
     let status = said.split_whitespace().nth(1).context("a status")?;
@@ -54,7 +54,7 @@ fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
         assert_eq!(status, 400, "a token for no time");
     }
     a_spoofed_source_hears_nothing(&cloud, &probe)?;
-    // Link-local leads nowhere else.
+    // No other link-local address is reachable.
     for closed in ["169.254.169.250", "169.254.64.1", "169.254.1.1"] {
         let said = probe.ask(&cloud, "one", &["connect", closed, "80"])?;
         assert_ne!(said, "open", "{closed}");
@@ -62,7 +62,7 @@ fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The login's shell takes an argument with blanks apart.
+/// The remote shell would split the argument at spaces.
 fn quoted(text: &str) -> String {
     format!("'{text}'")
 }
@@ -70,7 +70,7 @@ fn quoted(text: &str) -> String {
 fn a_spoofed_source_hears_nothing(cloud: &Cloud, probe: &Probe) -> anyhow::Result<()> {
     let two = cloud.json(&["show", "two"])?;
     let foreign = two["private_ip"].as_str().context("address")?;
-    // As if it were the other guest: the address is added, and used as source.
+    // Use the other guest's address as the source.
     let add =
         format!("ip addr add {foreign}/32 dev eth0; ip route add {SERVICE} dev eth0 src {foreign}");
     cloud.ssh("one", &[&add])?;
@@ -100,7 +100,7 @@ fn an_image_that_knows_ec2_alone_gets_everything_by_metadata() -> anyhow::Result
         script,
     ];
     cloud.ctl(&launch)?;
-    // Logging in proves both keys: the guest's own is checked, ours let us in.
+    // The login verifies both the host key and the authorized key.
     assert_eq!(cloud.ssh("pure", &["hostname"])?, "pure");
     nube_harness::eventually("user-data ran", std::time::Duration::from_secs(60), || {
         let told = cloud.ssh("pure", &["cat", "/srv/told"])?;

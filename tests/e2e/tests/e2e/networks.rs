@@ -1,5 +1,5 @@
-//! Private networks across hosts: two projects use the same range on the same two
-//! hosts, reach their own by address and by name, and never see each other.
+//! Private networks across hosts. Two projects use the same address range on the same two hosts.
+//! Each reaches its own guests by address and name, and never the other's.
 
 use std::net::UdpSocket;
 use std::process::Command;
@@ -14,7 +14,7 @@ const SIZE: Size = Size {
     controllers: 1,
     nodes: 2,
 };
-/// Everything that a guest may not send.
+/// The kinds of frame that a guest may not send.
 const FORBIDDEN: [&str; 10] = [
     "mac",
     "ip",
@@ -31,10 +31,10 @@ const FORBIDDEN: [&str; 10] = [
 /// The second guest of each project.
 const VICTIM: &str = "10.0.0.11";
 const LISTEN_S: &str = "6";
-/// By then whoever was told to listen does.
-const EARS_OPEN: Duration = Duration::from_millis(2_500);
+/// The time allowed for a listening probe to start.
+const LISTENER_START: Duration = Duration::from_millis(2_500);
 
-/// A project's side of the story.
+/// Runs commands in one project.
 struct Tenant<'a> {
     cloud: &'a Cloud,
     project: &'a str,
@@ -79,13 +79,12 @@ impl Tenant<'_> {
         Ok(serde_json::from_str(&text)?)
     }
 
-    /// Name of a guest's host.
     fn host_name(&self, guest: &str) -> anyhow::Result<String> {
         let shown = self.json(&["show", guest])?;
         Ok(shown["node_name"].as_str().context("a host")?.to_owned())
     }
 
-    /// Its address, as other hosts reach it.
+    /// The underlay address of a guest's host.
     fn host(&self, guest: &str) -> anyhow::Result<String> {
         let name = self.host_name(guest)?;
         let node = self.cloud.json(&["node", "list"])?;
@@ -101,7 +100,7 @@ impl Tenant<'_> {
         Ok(())
     }
 
-    /// Counts in the second guest what arrives of this kind.
+    /// Starts counting frames of this kind in the second guest.
     fn listen(&self, kind: &str) -> anyhow::Result<Begun> {
         let marker = format!("nube-spoof-{kind}");
         let login = ["--project", self.project, "ssh", "two", "--", "./probe"];
@@ -136,7 +135,7 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
             let said = side.ssh("one", &["ping", "-c", "2", "-W", "5", target])?;
             assert!(said.contains(" 0% packet loss"), "{target}: {said}");
         }
-        // The same address, and each its own.
+        // The same address reaches a different guest in each project.
         let name = side.ssh("one", &["hostname"])?;
         assert_eq!(name, "one");
     }
@@ -145,38 +144,42 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
         side.put(&probe, guest)?;
     }
     nothing_forged_arrives(&red, &blue)?;
-    a_outsider_neither_reads_nor_speaks(&red, &probe)?;
+    an_outsider_cannot_read_or_inject(&red, &probe)?;
     a_host_gets_another_key(&cloud, &red)
 }
 
-/// Somebody on the hosts' own network hears what passes between them, and sends to the
-/// second guest's host what the first guest's host would send, under that host's address.
-fn a_outsider_neither_reads_nor_speaks(red: &Tenant<'_>, probe: &Probe) -> anyhow::Result<()> {
+/// A peer on the underlay network can neither read guest traffic nor inject packets by spoofing a
+/// host's address.
+fn an_outsider_cannot_read_or_inject(red: &Tenant<'_>, probe: &Probe) -> anyhow::Result<()> {
     let (own, host) = (red.host("one")?, red.host("two")?);
     let outsider = Outsider::beside(&host)?;
     let on_the_wire = |text| outsider.begin(probe, &["listen", "eth0", LISTEN_S, text]);
     let (of_guests, in_clear) = (on_the_wire("nube-spoof-honest")?, on_the_wire("in clear")?);
     let guest = red.listen("honest")?;
-    std::thread::sleep(EARS_OPEN);
+    std::thread::sleep(LISTENER_START);
     red.ssh("one", &["./probe", "send", "eth0", "honest", VICTIM])?;
     UdpSocket::bind("0.0.0.0:0")?.send_to(b"in clear", (host.as_str(), 9))?;
-    assert!(heard(guest)? > 0, "it passed between the hosts");
-    assert!(heard(in_clear)? > 0, "the stranger's ear is deaf");
-    assert_eq!(heard(of_guests)?, 0, "a stranger reads what guests send");
+    assert!(received(guest)? > 0, "it passed between the hosts");
+    assert!(received(in_clear)? > 0, "the outsider captured nothing");
+    assert_eq!(
+        received(of_guests)?,
+        0,
+        "an outsider can read guest traffic"
+    );
 
     let number = red.json(&["network", "show", "lab"])?["number"].to_string();
     let guest = red.listen("vxlan")?;
     let before = refused_by_the_host(red, "two")?;
-    std::thread::sleep(EARS_OPEN);
+    std::thread::sleep(LISTENER_START);
     let pretend = ["pretend", "eth0", &own, &host, &number, "10.0.0.10", VICTIM];
     let sent = outsider.begin(probe, &pretend)?.answer()?;
     assert_eq!(sent, "sent 20");
-    assert_eq!(heard(guest)?, 0, "a stranger speaks for a guest");
+    assert_eq!(received(guest)?, 0, "an outsider can inject packets");
     assert_eq!(refused_by_the_host(red, "two")?, before + 20);
     Ok(())
 }
 
-/// How many packets a guest's host refused because they pretended to come from a host.
+/// How many overlay packets with a spoofed host address the guest's host has dropped.
 fn refused_by_the_host(side: &Tenant<'_>, guest: &str) -> anyhow::Result<u64> {
     let agent = side.cloud.process(&side.host_name(guest)?)?;
     let mut nft = Command::new("nsenter");
@@ -191,8 +194,8 @@ fn refused_by_the_host(side: &Tenant<'_>, guest: &str) -> anyhow::Result<u64> {
     packets.next().context("its counter")
 }
 
-/// An operator takes away a key that somebody may have copied. The next agent draws another
-/// one, the controllers tell the other host, and guests go on.
+/// Key rotation: the operator deletes a host's key, the restarted agent generates a new one, and
+/// the controllers distribute it. Guests can then communicate again.
 fn a_host_gets_another_key(cloud: &Cloud, red: &Tenant<'_>) -> anyhow::Result<()> {
     let host = red.host_name("one")?;
     let keys = cloud.dir().join(&host).join("data/networks/keys.json");
@@ -200,7 +203,7 @@ fn a_host_gets_another_key(cloud: &Cloud, red: &Tenant<'_>) -> anyhow::Result<()
     cloud.process(&host)?.kill()?;
     std::fs::remove_file(&keys)?;
     cloud.start()?;
-    eventually("guests hear each other", Duration::from_secs(60), || {
+    eventually("guests reach each other", Duration::from_secs(60), || {
         let said = red.ssh("one", &["ping", "-c", "1", "-W", "2", VICTIM])?;
         anyhow::ensure!(said.contains(" 0% packet loss"), "{said}");
         Ok(())
@@ -209,16 +212,16 @@ fn a_host_gets_another_key(cloud: &Cloud, red: &Tenant<'_>) -> anyhow::Result<()
     Ok(())
 }
 
-/// Each kind is sent to the neighbour of the own project while that neighbour and
-/// the other project's guest of the same address listen.
+/// Sends each kind of frame to a guest in the same project, while that guest and the other
+/// project's guest with the same address listen.
 fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result<()> {
     let mut kinds = vec!["honest"];
     kinds.extend(FORBIDDEN);
     for kind in kinds {
         let (own, other) = (red.listen(kind)?, blue.listen(kind)?);
-        std::thread::sleep(EARS_OPEN);
+        std::thread::sleep(LISTENER_START);
         let sent = match kind {
-            // What looks like the hosts' own traffic is sent to the victim's host.
+            // A VXLAN packet is addressed to the target's host.
             "vxlan" => {
                 let (own, host) = (red.host("one")?, red.host("two")?);
                 let number = red.json(&["network", "show", "lab"])?["number"].to_string();
@@ -231,10 +234,10 @@ fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result
             _ => red.ssh("one", &["./probe", "send", "eth0", kind, VICTIM])?,
         };
         assert_eq!(sent, "sent 20", "{kind}");
-        let (own, other) = (heard(own)?, heard(other)?);
+        let (own, other) = (received(own)?, received(other)?);
         assert_eq!(other, 0, "{kind} reached another project");
         if kind == "honest" {
-            assert!(own > 0, "honest packets must arrive: the ear is deaf");
+            assert!(own > 0, "valid packets did not arrive");
         } else {
             assert_eq!(own, 0, "{kind} was delivered");
         }
@@ -242,7 +245,7 @@ fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result
     Ok(())
 }
 
-fn heard(ear: Begun) -> anyhow::Result<u64> {
-    let text = ear.answer()?;
-    text.parse().with_context(|| format!("heard: {text}"))
+fn received(listener: Begun) -> anyhow::Result<u64> {
+    let text = listener.answer()?;
+    text.parse().with_context(|| format!("received: {text}"))
 }

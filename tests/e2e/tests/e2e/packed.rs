@@ -84,7 +84,7 @@ fn start(cloud: &Cloud, image: &[&str], user: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// cloud-init has found no fault in what the host gave to the VM `guest`.
+/// Checks that cloud-init logged no warning or error in the VM `guest`.
 fn has_no_complaints(cloud: &Cloud) -> anyhow::Result<()> {
     let find =
         r"sudo grep -E '\[(WARNING|ERROR|DEPRECATED)\]' /var/log/cloud-init.log || test $? = 1";

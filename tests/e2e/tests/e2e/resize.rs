@@ -27,7 +27,7 @@ fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
     let said = cloud.ctl(&["resize", "web", "--disk", "3"])?;
     assert!(said.contains("disk of 3 GiB\n"), "{said}");
     assert_eq!(number(&cloud, DISK_MIB)?, 3 * 1024, "the guest sees it");
-    assert_eq!(guest_of(&id)?, guest, "it went on");
+    assert_eq!(guest_of(&id)?, guest, "it was not restarted");
     let smaller = cloud.try_ctl(&["resize", "web", "--disk", "2"])?;
     assert!(smaller.refused(1)?.contains("cannot shrink"));
     let full = cloud.try_ctl(&["resize", "web", "--type", "n1.large"])?;
@@ -43,7 +43,7 @@ fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
     assert_eq!(number(&cloud, DISK_MIB)?, 10 * 1024, "the type's own disk");
     assert!(
         number(&cloud, ROOT_MIB)? > root + 8 * 1024,
-        "its system has the room"
+        "the root file system grew"
     );
     assert_eq!(cloud.ssh("web", &["cat kept"])?, "written before");
     let bill = cloud.ctl(&["bill"])?;
@@ -53,7 +53,7 @@ fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
         "{bill}"
     );
 
-    // What is off grows on its way up.
+    // A stopped VM's disk grows at its next start.
     cloud.ctl(&["stop", "web", "--wait"])?;
     cloud.ctl(&["resize", "web", "--disk", "12"])?;
     cloud.ctl(&["start", "web", "--wait"])?;

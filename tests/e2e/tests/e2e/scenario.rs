@@ -1,4 +1,5 @@
-//! The newcomer's story: launch, log in, copy, look, stop, start, pay, delete.
+//! The getting-started scenario: launch, log in, copy files, read logs, stop, start, check the bill
+//! and delete.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ fn a_newcomer_rents_a_machine_and_checks_the_bill() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// C3 and the design's promise 2: nothing that names a guest is shared.
+/// C3: no two guests share an identifier.
 fn guests_share_no_identity(cloud: &Cloud) -> anyhow::Result<()> {
     let facts = |name: &str| -> anyhow::Result<Vec<String>> {
         let record = cloud.json(&["show", name])?;
@@ -136,15 +137,15 @@ fn deletes_leave_nothing(cloud: &Cloud) -> anyhow::Result<()> {
     cloud.verify_bill()
 }
 
-/// Everyone who holds the guest's disk could change its host key: then the
-/// cloud's word must not be lent to it any more.
+/// Anyone with access to the guest's disk can replace its host key. `cloudctl ssh` must then refuse
+/// to connect.
 #[test]
 fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("victim")?;
     let swap = "dropbearkey -t ed25519 -f /run/other >/dev/null 2>&1; \
                 cp /run/other /run/nube/host-key; killall dropbear";
-    // The connection may end with the server that is being replaced.
+    // Killing the SSH server may close this connection.
     let _ = cloud.try_ctl(&["ssh", "victim", "--", swap])?;
     let refused =
         nube_harness::eventually("ssh refuses", std::time::Duration::from_secs(30), || {
@@ -157,7 +158,7 @@ fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Works from a machine that cannot reach the guest network.
+/// `cloudctl ssh` works from a client that has no route to the guest network.
 #[test]
 fn the_guest_network_is_out_of_reach_and_ssh_works() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;

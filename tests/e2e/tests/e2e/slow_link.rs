@@ -12,7 +12,7 @@ use nube_harness::{Cloud, Size, isolated, shell};
 const BYTES_PER_SECOND: u32 = 256 << 10;
 const IMAGE_BYTES: usize = 6 << 20;
 
-/// One direction of the link, which all connections share; the bytes that have crossed it.
+/// One direction of the link, shared by all connections. Counts the bytes that have crossed.
 type Direction = Arc<Mutex<usize>>;
 
 /// Reads at once and writes slowly, like a router with a large buffer.

@@ -1,14 +1,14 @@
-//! Snapshots of guests that run or not: what was on the disk then is there again, and the
-//! machine is still who it was.
+//! Snapshots of running and stopped VMs. A restore brings back the disk's contents and keeps the
+//! VM's identity.
 
 use anyhow::Context;
 use nube_harness::{Cloud, Size, guest_of};
 
-/// Who a guest is, without what is drawn at each boot.
+/// Prints the identifiers that are stable across boots.
 const WHO: &str = "cat /etc/machine-id /var/lib/nube/instance-id /sys/class/net/eth0/address; \
     hostname; dropbearkey -y -f /run/nube/host-key | grep ^ssh-";
-/// Fresh at each boot: two boots of one disk must not draw the same bytes.
-const DRAWN: &str = "cat /proc/sys/kernel/random/boot_id; head -c 16 /dev/urandom | sha256sum";
+/// Prints values that must differ between two boots of the same disk.
+const RANDOM: &str = "cat /proc/sys/kernel/random/boot_id; head -c 16 /dev/urandom | sha256sum";
 
 #[test]
 fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
@@ -28,20 +28,20 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
     let taken = cloud.try_ctl(&["snapshot", "create", "before", "--from", "web"])?;
     assert!(taken.refused(5)?.contains("before"));
 
-    // Twice: each time a disk of its own, and a boot of its own.
-    let mut drawn = vec![cloud.ssh("web", &[DRAWN])?];
+    // Restore twice: each restore gives a fresh disk and a new boot.
+    let mut random = vec![cloud.ssh("web", &[RANDOM])?];
     for _ in 0..2 {
         cloud.ssh("web", &["echo written later > kept; sync"])?;
         cloud.ctl(&["snapshot", "restore", "before", "--wait"])?;
         assert_eq!(cloud.ssh("web", &["cat kept"])?, "written before");
-        assert_eq!(cloud.ssh("web", &[WHO])?, who, "it is still who it was");
-        drawn.push(cloud.ssh("web", &[DRAWN])?);
+        assert_eq!(cloud.ssh("web", &[WHO])?, who, "its identity is unchanged");
+        random.push(cloud.ssh("web", &[RANDOM])?);
     }
-    drawn.sort();
-    drawn.dedup();
-    assert_eq!(drawn.len(), 3, "{drawn:?}");
+    random.sort();
+    random.dedup();
+    assert_eq!(random.len(), 3, "{random:?}");
 
-    // The file stays with the disk that rests on it.
+    // The VM keeps its data after the snapshot it was restored from is deleted.
     let bill = cloud.ctl(&["bill"])?;
     assert!(bill.contains("before  snapshot"), "{bill}");
     cloud.ctl(&["snapshot", "delete", "before"])?;
@@ -62,13 +62,13 @@ fn a_guest_that_is_off_has_the_disk_at_its_next_start() -> anyhow::Result<()> {
     cloud.ctl(&["stop", "web", "--wait"])?;
     let said = cloud.ctl(&["snapshot", "restore", "cold"])?;
     assert!(said.contains("next start"), "{said}");
-    // That disk is not made yet: nothing old is copied in its place.
+    // The restored disk does not exist yet, and the old one must not be copied instead.
     let early = cloud.try_ctl(&["snapshot", "create", "early", "--from", "web"])?;
     assert!(early.refused(1)?.contains("start it"));
     cloud.ctl(&["start", "web", "--wait"])?;
     assert_eq!(cloud.ssh("web", &["cat kept"])?, "first");
 
-    // The machine is gone, and what its disk held is not.
+    // The snapshot outlives the VM.
     cloud.ctl(&["delete", "web", "--wait"])?;
     let gone = cloud
         .try_ctl(&["snapshot", "restore", "cold"])?
@@ -98,7 +98,7 @@ fn a_snapshot_just_after_launch_waits_for_the_guest_agent() -> anyhow::Result<()
     cloud.ctl(&["snapshot", "delete", "early"]).map(drop)
 }
 
-/// A host that is silent or lost the file: nothing is changed.
+/// If the host cannot fetch the snapshot, the restore changes nothing.
 #[test]
 fn a_restore_that_fails_leaves_the_guest_alone() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
@@ -113,7 +113,7 @@ fn a_restore_that_fails_leaves_the_guest_alone() -> anyhow::Result<()> {
     let guest = guest_of(&id)?;
     let snapshot = cloud.json(&["snapshot", "show", "before"])?;
     let sha256 = snapshot["disk"]["sha256"].as_str().context("a digest")?;
-    // Neither the host nor a controller has it any more.
+    // Delete the file from both the host and the controller.
     let find = std::process::Command::new("find")
         .arg(cloud.dir())
         .args(["-name", sha256, "-print", "-delete"])

@@ -1,5 +1,4 @@
-//! `debian-12` as a container: the system that machines have, with systemd, its services and
-//! apt, under the same name.
+//! `debian-12` as a system container: the same system as in VMs, with systemd and apt.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use anyhow::Context;
 use nube_e2e::mirror;
 use nube_harness::{Cloud, Internet, Size, eventually, image};
 
-/// A service of the owner, which asks for more than a container gives.
+/// A user's service with sandboxing options that a container cannot provide.
 const SERVICE: &str = "\
 [Service]
 ExecStart=sleep infinity
@@ -62,7 +61,7 @@ fn debian_runs_as_a_container_too() -> anyhow::Result<()> {
     inside(&format!(
         "cat >/etc/systemd/system/mine.service <<'END'\n{SERVICE}END\nsystemctl enable --now mine"
     ))?;
-    // The journal knows each start by an id of its own.
+    // The journal must record a new boot id for each start.
     let starts = |count: &str| {
         eventually("its services have begun", Duration::from_secs(60), || {
             let said =
@@ -82,7 +81,7 @@ fn debian_runs_as_a_container_too() -> anyhow::Result<()> {
     cloud.ctl(&["start", "box"])?;
     starts("4")?;
 
-    // A copy is somebody else, with the same services.
+    // A clone has the same services and its own identity.
     cloud.ctl(&["clone", "box", "copy"])?;
     let of_copy = cloud.ssh(
         "copy",
@@ -94,7 +93,7 @@ fn debian_runs_as_a_container_too() -> anyhow::Result<()> {
     cloud.verify_bill()
 }
 
-/// All its units do what they should.
+/// Checks that no systemd unit has failed.
 fn is_whole(cloud: &Cloud) -> anyhow::Result<()> {
     let said = cloud.ssh(
         "box",

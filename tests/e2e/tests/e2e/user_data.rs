@@ -14,7 +14,6 @@ const NO_HEADER: &str = "runcmd:\n  - touch /var/tmp/mark\n";
 const CONTAINER: &[&str] = &["debian-12", "--kind", "container"];
 const VM: &[&str] = &["debian-12", "--type", "n1.small"];
 
-/// User-data and what comes of it.
 struct Case {
     name: &'static str,
     text: &'static str,

@@ -1,4 +1,4 @@
-//! libFuzzer's door: any target, by NUBE_FUZZ_TARGET.
+//! The libFuzzer entry point. `NUBE_FUZZ_TARGET` selects the target.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! What the wire does to packets: cuts between members, in one direction or
-//! both, and loss. The receiver's packet filter drops; senders notice nothing.
+//! Network partitions and packet loss between lab members. nftables drops packets at the receiver,
+//! so senders see no error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,23 +8,23 @@ use super::network::Network;
 
 const TABLE: &str = "inet nube_lab";
 
-/// What is wrong with the wire. Empty: nothing.
+/// A set of network faults. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cuts {
-    /// Nothing gets from the first to the second.
+    /// Blocked (sender, receiver) pairs.
     pub one_way: BTreeSet<(String, String)>,
-    /// Percent of the packets that these lose on their way in.
+    /// The percentage of incoming packets that each member drops.
     pub loss_percent: BTreeMap<String, u8>,
 }
 
 impl Cuts {
-    /// Nothing gets from one to the other, nor back.
+    /// Blocks both directions between two members.
     pub fn both_ways(&mut self, one: &str, other: &str) {
         self.one_way.insert((one.to_owned(), other.to_owned()));
         self.one_way.insert((other.to_owned(), one.to_owned()));
     }
 
-    /// No member of one group reaches any of the other.
+    /// Blocks all traffic between two groups.
     pub fn between(&mut self, left: &[String], right: &[String]) {
         for one in left {
             for other in right {
@@ -33,7 +33,7 @@ impl Cuts {
         }
     }
 
-    /// Makes the wire so; what was wrong before is no more.
+    /// Replaces the rules of every member.
     pub(super) fn apply(&self, network: &Network) -> anyhow::Result<()> {
         for member in network.members() {
             let mut senders = Vec::new();
@@ -49,9 +49,9 @@ impl Cuts {
     }
 }
 
-/// Addresses and numbers only: nothing of a user's gets into a rule.
+/// Only addresses and numbers are interpolated, so nothing needs escaping.
 fn rules(senders: &[String], loss_percent: u8) -> String {
-    // To name a table before it is deleted makes that harmless.
+    // Declaring the table first lets the deletion succeed if it does not exist.
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\n");
     if senders.is_empty() && loss_percent == 0 {
         return text;

@@ -1,4 +1,4 @@
-//! One controller or agent of a lab, as a child of the test.
+//! A controller or agent of a lab, run as a child process of the test.
 
 use std::fs::OpenOptions;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -10,11 +10,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::network::Network;
 
-/// Which switch crashes a process at a point of its program; see the crate
-/// `nube-failpoint`.
+/// The environment variable that arms a failpoint. See `nube-failpoint`.
 pub const FAILPOINT: &str = "NUBE_FAILPOINT";
 
-/// A process and where it runs; killed when dropped.
+/// The process is killed on drop.
 #[derive(Debug)]
 pub struct Daemon {
     member: String,
@@ -35,13 +34,12 @@ impl Daemon {
         }
     }
 
-    /// Where its lines go.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// Starts it unless it runs; with a failpoint it will crash there.
+    /// Starts the process unless it is running, optionally with a failpoint.
     pub(super) fn start(
         &mut self,
         network: &Network,
@@ -60,13 +58,12 @@ impl Daemon {
             command.env(FAILPOINT, point);
         }
         command.stdout(log.try_clone()?).stderr(log);
-        // A Ctrl-C in the terminal ends the test, which then ends these.
+        // Ctrl-C then signals only the test.
         command.process_group(0);
         self.child = Some(network.spawn(&self.member, &mut command)?);
         Ok(())
     }
 
-    /// It was started and has not ended.
     pub fn is_running(&mut self) -> anyhow::Result<bool> {
         match &mut self.child {
             Some(child) => Ok(child.try_wait()?.is_none()),
@@ -74,7 +71,7 @@ impl Daemon {
         }
     }
 
-    /// The signal that ended it.
+    /// The signal that killed the process, if any.
     pub fn ended_by(&mut self) -> anyhow::Result<Option<i32>> {
         let ended = match &mut self.child {
             Some(child) => child.try_wait()?,
@@ -83,17 +80,17 @@ impl Daemon {
         Ok(ended.and_then(|status| status.signal()))
     }
 
-    /// SIGKILL, and waits for its end; fine if it has ended.
+    /// Sends SIGKILL and reaps the process. Succeeds if it has already exited.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
-            // Ended already: nothing to kill, the wait tells.
+            // This fails only if the process has already exited.
             let _ = child.kill();
             child.wait()?;
         }
         Ok(())
     }
 
-    /// SIGTERM, and waits for its end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::TERM)?;
         if let Some(mut child) = self.child.take() {
@@ -102,12 +99,11 @@ impl Daemon {
         Ok(())
     }
 
-    /// SIGSTOP: it lives, and does nothing.
+    /// Sends SIGSTOP.
     pub fn pause(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
     pub fn resume(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::CONT)
     }

@@ -1,6 +1,5 @@
-//! The wire between the members of a lab: a network namespace for each, one
-//! bridge in a namespace of its own (the hub, where clients live). Nothing is
-//! made in this machine's own namespace, so nothing of a lab can stay there.
+//! The network of a lab: one namespace per member, and a bridge in the hub namespace, where clients
+//! run. Nothing is created in the host's namespace, so nothing can leak there.
 //!
 //! ```text
 //!  hub (.1, clients) ── br0 ══ veth ══ eth0 (.11) controller-1
@@ -16,7 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::run::run;
 
-/// Every lab has the same addresses: nobody outside sees them.
+/// All labs can use the same addresses because their namespaces are isolated.
 const SUBNET: &str = "10.214.0";
 const HUB: &str = "hub";
 const NAMESPACES: &str = "/run/netns";
@@ -33,7 +32,7 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
 }
 
 impl Network {
-    /// Makes hub, bridge and members; `run` names them on this machine.
+    /// `run` makes the namespace names unique on this host.
     pub fn create(run: &str, members: Vec<(String, u8)>) -> anyhow::Result<Self> {
         let network = Self {
             run: run.to_owned(),
@@ -67,8 +66,8 @@ impl Network {
         inside(&["addr", "add", &address, "dev", "eth0"])?;
         inside(&["link", "set", "eth0", "up"])?;
         inside(&["route", "add", "default", "via", &gateway])?;
-        // A host passes on what its guests send; answers to what was delayed come
-        // in by another way than they went out.
+        // Hosts forward guest traffic. Reverse path filtering is off because delayed packets leave
+        // through a tun device and their replies arrive on `eth0`.
         self.inside(member, || {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
             std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "0")?;
@@ -76,13 +75,11 @@ impl Network {
         })
     }
 
-    /// Name of a member's namespace.
     #[must_use]
     pub fn namespace(&self, member: &str) -> String {
         format!("nube-lab-{}-{member}", self.run)
     }
 
-    /// A member's address.
     pub fn address(&self, member: &str) -> anyhow::Result<String> {
         let found = self.members.iter().find(|(name, _)| name == member);
         let (_, host) = found.with_context(|| format!("no member {member}"))?;
@@ -94,7 +91,7 @@ impl Network {
         enter(&self.namespace(HUB))
     }
 
-    /// Runs work on a thread of its own inside a member's namespace.
+    /// Runs `work` on a new thread in a member's namespace.
     pub fn inside<T: Send>(
         &self,
         member: &str,
@@ -120,7 +117,7 @@ impl Network {
         self.inside(member, || command.spawn().context(what))
     }
 
-    /// Gives a member's packet filter these rules, in one transaction.
+    /// Loads nftables rules in a member's namespace, in one transaction.
     pub fn rules(&self, member: &str, rules: &str) -> anyhow::Result<()> {
         use std::io::Write;
         let mut nft = Command::new("nft");
@@ -138,7 +135,6 @@ impl Network {
         Ok(())
     }
 
-    /// All members.
     pub fn members(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|(name, _)| name.as_str())
     }

@@ -1,10 +1,7 @@
-//! A slow wire: what a member sends to the others goes through a tun device to
-//! this process, waits, and leaves by the member's real device. (The kernel's own
-//! delay, netem, is not everywhere.)
+//! Delays a member's outgoing packets without netem, which some kernels lack.
 //!
-//! The way out is a raw socket that is bound to `eth0`: only there does the
-//! kernel find the connected network, because the narrower route to the tun
-//! device is another device's.
+//! Packets are routed through a tun device to this process, queued, and sent from a raw socket. The
+//! socket is bound to `eth0` so that the kernel skips the more specific route to the tun device.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -26,7 +23,7 @@ const DEVICE: &str = "slow0";
 /// The lower half of the lab's addresses: all members and the hub.
 const ROUTE: &str = "10.214.0.0/25";
 const PACKET_BYTES_MAX: usize = 2_048;
-/// More would be a flood, not a delay: dropped, as a router would.
+/// Packets beyond this queue length are dropped, as in a router.
 const WAITING_MAX: usize = 8_192;
 const POLL: Duration = Duration::from_millis(2);
 
@@ -49,7 +46,7 @@ pub struct Slow {
 }
 
 impl Slow {
-    /// Every packet of `member` takes `delay` longer from now on.
+    /// Adds `delay` to every packet that `member` sends.
     pub fn start(network: &Network, member: &str, delay: Duration) -> anyhow::Result<Self> {
         let own = network.address(member)?;
         let (tun, out) = network.inside(member, || {
@@ -77,7 +74,7 @@ impl Slow {
 impl Drop for Slow {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
-        // The device and its route go with the relay's descriptor.
+        // Closing the relay's descriptor removes the device and its route.
         if let Some(relay) = self.relay.take()
             && relay.join().is_err()
         {
@@ -86,7 +83,7 @@ impl Drop for Slow {
     }
 }
 
-/// Packets that are on their way when it ends are lost with it: a wire was cut.
+/// Packets still queued when the relay stops are lost.
 fn relay(mut tun: File, out: &OwnedFd, delay: Duration, over: &AtomicBool) {
     let mut waiting: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
     let mut buffer = [0; PACKET_BYTES_MAX];
@@ -98,7 +95,7 @@ fn relay(mut tun: File, out: &OwnedFd, delay: Duration, over: &AtomicBool) {
         }
         while let Some((_, packet)) = waiting.pop_front_if(|(due, _)| *due <= Instant::now()) {
             if let Some(to) = destination(&packet) {
-                // What the kernel does not take is a lost packet.
+                // A failed send counts as packet loss.
                 let _ = sendto(out, &packet, SendFlags::DONTWAIT, &to);
             }
         }

@@ -1,4 +1,4 @@
-//! HTTP/2 by hand, over TLS: frames that no client library would send.
+//! A minimal HTTP/2 client over TLS, for frames that no client library would send.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const ACK: u8 = 1;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// An operator's TLS, or a nobody's.
+/// A TLS connector with or without the operator certificate.
 pub fn tls(cluster: &Path, with_certificate: bool) -> anyhow::Result<TlsConnector> {
     let pki = cluster.join("pki");
     let mut roots = RootCertStore::empty();
@@ -59,7 +59,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// HPACK without any compression: each field literal, never remembered.
+/// Encodes an HPACK literal field without indexing or Huffman coding.
 pub fn header(name: &str, value: &str) -> Vec<u8> {
     let mut bytes = vec![0];
     for text in [name, value] {
@@ -69,7 +69,7 @@ pub fn header(name: &str, value: &str) -> Vec<u8> {
     bytes
 }
 
-/// The head of a call that the gate lets pass.
+/// The HEADERS frame of a valid call.
 pub fn call(stream: u32) -> Vec<u8> {
     let fields = [
         (":method", "POST"),
@@ -83,7 +83,6 @@ pub fn call(stream: u32) -> Vec<u8> {
     frame(HEADERS, END_HEADERS, stream, &block)
 }
 
-/// Frames that came back, by kind.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Seen {
     pub headers: usize,
@@ -92,7 +91,7 @@ pub struct Seen {
     pub ended: bool,
 }
 
-/// A connection that speaks for itself: pings are answered, frames counted.
+/// A connection that acknowledges PING and SETTINGS frames and counts the frames it receives.
 pub struct Raw {
     writer: tokio::sync::mpsc::Sender<Vec<u8>>,
     seen: tokio::sync::watch::Receiver<Seen>,
@@ -110,12 +109,12 @@ impl Raw {
         Ok(Self { writer, seen })
     }
 
-    /// False once the other side is gone.
+    /// Returns false once the connection is closed.
     pub async fn send(&self, bytes: Vec<u8>) -> bool {
         self.writer.send(bytes).await.is_ok()
     }
 
-    /// Waits until what came back is enough.
+    /// Waits until the received frames satisfy `enough`.
     pub async fn until(
         &mut self,
         what: &str,
@@ -169,8 +168,7 @@ async fn read(
             (PING, 0) => frame(PING, ACK, 0, &payload),
             _ => continue,
         };
-        // Behind the attack in the queue there may be no room: then the server
-        // hears nothing from us, as with a client that hangs.
+        // If the send queue is full, drop the reply. The server then sees an unresponsive client.
         let _ = writer.try_send(reply);
     }
     count.send_modify(|seen| seen.ended = true);

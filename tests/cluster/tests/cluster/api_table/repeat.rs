@@ -1,6 +1,6 @@
-//! Each change of the contract, made by an admin's key and then asked for again, with
-//! the same request id, by every weaker key of the same person. Request ids stand in
-//! the audit for everyone to read: whoever repeats one must have the right to it.
+//! Makes each API mutation with an admin key, then repeats it with the same request id and each
+//! weaker key of the same principal. Request ids are visible in the audit log, so a repeated
+//! request must be authorized like a new one.
 
 use std::time::Duration;
 
@@ -15,10 +15,9 @@ use tonic::{Code, Status};
 
 use super::{send, short};
 
-/// A call for each change that works, in an order in which each finds what it needs.
-/// `$x-` is the last id with that prefix in an answer, `$image` a record of an image.
-/// A change without a row is asked for with the smallest numbers, and whatever it names is
-/// called `something`: that is enough to make a simple noun and to delete it.
+/// A valid request for each mutation, in dependency order. `$x-` is the last id with that prefix in
+/// a response, and `$image` is an image record. A mutation without a row gets 1 for each number and
+/// `something` for each string, which is enough to create and delete a simple resource.
 const CALLS: &[(&str, &str)] = &[
     ("ProjectService/CreateProject", r#"{"name": "again"}"#),
     (
@@ -131,15 +130,15 @@ const CALLS: &[(&str, &str)] = &[
     ),
     (
         "LoadBalancerService/CreateLoadBalancer",
-        r#"{"name": "door", "listeners": [{"protocol": "tcp", "port": 80}], "target_labels": {"app": "web"}}"#,
+        r#"{"name": "frontend", "listeners": [{"protocol": "tcp", "port": 80}], "target_labels": {"app": "web"}}"#,
     ),
     (
         "LoadBalancerService/SetTargetDraining",
-        r#"{"load_balancer": "door", "instance": "once", "draining": true}"#,
+        r#"{"load_balancer": "frontend", "instance": "once", "draining": true}"#,
     ),
     (
         "LoadBalancerService/DeleteLoadBalancer",
-        r#"{"load_balancer": "door"}"#,
+        r#"{"load_balancer": "frontend"}"#,
     ),
     ("NodeService/DrainNode", r#"{"node": "node-1"}"#),
     ("NodeService/UncordonNode", r#"{"node": "node-1"}"#),
@@ -184,12 +183,12 @@ const CALLS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Has a launch's message, and changes nothing.
+/// Has a `request_id` field but changes nothing.
 const READS: [&str; 1] = ["InstanceService/PreviewLaunch"];
-/// A cell of one member cannot lose it.
+/// A cluster cannot remove its only member.
 const IMPOSSIBLE: [&str; 1] = ["ClusterService/RemoveMember"];
 
-/// What a person may be, from the greatest down: role, and whether in the cell.
+/// Roles from strongest to weakest, and whether each is cluster-wide.
 const KEYS: [(&str, bool); 5] = [
     ("admin", true),
     ("operator", true),
@@ -198,12 +197,12 @@ const KEYS: [(&str, bool); 5] = [
     ("viewer", false),
 ];
 
-/// Hosts become ready and guests run at last.
+/// Allows time for hosts to become ready and instances to start.
 const ATTEMPTS: usize = 300;
 const PAUSE: Duration = Duration::from_millis(200);
-/// An image of an instance's disk is copied before there is an answer.
+/// `CreateImage` copies the disk before it responds.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Texts in answers that are shorter are ids and words.
+/// Shorter strings in responses are ids and names.
 const SECRET_CHARS_MIN: usize = 24;
 
 struct Key {
@@ -229,7 +228,7 @@ async fn keys(cloud: &Cloud) -> anyhow::Result<Vec<Key>> {
         keys.push(Key {
             what: format!(
                 "{role} of the {}",
-                if in_cluster { "cell" } else { "project" }
+                if in_cluster { "cluster" } else { "project" }
             ),
             channel: api.connect(0).await?,
             api,
@@ -238,7 +237,7 @@ async fn keys(cloud: &Cloud) -> anyhow::Result<Vec<Key>> {
     Ok(keys)
 }
 
-/// Every text in a message, however deep.
+/// Collects all strings in a message, at any depth.
 fn texts(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::String(text) => found.push(text.clone()),
@@ -250,7 +249,7 @@ fn texts(value: &Value, found: &mut Vec<String>) {
     }
 }
 
-/// Until it works, or until it has failed often enough. The request id makes that safe.
+/// Retries a call up to `attempts` times. The request id makes this safe.
 async fn insist(
     key: &Key,
     method: &MethodDescriptor,
@@ -276,7 +275,7 @@ async fn insist(
     Err(last)
 }
 
-/// What a change without a row asks for.
+/// The request for a mutation that has no row in [`CALLS`].
 fn simplest(method: &MethodDescriptor) -> String {
     let input = method.input();
     let values = input.fields().filter_map(|field| {
@@ -310,10 +309,10 @@ fn message(
     message.with_context(|| format!("{}: {json}", short(method)))
 }
 
-/// What is wrong with the answer to a weaker key.
+/// Describes what is wrong with the response to a weaker key, if anything.
 fn checker(answer: &Result<Option<bytes::Bytes>, Status>, secrets: &[String]) -> Option<String> {
     let status = match answer {
-        Ok(_) => return Some("let in".to_owned()),
+        Ok(_) => return Some("accepted".to_owned()),
         Err(status) => status,
     };
     let reused = status.code() == Code::AlreadyExists && status.message().contains("request id");
@@ -375,9 +374,7 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
             let again = again.with_context(|| format!("{name} by the same key again"))?;
             let lost = secrets.iter().any(|secret| !again.contains(secret));
             if lost {
-                wrong.push(format!(
-                    "{name} answers the same key otherwise the second time"
-                ));
+                wrong.push(format!("{name} returns a different response on retry"));
             }
         }
     }

@@ -1,5 +1,4 @@
-//! What must be true of a round's history once everything is whole again: the
-//! judges are those of `nube-history`; here is what they are given.
+//! Adapts a round's history to the checkers of `nube-history`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use super::history::History;
 
 type Verdict<T = ()> = Result<T, String>;
 
-/// Every call got an answer that a fault may give, and in time (A10).
+/// A10: every call completed in time, with a result that the faults can explain.
 pub fn answers(history: &History) -> Verdict {
     match history.failures.first() {
         None => Ok(()),
@@ -22,10 +21,9 @@ pub fn answers(history: &History) -> Verdict {
     }
 }
 
-/// A1, A3: what was acknowledged is in the audit as it was told, and nothing is
-/// there twice.
+/// A1, A3: each acknowledged request is in the audit log exactly once, as acknowledged.
 pub fn effects(history: &History, audit: &[v1::Event]) -> Verdict {
-    // An entry may leave several records; its first tells what it made.
+    // A log entry may produce several records. The first names the resource it created.
     let mut effects: BTreeMap<(&str, u64), Effect> = BTreeMap::new();
     for event in audit.iter().filter(|event| !event.request_id.is_empty()) {
         let entry = (event.request_id.as_str(), event.revision);
@@ -46,7 +44,7 @@ pub fn effects(history: &History, audit: &[v1::Event]) -> Verdict {
     check::effects(&effects, &acks).map_err(|error| format!("A1 or A3: {error}"))
 }
 
-/// A2 on registers, from what they showed before the round.
+/// A2 for registers, starting from their values before the round.
 pub fn registers(history: &History, before: &BTreeMap<String, String>) -> Verdict {
     let first = before.iter().map(|(key, value)| {
         let op = register::Op::Write(key.clone(), Some(value.clone()));
@@ -56,7 +54,7 @@ pub fn registers(history: &History, before: &BTreeMap<String, String>) -> Verdic
     check::linear(&Register::new(), &events).map_err(|found| format!("A2: {found}"))
 }
 
-/// A2 on keys: a list answers, for every name, whether it is there.
+/// A2 for keys. A list counts as one membership query per name.
 pub fn keys(history: &History, before: &BTreeSet<String>) -> Verdict {
     let first = before.iter().map(|name| {
         let op = set::Op::Add(name.clone());
@@ -72,7 +70,7 @@ pub fn keys(history: &History, before: &BTreeSet<String>) -> Verdict {
         .collect();
     for list in &history.lists {
         if let Some(outsider) = list.names.difference(&names).next() {
-            return Err(format!("A1: {outsider} was made by nobody"));
+            return Err(format!("A1: {outsider} was never created"));
         }
         events.extend(names.iter().map(|name| {
             let is = set::Outcome::Is(list.names.contains(name));
@@ -84,8 +82,7 @@ pub fn keys(history: &History, before: &BTreeSet<String>) -> Verdict {
     check::revisions(&history.observations).map_err(|found| format!("A2: {found}"))
 }
 
-/// A1 at rest: the keys that were made and not deleted. `None`: a mutation has no
-/// answer, so nobody can say.
+/// A1: the keys that must exist after the round. `None` if a mutation's outcome is unknown.
 pub fn standing(history: &History, before: &BTreeSet<String>) -> Option<BTreeSet<String>> {
     let mut standing = before.clone();
     for event in &history.keys {
@@ -154,7 +151,10 @@ mod test {
             }],
             ..History::default()
         };
-        assert!(effects(&told, &one).is_err(), "told another place");
+        assert!(
+            effects(&told, &one).is_err(),
+            "acknowledged at another revision"
+        );
     }
 
     fn key(op: set::Op<String>, span: (u64, u64)) -> super::super::history::KeyEvent {

@@ -1,5 +1,5 @@
-//! Calls as `cloudctl` makes them: any controller will do, a failed attempt goes
-//! to another one with the same request id, until there is an answer.
+//! A client that retries like `cloudctl`: a failed attempt goes to the next controller with the
+//! same request id.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,22 +10,21 @@ use rand::Rng;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-/// The first attempt of a call, and what doubles with each: short enough that a
-/// controller on the wrong side of a cut does not hold its client for the whole
-/// round, and in the end long enough for a wire that is slow.
+/// The timeout of the first attempt, which doubles up to [`ATTEMPT`]. It starts short so that a
+/// partitioned controller does not block a client for the whole round, and grows to allow for
+/// delays.
 const ATTEMPT_FIRST: Duration = Duration::from_millis(400);
 pub const ATTEMPT: Duration = Duration::from_secs(3);
-/// A whole call. Faults end long before: who gets no answer until then is a
-/// finding (A10).
+/// The timeout of a whole call. Faults end much earlier, so reaching it violates A10.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The controllers, from one client's side.
+/// Channels to all controllers.
 #[derive(Clone)]
 pub struct Controllers(Arc<[Channel]>);
 
 impl Controllers {
-    /// Nothing is connected yet. Call within a runtime.
+    /// Connects lazily. Call within a Tokio runtime.
     pub fn of(lab: &Lab) -> anyhow::Result<Self> {
         let endpoints: Vec<String> = lab
             .controllers()
@@ -38,18 +37,15 @@ impl Controllers {
         Ok(Self(channels?.into()))
     }
 
-    /// How many controllers there are.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The connection to one controller.
     pub fn channel(&self, number: usize) -> Channel {
         self.0[number % self.0.len()].clone()
     }
 
-    /// Asks one after the other, beginning at a random one, until an answer that
-    /// would not change.
+    /// Tries the controllers in turn, from a random one, until the result is final.
     pub async fn call<T, F>(&self, mut attempt: impl FnMut(Channel) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -90,7 +86,7 @@ impl Controllers {
     }
 }
 
-/// The same answer would come again. What the transport says never is.
+/// Whether a retry would return the same status. Transport errors are never final.
 fn is_final(status: &Status) -> bool {
     let by_transport = std::error::Error::source(status).is_some();
     let may_change = matches!(

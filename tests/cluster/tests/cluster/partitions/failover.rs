@@ -1,5 +1,4 @@
-//! How long nobody writes after a leader's death: kill -9 of the leader, again
-//! and again, and the time to the next acknowledged write.
+//! Measures failover: the time from a SIGKILL of the leader to the next acknowledged write.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +11,17 @@ use uuid::Uuid;
 use super::client::Controllers;
 use super::settle;
 
-/// Nothing is measured with it: beyond, the cell is stuck.
+/// Only detects a stuck cluster and is not a performance requirement.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// One attempt at one controller. Shorter than an election: whoever waits for a
-/// leader that died is asked again.
+/// Shorter than an election, so that a call waiting on the dead leader is retried.
 const ATTEMPT: Duration = Duration::from_millis(400);
 
-/// What the kills cost.
 pub struct Measurements {
     recoveries: Vec<Duration>,
 }
 
 impl Measurements {
-    /// Of a hundred recoveries, so many are no longer than this.
+    /// Uses the nearest-rank method.
     pub fn percentile(&self, percent: usize) -> Duration {
         let mut sorted = self.recoveries.clone();
         sorted.sort_unstable();
@@ -33,7 +30,7 @@ impl Measurements {
     }
 }
 
-/// Kills the leader so many times; each is back before the next one dies.
+/// Kills the leader `kills` times, letting the cluster recover in between.
 pub fn measure(
     lab: &mut Lab,
     runtime: &tokio::runtime::Runtime,
@@ -59,8 +56,8 @@ pub fn measure(
     Ok(Measurements { recoveries })
 }
 
-/// One write, asked of all controllers at once until one acknowledges it: what
-/// is measured is the cell, not a client's luck.
+/// Sends one write to all controllers at once, so that the result does not depend on which one a
+/// client tries first.
 async fn write(controllers: &Controllers, node: &str, number: usize) -> anyhow::Result<()> {
     let request = v1::SetNodeLabelsRequest {
         request_id: Uuid::new_v4().to_string(),

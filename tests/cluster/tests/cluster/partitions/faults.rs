@@ -1,5 +1,5 @@
-//! The faults, drawn from a seed. The same seed gives the same faults to a cell
-//! of the same shape; what real processes make of them is theirs.
+//! Generates faults from a seed. The same seed and cluster layout give the same faults, but the
+//! timing of real processes is not reproducible.
 
 use std::time::Duration;
 
@@ -11,11 +11,10 @@ use rand::seq::{IndexedRandom, SliceRandom};
 const LOSS_PERCENT: u8 = 30;
 const DELAY: Duration = Duration::from_secs(1);
 const ABORTED: i32 = 6;
-/// A failpoint that is not reached by then is no crash.
+/// How long to wait for a failpoint to be reached.
 const CRASH: Duration = Duration::from_secs(8);
 
-/// Points of a controller's program, and from the how manieth visit on it may
-/// crash there.
+/// Failpoints in the controller.
 const CONTROLLER_POINTS: [&str; 10] = [
     "log-append-before",
     "log-append-after",
@@ -29,51 +28,50 @@ const CONTROLLER_POINTS: [&str; 10] = [
     "store-after",
 ];
 
-/// Instances of a round in which an agent crashes.
+/// Instances launched so that an agent reaches its failpoint.
 pub const BUSY: [&str; 2] = ["busy-1", "busy-2"];
 
-/// Points of an agent's.
+/// Failpoints in the agent.
 const AGENT_POINTS: [&str; 4] = ["journal-before", "journal-after", "verb-begin", "verb-end"];
 
-/// What goes wrong in a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A minority and a majority.
     Halves,
-    /// One controller sees both sides.
+    /// Only one controller reaches both sides of a partition.
     Bridge,
-    /// Each controller sees its two neighbours.
+    /// Each controller reaches only its two neighbors.
     Ring,
-    /// One controller speaks and hears nothing, or the other way round.
+    /// One controller can only send, or only receive.
     OneWay,
-    /// Cut off from its peers; clients still reach it.
+    /// The leader is cut off from its peers, but clients still reach it.
     LeaderAlone,
     /// One host reaches no controller.
     HostAlone,
-    /// Every third packet is lost.
+    /// All members lose [`LOSS_PERCENT`] of their packets.
     Loss,
-    /// A second on the way.
+    /// Some controllers' packets are delayed by [`DELAY`].
     Delay,
     /// kill -9 of the leader.
     KillLeader,
-    /// kill -9 of as many as may die.
+    /// kill -9 of the largest minority.
     KillMinority,
     /// kill -9 of an agent.
     KillHost,
-    /// SIGSTOP of the leader, which wakes up in the past.
+    /// SIGSTOP of the leader, which resumes with stale state.
     PauseLeader,
     /// SIGSTOP of an agent.
     PauseHost,
     /// kill -9 of every controller at once.
     KillCluster,
-    /// A controller ends at a step of its disk.
+    /// A controller aborts at a storage failpoint.
     CrashController,
-    /// An agent ends between its journal and its deeds.
+    /// An agent aborts around a journal write or an instance operation.
     CrashHost,
 }
 
-/// In the order of seeds: seed N has kind N modulo their number. Crashes have most
-/// points to meet, so they come more often.
+/// Seed N selects entry N modulo the length. Crashes appear more often because they have many
+/// failpoints to cover.
 pub const KINDS: [Kind; 19] = [
     Kind::KillLeader,
     Kind::Halves,
@@ -96,21 +94,20 @@ pub const KINDS: [Kind; 19] = [
     Kind::KillHost,
 ];
 
-/// What was done, in words that a reader of a failure understands.
+/// An injected fault, with a description for failure messages.
 pub struct Fault {
     pub kind: Kind,
     pub told: String,
-    /// A process crashed where it was told to.
+    /// The failpoint, if it was reached.
     pub crashed_at: Option<&'static str>,
 }
 
 impl Kind {
-    /// The kind of a seed.
     pub fn of(seed: u64) -> Self {
         KINDS[usize::try_from(seed % KINDS.len() as u64).unwrap_or(0)]
     }
 
-    /// Begins the fault; `leader` is the leading controller's name.
+    /// Injects the fault. `leader` is the current leader's name.
     pub fn begin(self, lab: &mut Lab, random: &mut StdRng, leader: &str) -> anyhow::Result<Fault> {
         let mut crashed_at = None;
         let told = match self {
@@ -157,7 +154,7 @@ impl Kind {
                 let point = *CONTROLLER_POINTS
                     .choose(random)
                     .unwrap_or(&"log-sync-after");
-                // Bookkeeping is rare, the log is not.
+                // Log failpoints are reached far more often than the others.
                 let often = point.starts_with("log");
                 let visit = random.random_range(1..if often { 40 } else { 4 });
                 arm(lab, &member, point, visit)?;
@@ -169,7 +166,7 @@ impl Kind {
                 let point = *AGENT_POINTS.choose(random).unwrap_or(&"verb-begin");
                 let visit = random.random_range(1..4);
                 arm(lab, &member, point, visit)?;
-                // One for each host: it has to have something to do.
+                // One instance per host, so that the agent has work to do.
                 for name in BUSY {
                     let launch = ["launch", "micro", "--name", name, "--zone", ZONE_REAL];
                     lab.ctl(&[&launch[..], &["--wait", "none"]].concat())?;
@@ -185,7 +182,7 @@ impl Kind {
         })
     }
 
-    /// Who does not hear whom.
+    /// Builds the partition and its description.
     fn cuts(self, lab: &Lab, random: &mut StdRng, leader: &str) -> (Cuts, String) {
         let mut cuts = Cuts::default();
         let mut all = lab.controllers();
@@ -250,7 +247,7 @@ fn one(all: &[String], random: &mut StdRng) -> String {
     all.choose(random).cloned().unwrap_or_default()
 }
 
-/// As many as may die without the others losing their majority.
+/// Picks a random minority of the largest size.
 fn minority(lab: &Lab, random: &mut StdRng) -> Vec<String> {
     let mut all = lab.controllers();
     all.shuffle(random);
@@ -267,7 +264,7 @@ fn kill(lab: &mut Lab, members: &[String]) -> anyhow::Result<String> {
 
 fn pause(lab: &mut Lab, member: &str) -> anyhow::Result<String> {
     lab.daemon(member)?.pause()?;
-    Ok(format!("{member} stands still"))
+    Ok(format!("{member} is paused"))
 }
 
 fn delay(lab: &mut Lab, random: &mut StdRng, leader: &str) -> anyhow::Result<String> {
@@ -282,13 +279,13 @@ fn delay(lab: &mut Lab, random: &mut StdRng, leader: &str) -> anyhow::Result<Str
     Ok(format!("{} send a second late", slow.join(" ")))
 }
 
-/// Starts a member anew so that it ends at a point of its program.
+/// Restarts a member with a failpoint.
 fn arm(lab: &mut Lab, member: &str, point: &str, visit: u32) -> anyhow::Result<()> {
     lab.daemon(member)?.kill()?;
     lab.start_to_crash(member, Some(&format!("{point}@{visit}")))
 }
 
-/// What the member is asked to do brings it there; whether it did.
+/// Returns whether the member reached its failpoint.
 fn wait_for_crash(lab: &mut Lab, member: &str) -> anyhow::Result<bool> {
     let begun = std::time::Instant::now();
     let daemon = lab.daemon(member)?;
@@ -296,7 +293,7 @@ fn wait_for_crash(lab: &mut Lab, member: &str) -> anyhow::Result<bool> {
         std::thread::sleep(Duration::from_millis(20));
     }
     if daemon.is_running()? {
-        // Not reached: it goes on without the switch.
+        // Kill it, so that `heal` restarts it without the failpoint.
         daemon.kill()?;
         return Ok(false);
     }

@@ -1,6 +1,5 @@
-//! Real guests that say who they are: a beacon on the serial port, once a second,
-//! with the number of the boot and a count. Two lives of one instance would be
-//! seen (C1), and so would a reboot (C12).
+//! Real guests that print a beacon with their boot id and a counter to the serial port every
+//! second. This reveals an instance that runs twice (C1) or reboots (C12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +10,7 @@ use anyhow::Context;
 use nube_harness::lab::{Lab, ZONE_REAL};
 use nube_harness::{Process, eventually, machines};
 
-/// Installs the beacon and starts it: user-data runs once, the beacon at each
-/// boot.
+/// User data runs only once, so it adds the beacon to `inittab` for later boots.
 const USER_DATA: &str = r#"#!/bin/sh
 cat >/usr/lib/nube/beacon <<'END'
 #!/bin/sh
@@ -33,7 +31,7 @@ kill -HUP 1
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(150);
 
-/// One boot of one instance, as its beacons tell.
+/// One boot of an instance, as seen in its beacons.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Life {
     pub boot: String,
@@ -42,7 +40,6 @@ pub struct Life {
     pub count: u64,
 }
 
-/// One guest of the test.
 #[derive(Debug, Clone)]
 pub struct Guest {
     pub name: String,
@@ -73,7 +70,7 @@ pub fn launch(lab: &Lab, name: &str, flags: &[&str]) -> anyhow::Result<Guest> {
     Ok(guest)
 }
 
-/// The same on one of the hosts: the others are closed meanwhile.
+/// Launches a guest on a given host by draining the others temporarily.
 pub fn launch_on(lab: &Lab, name: &str, host: &str) -> anyhow::Result<Guest> {
     let others: Vec<String> = lab.real_hosts().into_iter().filter(|h| h != host).collect();
     for other in &others {
@@ -87,18 +84,17 @@ pub fn launch_on(lab: &Lab, name: &str, host: &str) -> anyhow::Result<Guest> {
 }
 
 impl Guest {
-    /// Its lives on the host it was launched on, from the host's serial log.
+    /// The boots in the serial log on its original host.
     pub fn lives(&self, lab: &Lab) -> anyhow::Result<Vec<Life>> {
         self.lives_on(lab, &self.host)
     }
 
-    /// Its lives on one host.
     pub fn lives_on(&self, lab: &Lab, host: &str) -> anyhow::Result<Vec<Life>> {
         let text = self.serial(lab, host);
         lives(&text).map_err(|why| anyhow::anyhow!("{}: {why}", self.name))
     }
 
-    /// What it printed, as the host keeps it.
+    /// Reads the serial log from the host's data directory.
     fn serial(&self, lab: &Lab, host: &str) -> String {
         let hex = self.id.trim_start_matches("i-");
         let dir = lab.dir(host).join("data/instances").join(hex);
@@ -110,21 +106,20 @@ impl Guest {
         text
     }
 
-    /// C12: it is in its first life, without a gap, and lives now.
+    /// C12: the guest is still running in its first boot, with no gap in its beacons.
     pub fn runs_on(&self, lab: &Lab, since: &Life) -> anyhow::Result<Life> {
         eventually("the guest goes on", PATIENCE, || {
             let lives = self.lives(lab)?;
-            anyhow::ensure!(lives.len() == 1, "C12: {} lives: {lives:?}", lives.len());
+            anyhow::ensure!(lives.len() == 1, "C12: {} boots: {lives:?}", lives.len());
             let life = lives.into_iter().next().context("one")?;
-            anyhow::ensure!(life.boot == since.boot, "C12: another life: {life:?}");
+            anyhow::ensure!(life.boot == since.boot, "C12: another boot: {life:?}");
             anyhow::ensure!(life.count > since.count, "no beacon since {since:?}");
             Ok(life)
         })
     }
 }
 
-/// The lives in a serial log, in order; a gap in one is an error that shows what
-/// was printed there.
+/// Parses the boots in a serial log. A gap is an error that includes the output in between.
 pub fn lives(text: &str) -> Result<Vec<Life>, String> {
     let mut lives: Vec<Life> = Vec::new();
     let mut between = Vec::new();
@@ -132,7 +127,7 @@ pub fn lives(text: &str) -> Result<Vec<Life>, String> {
         let next = lives
             .last()
             .map(|life| (life.boot.as_str(), life.count + 1));
-        // Neither is torn by another writer at the boot, or not yet whole.
+        // Skip lines that are incomplete or interleaved with boot messages.
         let Some((boot, count, at_s)) = beacon(line).or_else(|| doubled(line, next?)) else {
             between.push(line);
             continue;
@@ -171,8 +166,8 @@ fn beacon(line: &str) -> Option<(String, u64, u64)> {
         .then(|| (boot.to_owned(), count, at_s))
 }
 
-/// The beacon that is due, with one byte twice: QEMU logs a byte again each time
-/// that nobody took it from its socket, as when an agent stands still.
+/// Parses the expected beacon with one byte duplicated. QEMU logs a byte again whenever its socket
+/// is not drained, as happens while the agent is paused.
 fn doubled(line: &str, due: (&str, u64)) -> Option<(String, u64, u64)> {
     let bytes = line.as_bytes();
     let twice = (1..bytes.len()).filter(|at| bytes[*at] == bytes[at - 1]);
@@ -184,8 +179,7 @@ fn doubled(line: &str, due: (&str, u64)) -> Option<(String, u64, u64)> {
         .find(|(boot, count, _)| (boot.as_str(), *count) == due)
 }
 
-/// Looks all the time at which machines run on this computer: one instance has
-/// at most one machine process at any moment, on whatever host.
+/// Polls the QEMU processes of all lab hosts to check that no instance ever has two at once.
 pub struct Trace {
     over: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
@@ -223,7 +217,7 @@ impl Trace {
         }
     }
 
-    /// C1, and how often it was looked at.
+    /// Checks C1 and returns the number of samples.
     pub fn verdict(&self) -> anyhow::Result<u64> {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         match &seen.doubled {
@@ -232,7 +226,7 @@ impl Trace {
         }
     }
 
-    /// How many machine processes an instance has had.
+    /// How many QEMU processes an instance has had.
     pub fn processes_of(&self, id: &str) -> usize {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.ever.get(id).map_or(0, Vec::len)
@@ -247,7 +241,7 @@ impl Drop for Trace {
             .take()
             .is_some_and(|looker| looker.join().is_err())
         {
-            eprintln!("the trace of machines panicked");
+            eprintln!("the QEMU process trace panicked");
         }
     }
 }
@@ -277,7 +271,7 @@ mod test {
     const B: &str = "bbbbbbbb-0000-4000-8000-000000000002";
 
     #[test]
-    fn lives_are_told_apart_and_gaps_are_found() {
+    fn boots_are_distinguished_and_gaps_are_found() {
         let text = format!(
             "boot\r\nbeacon {A} 0 100\r\nnube: beacon x\r\nbeacon {A} 1 101\r\n\
              beacon {B} 0 200\r\nbeacon {B} 1"

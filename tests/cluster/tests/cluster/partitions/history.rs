@@ -1,5 +1,5 @@
-//! What clients did and were told, in the form that the judges of `nube-history`
-//! take. Times are microseconds on this machine's one monotonic clock.
+//! Records client calls and results for the checkers of `nube-history`. Times are microseconds on
+//! the test host's monotonic clock.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,10 +10,10 @@ use nube_history::{Ack, Event, Observation};
 
 /// A call on a register (a label of a host).
 pub type RegisterEvent = Event<register::Op<String, String>, register::Outcome<String>>;
-/// A call that makes or deletes a key.
+/// A call that creates or deletes an SSH key.
 pub type KeyEvent = Event<set::Op<String>, set::Outcome>;
 
-/// One list of all keys.
+/// The result of listing all SSH keys.
 #[derive(Debug, Clone)]
 pub struct KeyList {
     pub client: u64,
@@ -22,36 +22,35 @@ pub struct KeyList {
     pub names: BTreeSet<String>,
 }
 
-/// Everything of one round.
+/// The calls of one round.
 #[derive(Debug, Default)]
 pub struct History {
     pub registers: Vec<RegisterEvent>,
     pub keys: Vec<KeyEvent>,
     pub lists: Vec<KeyList>,
     pub observations: Vec<Observation>,
-    /// Answers that told what was made, and where.
+    /// Responses that included the created resource and its revision.
     pub acks: Vec<Ack>,
-    /// Requests that were acknowledged, whatever the answer told.
+    /// Ids of requests that were acknowledged without those details.
     pub acknowledged: Vec<String>,
-    /// Calls that ended with an answer that no fault excuses.
+    /// Errors that no injected fault explains.
     pub failures: Vec<String>,
 }
 
 impl History {
-    /// Calls that were answered.
     pub fn calls(&self) -> usize {
         self.registers.len() + self.keys.len() + self.lists.len()
     }
 }
 
-/// Where clients write; clones share it.
+/// Clones record into the same history.
 #[derive(Clone)]
 pub struct Recorder {
     began: Instant,
     history: Arc<Mutex<History>>,
 }
 
-/// Where the answer of a call belongs.
+/// Identifies a recorded call until its response arrives.
 #[derive(Debug, Clone, Copy)]
 pub struct Ticket(usize);
 
@@ -71,7 +70,7 @@ impl Recorder {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Before a register is read or written.
+    /// Records the start of a register read or write.
     pub fn touch(&self, client: u64, op: register::Op<String, String>) -> Ticket {
         let mut history = self.open();
         let now = self.now();
@@ -79,13 +78,13 @@ impl Recorder {
         Ticket(history.registers.len() - 1)
     }
 
-    /// The register answered.
+    /// Records the result of a register call.
     pub fn touched(&self, ticket: Ticket, outcome: register::Outcome<String>) {
         let now = self.now();
         self.open().registers[ticket.0].returned = Some((now, outcome));
     }
 
-    /// Before a key is made or deleted.
+    /// Records the start of a key creation or deletion.
     pub fn change(&self, client: u64, op: set::Op<String>) -> Ticket {
         let mut history = self.open();
         let now = self.now();
@@ -93,13 +92,13 @@ impl Recorder {
         Ticket(history.keys.len() - 1)
     }
 
-    /// It was: names are never used twice, so each call changes something.
+    /// Records a successful key call. Names are never reused, so it always changed the set.
     pub fn changed(&self, ticket: Ticket) {
         let now = self.now();
         self.open().keys[ticket.0].returned = Some((now, set::Outcome::Changed(true)));
     }
 
-    /// A list, and the revision of the state it shows.
+    /// Records a list and the revision that it reflects.
     pub fn listed(&self, list: KeyList, revision: u64) {
         let observation = Observation {
             client: list.client,
@@ -113,7 +112,7 @@ impl Recorder {
         history.lists.push(list);
     }
 
-    /// An answer that told the log index of what it made.
+    /// Records a response with the log index of the created resource.
     pub fn made(&self, observation: Observation, request: uuid::Uuid, id: &str) {
         let mut history = self.open();
         history.acks.push(Ack {
@@ -124,7 +123,7 @@ impl Recorder {
         history.observations.push(observation);
     }
 
-    /// The same request, sent again and answered again.
+    /// Records the response to a repeated request.
     pub fn made_again(&self, request: uuid::Uuid, revision: u64, id: &str) {
         self.open().acks.push(Ack {
             request: request.simple().to_string(),
@@ -133,7 +132,6 @@ impl Recorder {
         });
     }
 
-    /// A mutation was acknowledged.
     pub fn acknowledged(&self, request: uuid::Uuid) {
         let request = request.simple().to_string();
         self.open().acknowledged.push(request);
@@ -143,7 +141,7 @@ impl Recorder {
         self.open().failures.push(format!("{what}: {why}"));
     }
 
-    /// Everything so far; a new round begins.
+    /// Returns the history and starts an empty one.
     pub fn take(&self) -> History {
         std::mem::take(&mut *self.open())
     }

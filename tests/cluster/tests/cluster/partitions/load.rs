@@ -1,5 +1,5 @@
-//! The clients of a round: registers that are read and written by several at
-//! once, keys that come and go, instances that are rented and given back.
+//! The load of a round: clients that concurrently read and write registers, create and delete SSH
+//! keys, and launch and delete instances.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,21 +20,20 @@ use uuid::Uuid;
 use super::client::Controllers;
 use super::history::{KeyList, Recorder};
 
-/// Clients on the registers: enough to overlap, few enough to be checked.
+/// Enough for calls to overlap, and few enough for the linearizability check.
 const REGISTER_CLIENTS: u64 = 6;
 const REGISTERS: u32 = 3;
 const KEY_CLIENTS: u64 = 3;
-/// Keys that a client leaves standing.
+/// A client deletes a key once it has more than this many.
 const KEYS_KEPT: usize = 5;
 const INSTANCES_KEPT: usize = 3;
 pub const PAGE: u32 = 1_000;
 
-/// Everything a client needs.
 #[derive(Clone)]
 struct Client {
     controllers: Controllers,
     recorder: Recorder,
-    /// Of the round: names are unique over all rounds.
+    /// The round's seed, which keeps names unique across rounds.
     seed: u64,
     number: u64,
     /// The host whose labels are the registers.
@@ -42,7 +41,6 @@ struct Client {
     stop: Arc<AtomicBool>,
 }
 
-/// A running load.
 pub struct Load {
     stop: Arc<AtomicBool>,
     tasks: tokio::task::JoinSet<()>,
@@ -71,7 +69,7 @@ impl Load {
         Self { stop, tasks }
     }
 
-    /// Lets every client end its call and waits for all.
+    /// Waits for every client to finish its current call.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -151,7 +149,6 @@ impl Client {
     }
 }
 
-/// Labels a host; the answer is its record.
 pub async fn label(
     controllers: &Controllers,
     message: v1::SetNodeLabelsRequest,
@@ -186,13 +183,13 @@ async fn keys(client: Client) {
         }
         client.pause(&mut random).await;
     }
-    // What stands at the end of a round would add up over hundreds.
+    // Keep at most one key, or they would accumulate over hundreds of rounds.
     for (name, id) in kept.drain(1.min(kept.len())..) {
         client.delete_key(name, id).await;
     }
 }
 
-/// All keys, as some controller says.
+/// Lists all keys through any controller and records the result.
 pub async fn list_keys(controllers: &Controllers, recorder: &Recorder, client: u64) {
     let called_at = recorder.now();
     let call = controllers.call(|channel| async move {
@@ -241,7 +238,7 @@ impl Client {
             wrote: true,
         };
         self.recorder.made(observation, request, &key.id);
-        // The answer was lost, says the client, and asks again (A3).
+        // Repeat the request as if the response was lost (A3).
         match self.generate(request, &name).await {
             Ok(again) => self.recorder.made_again(request, again.revision, &again.id),
             Err(status) => self.recorder.failed("repeating a request", &status),
@@ -332,7 +329,7 @@ impl Client {
                 self.recorder.acknowledged(request);
                 Some(launched.instances.first()?.id.clone())
             }
-            // The zone's one host is cut off: nothing was done.
+            // The zone's only host is unreachable, so nothing was launched.
             Err(status) if status.code() == Code::ResourceExhausted => None,
             Err(status) => {
                 self.recorder.failed("launching", &status);

@@ -1,6 +1,5 @@
-//! `replace` on real hosts: a host that reaches no controller stops its
-//! `replace` guest by itself, and only then does a second copy start elsewhere
-//! (C1). Its `keep` guests do not notice.
+//! `--on-host-failure replace` under a partition. An isolated host stops its `replace` guest before
+//! the replacement starts elsewhere (C1). Its `keep` guests continue to run.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use nube_harness::lab::{Cuts, Lab};
 
 use super::guests::{self, Guest, Life, Trace};
 
-/// A lease, its wait, the detection, an image, a boot: on a busy machine.
+/// Covers failure detection, lease expiry, an image download and a boot on a loaded host.
 const PATIENCE: Duration = Duration::from_secs(120);
 const NAME: &str = "replaced";
 
@@ -24,15 +23,14 @@ pub fn play(lab: &mut Lab) -> anyhow::Result<()> {
     cuts.between(std::slice::from_ref(&guest.host), &lab.controllers());
     lab.cut(&cuts)?;
     let (second, host) = second_life(lab, &guest)?;
-    // Before the cut heals: then the old host clears away what it had.
-    let first = guest.lives(lab)?.pop().context("a first life")?;
+    // Read this before healing, because the old host then deletes the instance's files.
+    let first = guest.lives(lab)?.pop().context("a first boot")?;
     println!(
         "{NAME}: on {} until {}, on {host} from {}",
         guest.host, first.last_s, second.first_s
     );
     anyhow::ensure!(first.boot != second.boot, "C1: one boot on two hosts");
-    // Their clocks are this machine's. The guest's is set from it at the boot, in
-    // whole seconds.
+    // Both guests set their clocks from the same physical host at boot, in whole seconds.
     anyhow::ensure!(
         first.last_s <= second.first_s,
         "C1: {first:?} overlaps {second:?}"
@@ -40,7 +38,7 @@ pub fn play(lab: &mut Lab) -> anyhow::Result<()> {
     trace.verdict()?;
     anyhow::ensure!(
         trace.processes_of(&guest.id) == 2,
-        "a life without a process"
+        "expected one QEMU process per boot"
     );
     kept.runs_on(lab, &before)
         .context("C12: cut off with its host")?;
@@ -56,7 +54,7 @@ pub fn play(lab: &mut Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first life on another host, and that host.
+/// Waits for the first boot on another host, and returns it with that host's name.
 fn second_life(lab: &Lab, guest: &Guest) -> anyhow::Result<(Life, String)> {
     eventually(&format!("{NAME} runs elsewhere"), PATIENCE, || {
         let shown = lab.json(&["show", NAME])?;

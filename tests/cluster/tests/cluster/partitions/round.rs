@@ -1,5 +1,5 @@
-//! One round: clients begin, a fault comes and goes, everything settles, and the
-//! judges look.
+//! Runs one round: starts the load, injects and heals a fault, waits for the cluster to converge
+//! and checks the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,17 +19,17 @@ use super::load::{self, Load};
 use super::watcher::Watcher;
 use super::{checker, settle};
 
-/// Clients are under way when the fault comes.
+/// How long the load runs before the fault, and after healing.
 const BEFORE: Duration = Duration::from_millis(400);
 /// How long a fault lasts: several elections.
 const LASTS_MS: std::ops::Range<u64> = 2_000..4_500;
 const WATCHERS: usize = 2;
 const GUESTS: usize = 2;
-/// The host whose labels are the registers: the load's instances are there too.
+/// The host whose labels serve as registers. It also runs the load's instances.
 const REGISTERS_OF: &str = "host-3";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// All rounds of one cell.
+/// State shared by all rounds on one cluster.
 pub struct Rounds<'a> {
     runtime: &'a Runtime,
     controllers: &'a Controllers,
@@ -37,11 +37,10 @@ pub struct Rounds<'a> {
     watchers: Vec<Watcher>,
     guests: Vec<(Guest, Life)>,
     trace: Trace,
-    /// Id of the host with the registers.
     node: String,
-    /// Keys of the rounds before.
+    /// Keys left from earlier rounds.
     standing: BTreeSet<String>,
-    /// All before is judged.
+    /// Everything up to this revision has been checked.
     revision: u64,
     calls: usize,
     resumed: usize,
@@ -49,7 +48,7 @@ pub struct Rounds<'a> {
 }
 
 impl<'a> Rounds<'a> {
-    /// Launches the guests and lets the watchers begin.
+    /// Launches the guests and starts the watchers.
     pub fn begin(
         lab: &Lab,
         runtime: &'a Runtime,
@@ -87,7 +86,7 @@ impl<'a> Rounds<'a> {
         Ok(rounds)
     }
 
-    /// Plays one round and judges it.
+    /// Runs and checks one round.
     pub fn play(&mut self, lab: &mut Lab, seed: u64) -> anyhow::Result<()> {
         let begun = Instant::now();
         let mut random = StdRng::seed_from_u64(seed);
@@ -150,11 +149,10 @@ impl<'a> Rounds<'a> {
         Ok(fault)
     }
 
-    /// Waits until the cell rests and every watcher knows all of it; the revision
-    /// of the last that happened.
+    /// Waits until the cluster converges and all watchers catch up. Returns the last revision.
     async fn rest(&self) -> anyhow::Result<u64> {
         let begun = Instant::now();
-        // Something that watchers are told of, after all that came before.
+        // A marker write that the watchers receive after all earlier changes.
         let message = v1::SetNodeLabelsRequest {
             request_id: uuid::Uuid::new_v4().to_string(),
             node: self.node.clone(),
@@ -187,8 +185,9 @@ impl<'a> Rounds<'a> {
         said(checker::answers(history))?;
         said(checker::registers(history, registers))?;
         said(checker::keys(history, &self.standing))?;
-        self.standing = checker::standing(history, &self.standing).context("a call without end")?;
-        // Watchers may be ahead of `revision`: the audit is asked for after them.
+        self.standing =
+            checker::standing(history, &self.standing).context("a call has no result")?;
+        // Watchers may be ahead of `revision`, so read the audit log after their streams.
         let mut streams = Vec::new();
         for watcher in &self.watchers {
             let (seen, resumed) = watcher.take();
@@ -209,7 +208,7 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// A1 at rest, as each controller says.
+    /// A1: repeated lists through random controllers return exactly the expected keys.
     async fn keys_are(&self, wanted: &BTreeSet<String>) -> anyhow::Result<()> {
         let recorder = Recorder::new();
         for _ in 0..self.controllers.count() {
@@ -241,16 +240,16 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// What all rounds saw together; gives the guests back (C8).
+    /// Prints a summary of all rounds and deletes the guests (C8).
     pub fn end(self, lab: &Lab) -> anyhow::Result<()> {
         println!(
-            "{} calls judged; watchers went on elsewhere {} times; machines looked at {} times",
+            "{} calls checked; watchers reconnected {} times; QEMU processes sampled {} times",
             self.calls,
             self.resumed,
             self.trace.verdict()?
         );
         for (guest, life) in &self.guests {
-            println!("{}: {} beacons in one life", guest.name, life.count + 1);
+            println!("{}: {} beacons in one boot", guest.name, life.count + 1);
             lab.ctl(&["delete", &guest.name, "--wait"])?;
         }
         println!("crashes at failpoints: {:?}", self.crashes);

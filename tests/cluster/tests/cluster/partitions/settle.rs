@@ -1,5 +1,5 @@
-//! What is asked of the cell itself when everything is whole again: one leader,
-//! equal states, hosts that are ready, an exact bill, the audit.
+//! Checks on a healed cluster: one leader, equal replicas, ready hosts and an exact bill. Also
+//! reads the audit log.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,13 +14,13 @@ use nube_proto::v1::node_service_client::NodeServiceClient;
 use super::client::{ATTEMPT, Controllers};
 use super::load::PAGE;
 
-/// Faults have stopped: by then all is well, or never (A10).
+/// A10: the time allowed for convergence after the faults end.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
-/// Longer than that, and a reader wants to know for what.
+/// The interval between progress messages while waiting.
 const SLOW: Duration = Duration::from_secs(5);
 
-/// What one controller says of itself, without asking the others.
+/// One controller's local view, from a stale read.
 pub async fn view(controllers: &Controllers, number: usize) -> anyhow::Result<v1::Cluster> {
     let ask = |channel| async move {
         let request = v1::GetClusterRequest { stale: true };
@@ -31,7 +31,7 @@ pub async fn view(controllers: &Controllers, number: usize) -> anyhow::Result<v1
     Ok(controllers.ask(number, ATTEMPT, ask).await?)
 }
 
-/// The leader that the answering controllers know in the highest term.
+/// The leader of the highest term that any reachable controller reports.
 pub async fn leader(controllers: &Controllers) -> anyhow::Result<u64> {
     let begun = Instant::now();
     loop {
@@ -46,8 +46,8 @@ pub async fn leader(controllers: &Controllers) -> anyhow::Result<u64> {
     }
 }
 
-/// Waits until all controllers follow one leader and hold one state, and all
-/// hosts are ready. States that differ at one index end the test at once (A4).
+/// Waits until all controllers have the same leader and state, and all hosts are ready. Fails
+/// immediately if two states differ at the same index (A4).
 pub async fn settle(controllers: &Controllers) -> anyhow::Result<v1::Cluster> {
     let (begun, mut told) = (Instant::now(), SLOW);
     loop {
@@ -93,7 +93,7 @@ async fn look(controllers: &Controllers) -> anyhow::Result<Result<v1::Cluster, S
     Ok(Err(views.iter().map(each).collect::<Vec<_>>().join("; ")))
 }
 
-/// D1: the bill follows from the log, as each controller says.
+/// D1: on every controller, replaying the log gives exactly the same bill.
 pub async fn verify_bill(controllers: &Controllers) -> anyhow::Result<()> {
     for number in 0..controllers.count() {
         let ask = |channel| async move {
@@ -101,7 +101,7 @@ pub async fn verify_bill(controllers: &Controllers) -> anyhow::Result<()> {
                 .verify_bill(v1::VerifyBillRequest {})
                 .await
         };
-        // It replays the whole log, which takes its time on a busy machine.
+        // Replaying the whole log is slow on a loaded host.
         let verified = controllers.ask(number, PATIENCE, ask).await?;
         anyhow::ensure!(
             verified.exact,
@@ -137,7 +137,6 @@ pub async fn audit(controllers: &Controllers, after: u64) -> anyhow::Result<Vec<
     }
 }
 
-/// A host's id and labels, by its name.
 pub async fn node(controllers: &Controllers, name: &str) -> anyhow::Result<v1::Node> {
     let ask = |channel| async move {
         let request = v1::ListNodesRequest::default();

@@ -1,5 +1,5 @@
-//! A watcher that is cut off again and again and goes on at another controller
-//! (A9): what it is sent, stream by stream.
+//! A watch client that resumes on another controller after each interruption and records what each
+//! stream delivers (A9).
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,11 +11,10 @@ use tonic::Code;
 
 use super::client::Controllers;
 
-/// A controller that says nothing for so long is left for another.
+/// After this long without a message, the watcher switches to another controller.
 const SILENCE: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A running watcher.
 pub struct Watcher {
     seen: Arc<Mutex<Seen>>,
     task: tokio::task::JoinHandle<()>,
@@ -25,7 +24,7 @@ pub struct Watcher {
 struct Seen {
     watcher: u64,
     streams: Vec<Stream>,
-    /// Up to where all is known; 0 before the first list.
+    /// The last revision received, or 0 before the initial list.
     covered: u64,
     resumed: usize,
 }
@@ -37,7 +36,7 @@ impl Drop for Watcher {
 }
 
 impl Watcher {
-    /// Starts at some controller. Call within a runtime.
+    /// Starts on controller `first`. Call within a Tokio runtime.
     pub fn start(controllers: Controllers, first: usize) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
             watcher: first as u64,
@@ -51,16 +50,16 @@ impl Watcher {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Up to which revision it knows everything.
+    /// The last revision received.
     pub fn revision(&self) -> u64 {
         self.open().covered
     }
 
-    /// What it was sent since the last call, and how often it went on elsewhere.
+    /// Returns the streams and the number of reconnections since the last call.
     pub fn take(&self) -> (Vec<Stream>, usize) {
         let mut seen = self.open();
         let taken = std::mem::take(&mut seen.streams);
-        // The stream that is open goes on in the next round.
+        // The open stream continues in the next round.
         seen.go_on();
         (taken, std::mem::take(&mut seen.resumed))
     }
@@ -71,8 +70,8 @@ async fn run(controllers: Controllers, first: usize, seen: Arc<Mutex<Seen>>) {
     for number in first.. {
         let open = || seen.lock().unwrap_or_else(PoisonError::into_inner);
         let mut after = open().covered;
-        // A controller remembers what it applied since its own start: only when
-        // all say so is the past gone.
+        // A controller has only the changes applied since it started, so list again only after all
+        // of them report compaction.
         if compacted >= controllers.count() {
             after = 0;
         }
@@ -114,7 +113,7 @@ async fn follow(
 }
 
 impl Seen {
-    /// A stream that begins where the last one ended.
+    /// Starts a stream record where the previous one ended.
     fn go_on(&mut self) {
         let (watcher, after) = (self.watcher, self.covered);
         self.streams.push(Stream {
@@ -150,7 +149,7 @@ impl Seen {
     }
 }
 
-/// As the judge's reference has it.
+/// Formats a change as `checker::watch` expects it.
 fn text(change: &v1::Change) -> String {
     let end = if change.removed { " removed" } else { "" };
     format!("{} {}{end}", change.kind, change.id)

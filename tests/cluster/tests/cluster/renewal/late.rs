@@ -17,8 +17,8 @@ use tonic::Code;
 use super::{block_on, life, nodes_ready};
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// A test cannot move the clock. A host that was seen moments ago is in the position of one
-/// that was off for long if its certificate expired moments ago.
+/// A test cannot move the clock. A recently seen host whose certificate has just expired is
+/// equivalent to a host that was off for a long time.
 const JUST_NOW: Duration = Duration::from_secs(2);
 
 /// The identity in `holder`'s certificate.
