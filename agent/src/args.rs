@@ -1,4 +1,4 @@
-//! The command line. Every flag's meaning is said once, here.
+//! The command line of `cloud-agent`. The doc comments here are the `--help` text.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -6,59 +6,57 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use nube_telemetry::log::Format;
 
-/// Nube's agent: runs guests on this host.
+/// Nube's agent: runs VMs and containers on this host.
 #[derive(Debug, Parser)]
 #[command(name = "cloud-agent", version = nube_os::version::text())]
 pub struct Args {
-    /// How log lines look.
+    /// Format of log lines.
     #[arg(long, value_enum, default_value = "text", global = true)]
     pub log_format: Format,
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run the agent until SIGTERM. Guests outlive it.
+    /// Run the agent until SIGTERM or SIGINT. Instances keep running after it exits.
     Run {
-        /// `agent.toml`.
+        /// Path of agent.toml.
         #[arg(long)]
         config: PathBuf,
-        /// Live in this network namespace: an emulated host of a testbed.
+        /// Run in this network namespace, an emulated host made by `testbed create`.
         #[arg(long)]
         netns: Option<String>,
     },
-    /// Try KVM with a small guest and exit. Runs in a child of the agent,
-    /// because a broken KVM hangs its process.
+    /// Test KVM with a small guest and exit. The agent runs this as a child process, because a
+    /// broken KVM can hang its caller.
     KvmProbe,
-    /// Try what guests need of this host, and print the problems as JSON. Needs root.
+    /// Check that this host can run instances, and print the problems as JSON. Needs root.
     Check {
-        /// The QEMU to try.
+        /// Path of the QEMU binary to check.
         #[arg(long, default_value = "/usr/bin/qemu-system-x86_64")]
         qemu: PathBuf,
     },
-    /// End a leased guest when the lease of its host ends. Started beside the
-    /// guest by the agent, with the deadline as standard input.
+    /// Kill a leased guest when its host's lease expires. Started by the agent, with the deadline
+    /// file as standard input.
     #[command(hide = true)]
     Fencer {
-        /// Of the guest, a child of this process.
+        /// Process id of the guest, which is a child of this process.
         pid: u32,
     },
-    /// Start processes that keep containers, as the agent on standard input asks.
+    /// Run the fork server, which starts container shims for the agent on standard input.
     #[command(hide = true)]
     Containers,
-    /// Attend to one command in a container until it ends. Started by the agent.
+    /// Run one command in a container and wait for it to exit. Started by the agent.
     #[command(hide = true)]
     Exec {
-        /// Number of the open file that says which.
+        /// File descriptor from which to read the request.
         order: i32,
     },
     /// Copy files into a container or out of it. Started by the agent.
     #[command(hide = true)]
     Files {
-        /// Number of the open file that says which.
+        /// File descriptor from which to read the request.
         order: i32,
     },
     /// Unpack the archive on standard input into the file system on standard output.
@@ -68,34 +66,34 @@ pub enum Command {
     /// input.
     #[command(hide = true)]
     Pack {
-        /// The unpacked image that the container began with.
+        /// The unpacked image that the container was created from.
         image: PathBuf,
-        /// First user of the host that belongs to the container.
+        /// First host uid of the container's range.
         first_uid: u32,
     },
-    /// Let writers go on in the file system on standard output when standard input ends.
+    /// Thaw the file system on standard output when standard input closes.
     #[command(hide = true)]
     Thaw,
-    /// Let the programs of a machine write when standard input ends. Standard output is the
-    /// port of its guest agent.
+    /// Thaw a VM's file systems when standard input closes. Standard output is the port of its
+    /// guest agent.
     #[command(hide = true)]
     ThawMachine,
-    /// Emulated hosts on this machine, for tests and quickstarts.
+    /// Manage emulated hosts (network namespaces) for tests and local clusters.
     #[command(subcommand)]
     Testbed(Testbed),
-    /// Remove all guests of this node and every trace of them. The agent must
-    /// be stopped. Disks are lost, unless they are kept.
+    /// Remove all instances of this node and their resources. Stop the agent first. Disks are
+    /// deleted unless you pass --keep-disks.
     Clean {
-        /// `agent.toml`.
+        /// Path of agent.toml.
         #[arg(long)]
         config: PathBuf,
         /// The network namespace that the agent ran in, if any.
         #[arg(long)]
         netns: Option<String>,
-        /// Only switch the guests off: power button, and a power cut after --grace.
+        /// Only stop the instances: press the power button, and force them off after --grace.
         #[arg(long)]
         keep_disks: bool,
-        /// How long guests get to shut down.
+        /// How long guests have to shut down.
         #[arg(
             long,
             value_name = "SECONDS",
@@ -106,12 +104,11 @@ pub enum Command {
     },
 }
 
-/// Emulated hosts.
 #[derive(Debug, Subcommand)]
 pub enum Testbed {
-    /// Make or repair the hosts of a cell; prints them as JSON.
+    /// Create or repair the hosts of a cluster, and print them as JSON.
     Create {
-        /// Eight lower-case hexadecimal digits.
+        /// Id of the testbed: eight lower-case hexadecimal digits.
         #[arg(long = "cell", visible_alias = "cluster")]
         cluster: String,
         /// Network address of a /24 for the hosts.
@@ -121,15 +118,15 @@ pub enum Testbed {
         #[arg(required = true)]
         nodes: Vec<String>,
     },
-    /// Remove the hosts of a cell. Absent is fine.
+    /// Remove the hosts of a cluster. Succeeds if they do not exist.
     Delete {
-        /// As given to `create`.
+        /// Id of the testbed, as given to `create`.
         #[arg(long = "cell", visible_alias = "cluster")]
         cluster: String,
     },
-    /// Print the hosts of a cell as JSON.
+    /// Print the hosts of a cluster as JSON.
     Show {
-        /// As given to `create`.
+        /// Id of the testbed, as given to `create`.
         #[arg(long = "cell", visible_alias = "cluster")]
         cluster: String,
     },

@@ -1,5 +1,5 @@
-//! `agent.toml`: every key, its default and its checks. Unknown keys are
-//! refused, so that a misspelt one is not silently ignored.
+//! Parses and validates `agent.toml`. Unknown keys are rejected, so that a misspelt one is not
+//! silently ignored.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,6 @@ use nube_types::net::Ipv4Prefix;
 use nube_types::{Labels, Name, NodeId, label};
 use serde::Deserialize;
 
-/// How guests execute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Accelerator {
@@ -24,90 +23,63 @@ pub enum Accelerator {
     Tcg,
 }
 
-/// Which kind of guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DriverKind {
-    /// Real machines.
+    /// Real VMs and containers.
     #[default]
     Qemu,
     /// Guests in memory, for tests of the control plane.
     Simulated,
 }
 
-/// The agent's configuration file.
+/// Every key is documented in `deploy/config/agent.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// `n-` and 16 hexadecimal digits; as in the node's certificate.
     pub node_id: NodeId,
-    /// RFC 1123 label for people, unique in the cell.
     pub name: String,
-    /// Failure domain; `default` when there is only one.
     #[serde(default = "zone_default")]
     pub zone: String,
-    /// Everything the agent keeps: journal, images, guests.
     pub data_dir: PathBuf,
-    /// `host:port` of the controllers to begin with. Once a leader has said where
-    /// the controllers are, that is remembered and these are the last resort.
+    /// Initial controllers. Once a leader has sent its list, that list is stored and these are only
+    /// a fallback.
     pub controllers: Vec<String>,
-    /// The cluster's CA; relative paths start at this file's directory.
     #[serde(default = "ca_default")]
     pub ca: PathBuf,
-    /// This node's certificate.
     #[serde(default = "certificate_default")]
     pub certificate: PathBuf,
-    /// Its key.
     #[serde(default = "key_default")]
     pub key: PathBuf,
-    /// `auto` (default), `kvm` or `tcg`.
     #[serde(default)]
     pub accelerator: Accelerator,
-    /// `qemu` (default) or `simulated`.
     #[serde(default)]
     pub driver: DriverKind,
-    /// The emulator.
     #[serde(default = "qemu_default")]
     pub qemu: PathBuf,
-    /// Threads to offer. Default: those of the host.
     pub vcpus: Option<u32>,
-    /// Memory to offer. Default: the host's minus a reserve.
     pub memory_mib: Option<u64>,
-    /// Disk to offer. Default: free space under `data_dir` minus a reserve.
     pub disk_mib: Option<u64>,
-    /// Room for image files; the rest of the disk belongs to guests.
-    /// Default: see [`Config::image_cache_mib`].
+    /// For the default, see [`Config::image_cache_mib`].
     pub image_cache_mib: Option<u64>,
-    /// Virtual CPUs that may be promised per thread, in percent.
     #[serde(default = "vcpu_overcommit_percent_default")]
     pub vcpu_overcommit_percent: u32,
-    /// First of the user ids that guests run as; each guest has its own.
     #[serde(default = "uid_base_default")]
     pub uid_base: u32,
-    /// Address for `GET /metrics` and `GET /healthz`, plain HTTP; absent: none. It
-    /// has no password: keep it on a loopback or management address.
     pub metrics_listen: Option<SocketAddr>,
-    /// `http://HOST:PORT` of an OTLP collector (gRPC) for traces; absent: none.
     pub otlp_endpoint: Option<String>,
-    /// IPv4 address that other hosts send the networks' packets to (WireGuard, UDP
-    /// 61789). Default: the one that this host reaches its controllers from.
     pub overlay_address: Option<Ipv4Addr>,
-    /// How often traffic with the internet is reported, 1 to 3600 seconds.
     #[serde(default = "traffic_report_seconds_default")]
     pub traffic_report_seconds: u32,
-    /// IPv4 ranges that no guest reaches, as `10.20.0.0/16`: management networks behind
-    /// this host's routers. Its own subnets and the controllers are closed anyway.
     #[serde(default)]
     pub closed: Vec<ClosedRange>,
-    /// Whether this host runs containers too, where it can: they share its kernel.
     #[serde(default = "containers_default")]
     pub containers: bool,
-    /// Notes for placement.
     #[serde(default)]
     pub labels: Labels,
 }
 
-/// A range in a configuration file.
+/// An IPv4 range that guests may not reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ClosedRange(pub Ipv4Prefix);
@@ -121,37 +93,20 @@ impl TryFrom<String> for ClosedRange {
     }
 }
 
-/// Why a configuration is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file cannot be read.
     #[error("cannot read `{}`", path.display())]
-    Read {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is not TOML, lacks a key or has one too many.
+    Read { path: PathBuf, source: io::Error },
     #[error("`{}` is not a configuration", path.display())]
     Parse {
-        /// Which file.
         path: PathBuf,
-        /// Where and why.
         source: Box<toml::de::Error>,
     },
-    /// A value makes no sense.
     #[error("`{}`: {reason}", path.display())]
-    Value {
-        /// Which file.
-        path: PathBuf,
-        /// Key, value, rule.
-        reason: String,
-    },
+    Value { path: PathBuf, reason: String },
 }
 
 impl Config {
-    /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = fs::read(path).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
         let text = text.map_err(|source| Error::Read {
@@ -161,7 +116,7 @@ impl Config {
         Self::parse(&text, path)
     }
 
-    /// Checks a file's text; paths in it are relative to where the file is.
+    /// Parses and validates `text`. Relative paths are resolved against the directory of `path`.
     pub fn parse(text: &str, path: &Path) -> Result<Self, Error> {
         let mut config: Self = toml::from_str(text).map_err(|source| Error::Parse {
             path: path.to_owned(),
@@ -213,8 +168,8 @@ impl Config {
         if !(100..=10_000).contains(&self.vcpu_overcommit_percent) {
             return Err("vcpu_overcommit_percent: not 100 to 10000".to_owned());
         }
-        // Below live the system's users and containers; the upper end keeps
-        // clear of 2^31.
+        // Lower uids belong to the system's users and containers. The upper limit stays clear of
+        // 2^31.
         if !(65_536..=2_000_000_000).contains(&self.uid_base) {
             return Err("uid_base: not 65536 to 2000000000".to_owned());
         }
@@ -225,16 +180,18 @@ impl Config {
             address.is_unspecified() || address.is_multicast() || address.is_broadcast()
         };
         if let Some(address) = self.overlay_address.filter(unusable) {
-            return Err(format!("overlay_address: {address} is no host's address"));
+            return Err(format!(
+                "overlay_address: {address} is not a unicast address"
+            ));
         }
         if self.vcpus == Some(0) || self.memory_mib == Some(0) || self.disk_mib == Some(0) {
-            return Err("vcpus, memory_mib, disk_mib: 0 offers nothing".to_owned());
+            return Err("vcpus, memory_mib, disk_mib: must be greater than 0".to_owned());
         }
         Ok(())
     }
 }
 
-/// `host:port`, of characters that hosts have.
+/// Whether `text` is a well-formed `host:port`.
 pub fn is_address(text: &str) -> bool {
     let legal = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
     text.len() <= ADDRESS_BYTES_MAX
@@ -318,7 +275,7 @@ mod test {
         }
     }
 
-    /// The keys that serde knows, out of its own words about an unknown one.
+    /// Extracts the known keys from serde's error about an unknown one.
     fn keys_of(error: &str) -> Vec<String> {
         let (_, list) = error
             .split_once("expected")

@@ -15,10 +15,10 @@ use crate::config::Config;
 use crate::metrics::events;
 use crate::reconciler::report::View;
 
-/// Serves this agent's figures for the life of the process, if it shall.
+/// Starts the metrics endpoint if `metrics_listen` is set.
 pub fn start(config: &Config, view: watch::Receiver<View>) {
     for link in 0..config.controllers.len() {
-        // Absent and closed look alike otherwise.
+        // Create the gauge, so that a session that never opened is exported as 0.
         drop(events().session(link));
     }
     if let Some(address) = config.metrics_listen {
@@ -38,7 +38,7 @@ fn source(data_dir: PathBuf, view: watch::Receiver<View>) -> Arc<Source> {
         host(writer);
         writer.gauge(
             "nube_agent_image_cache_bytes",
-            "Image files of this host, parts of unfinished ones too",
+            "Size of the image cache, including partial downloads",
             bytes_in(&data_dir.join("images")),
         );
     }));
@@ -74,12 +74,12 @@ fn guests(writer: &mut MetricsWriter<'_>, view: &View) {
     let machines = machines.filter(|seen| live(seen.state()) && !seen.run_id.is_empty());
     writer.gauge(
         "nube_agent_machines",
-        "Machine processes (QEMU) that are known to live",
+        "Guest processes that are known to be running",
         machines.count(),
     );
     writer.gauge(
         "nube_agent_unknown_resources",
-        "Things on this host that no instance explains",
+        "Resources on this host that belong to no known instance",
         view.unknown.len(),
     );
 }
@@ -91,12 +91,12 @@ fn host(writer: &mut MetricsWriter<'_>) {
     writer.gauge("nube_agent_host_memory_bytes", "Memory of this host", total);
     writer.gauge(
         "nube_agent_host_memory_available_bytes",
-        "Memory that this host could still give away",
+        "Available memory of this host",
         bytes("MemAvailable:"),
     );
 }
 
-/// Of the files of one directory; the cache has no deeper ones.
+/// Not recursive: the cache has no subdirectories.
 fn bytes_in(dir: &std::path::Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return 0;
@@ -117,7 +117,7 @@ mod test {
     use nube_types::InstanceId;
 
     #[test]
-    fn a_hosts_measurements_follow_its_view() {
+    fn a_hosts_metrics_follow_its_view() {
         let seen = |n, state: InstanceState, run: &str| {
             let seen = ObservedInstance {
                 state: state.into(),
@@ -171,7 +171,7 @@ mod test {
             let text = std::fs::read_to_string(dir.join(file)).expect("readable");
             let ours = names::used(&text);
             let ours = ours.iter().filter(|name| name.starts_with("nube_agent_"));
-            // The dashboard's own description speaks of the prefix.
+            // The dashboard's description mentions the bare prefix.
             let absent: Vec<_> = ours
                 .filter(|name| *name != "nube_agent_" && !exported.contains(*name))
                 .collect();

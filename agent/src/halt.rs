@@ -1,6 +1,6 @@
-//! Switches all guests of this node off and keeps their disks: `clean
-//! --keep-disks`, for `cloudctl down` and host shutdown. The agent must be stopped. The next agent
-//! finds them dead and boots those that should run.
+//! Stops all guests of this node and keeps their disks (`clean --keep-disks`), for `cloudctl down`
+//! and host shutdown. The agent must be stopped. The next agent finds the guests dead and boots
+//! those that should run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::driver::{Driver, Recovered, clean};
 use crate::host::accelerator::Accelerator;
 use crate::sandbox::Settings;
 
-/// Presses every power button, waits, and cuts off who stays. The caller holds
-/// the lock of the data directory. Says what was switched off.
+/// Presses every power button, and kills the guests that still run after `grace`. Returns one line
+/// per guest. The caller holds the lock of the data directory.
 pub async fn halt(
     config: &Config,
     netns: Option<String>,
@@ -71,6 +71,6 @@ pub async fn halt(
     }
     let networks = driver.networks();
     let removed = networks.wireguard().remove();
-    removed.context("cannot end the way to other hosts")?;
+    removed.context("cannot remove the WireGuard device")?;
     Ok(said)
 }

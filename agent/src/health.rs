@@ -1,5 +1,5 @@
-//! Keeps the agent's `Hello` true while it runs: whether KVM works, and what is wrong with
-//! the host. `cloudctl doctor` shows the problems, and the scheduler avoids such hosts.
+//! Keeps the agent's `Hello` up to date: whether KVM works, and what is wrong with the host.
+//! `cloudctl doctor` shows the problems, and the scheduler avoids such hosts.
 
 pub mod check;
 
@@ -16,7 +16,7 @@ use crate::host::changes::Changes;
 
 /// Between two checks when nothing has happened; iptables-legacy sends no events.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Events come in bursts, and each check starts programs.
+/// Minimum pause between checks: events come in bursts, and each check starts programs.
 const REST: Duration = Duration::from_secs(1);
 
 pub struct Health {
@@ -28,7 +28,6 @@ pub struct Health {
 }
 
 impl Health {
-    /// Runs for the life of the agent.
     pub async fn run(self, hello: watch::Sender<Hello>) {
         tokio::join!(self.await_kvm(&hello), self.watch(&hello));
     }

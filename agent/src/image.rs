@@ -1,10 +1,9 @@
-//! The image cache: files named by their SHA-256 under `data_dir/images`,
-//! shared by all guests of the host and never changed.
+//! The image cache: immutable files under `data_dir/images`, named by their SHA-256 and shared by
+//! all guests of the host.
 //!
-//! A file is fetched once however many instances wait for it, continues where
-//! it broke off, and gets its name only after size, digest and header were
-//! checked: what has a digest for a name is what the digest says. Room is made
-//! by dropping the files that were unused for longest and are needed by nobody.
+//! A file is fetched once however many instances wait for it, and an interrupted download resumes.
+//! The file gets its final name only after its size, digest and header are verified. When the cache
+//! is full, the least recently used unpinned files are evicted.
 
 mod copies;
 mod fetch;
@@ -27,10 +26,8 @@ use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
 
 pub use self::copies::{CopyStore, Fetching};
 
-/// The bytes of a file from an offset on.
 pub type BlobStream = Pin<Box<dyn Stream<Item = Result<Bytes, String>> + Send>>;
 
-/// Where files come from.
 pub trait BlobSource: Send + Sync + 'static {
     /// Opens a file at an offset. May wait until a source is reachable.
     fn open(
@@ -40,56 +37,37 @@ pub trait BlobSource: Send + Sync + 'static {
     ) -> impl Future<Output = Result<BlobStream, String>> + Send;
 }
 
-/// Brings image files to the host. What the reconciler knows of the cache.
+/// The reconciler's interface to the cache.
 pub trait Images: Send + Sync + 'static {
-    /// The checked files of an image; fetches what is missing.
+    /// Returns the verified files of an image, and fetches those that are missing.
     fn ensure(&self, image: &ImageSpec) -> impl Future<Output = Result<ImageFiles, Error>> + Send;
 
-    /// These files are needed: they are never dropped to make room.
+    /// Replaces the set of files that must not be evicted.
     fn pin(&self, digests: BTreeSet<String>);
 }
 
-/// Why an image is not here. Texts reach the instance's owner.
+/// The instance's owner sees these messages.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The host's disk refused.
     #[error("image cache: {0}")]
     Io(#[from] io::Error),
     /// No controller delivered it.
     #[error("image {sha256}: {cause}")]
-    Source {
-        /// Of the file.
-        sha256: String,
-        /// Why the last attempt failed.
-        cause: String,
-    },
-    /// What came is not what was promised.
+    Source { sha256: String, cause: String },
+    /// The download has the wrong size or digest.
     #[error("image {sha256}: {what}")]
-    Corrupt {
-        /// Of the file.
-        sha256: String,
-        /// What differs.
-        what: &'static str,
-    },
+    Corrupt { sha256: String, what: &'static str },
     /// The disk image is not safe to use.
     #[error("image {sha256}: {cause}")]
     Refused {
-        /// Of the file.
         sha256: String,
-        /// What is wrong with it.
         cause: nube_disk::Refused,
     },
-    /// No room, and all that is here is in use.
+    /// The cache is full and all its files are in use.
     #[error("image cache: {wanted_mib} MiB more do not fit into {limit_mib} MiB")]
-    Full {
-        /// Size of the file that was wanted.
-        wanted_mib: u64,
-        /// Size of the cache.
-        limit_mib: u64,
-    },
+    Full { wanted_mib: u64, limit_mib: u64 },
 }
 
-/// The cache of one host.
 pub struct Cache<S> {
     dir: PathBuf,
     limit_bytes: u64,
@@ -100,12 +78,11 @@ pub struct Cache<S> {
 #[derive(Default)]
 struct Shared {
     pinned: BTreeSet<String>,
-    /// One lock per file that someone waits for. When the one who fetches is
-    /// cancelled, the next in line continues its part file.
+    /// One lock per awaited file. If the fetching task is cancelled, the next waiter resumes its
+    /// part file.
     fetching: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
 }
 
-/// One file of an image.
 struct Wanted<'a> {
     sha256: &'a str,
     size_bytes: u64,
@@ -114,8 +91,7 @@ struct Wanted<'a> {
 }
 
 impl<S: BlobSource> Cache<S> {
-    /// Opens or makes the directory. Guests' users may pass through it to the
-    /// files they were given, but cannot list what else is there.
+    /// Opens or creates the directory. Guest uids can open files in it by name, but cannot list it.
     pub fn open(data_dir: &Path, limit_bytes: u64, source: S) -> io::Result<Self> {
         let dir = data_dir.join("images");
         fs::DirBuilder::new()
@@ -169,26 +145,26 @@ impl<S: BlobSource> Cache<S> {
         Ok(path)
     }
 
-    /// Whether a checked file is here; notes that it is in use. The size is
-    /// looked at again: a truncated file must not become a truncated disk.
+    /// Whether a verified file is present; also marks it as recently used. The size is checked
+    /// again, so that a truncated file does not become a truncated disk.
     fn is_here(&self, wanted: &Wanted<'_>) -> bool {
         let Ok(file) = fs::File::open(self.path(wanted.sha256)) else {
             return false;
         };
-        // Best effort: the time only orders what is dropped first.
+        // Best effort: the time only orders eviction.
         let _ = file.set_modified(SystemTime::now());
         file.metadata()
             .is_ok_and(|meta| meta.len() == wanted.size_bytes)
     }
 
-    /// Drops unused files, oldest first, until `wanted_bytes` more fit.
+    /// Evicts unused files, oldest first, until `wanted_bytes` more fit.
     fn allocate(&self, sha256: &str, wanted_bytes: u64) -> Result<(), Error> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let meta = entry.metadata()?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            // Root file systems are mostly holes.
+            // Root file systems are sparse.
             let bytes = meta.len().min(meta.blocks() * 512);
             files.push((meta.modified()?, bytes, name));
         }
@@ -210,11 +186,11 @@ impl<S: BlobSource> Cache<S> {
             if used.saturating_add(wanted_bytes) <= self.limit_bytes {
                 break;
             }
-            // What was fetched in part, and what was unpacked, go by the same name.
+            // Part files and unpacked files are named `<digest>.<suffix>`.
             let digest = name.split('.').next().unwrap_or_default();
             if others(name) && !pinned.contains(digest) && !busy.contains(digest) {
                 fs::remove_file(self.dir.join(name))?;
-                tracing::info!(file = %name, "dropped an unused image file to make room");
+                tracing::info!(file = %name, "evicted an unused image file");
                 used = used.saturating_sub(*size);
             }
         }
@@ -262,7 +238,6 @@ impl<S: BlobSource> Images for Cache<S> {
     }
 }
 
-/// The files that an image needs.
 pub fn digests(image: &ImageSpec) -> impl Iterator<Item = &String> {
     let boot = image
         .boot

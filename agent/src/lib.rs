@@ -1,4 +1,4 @@
-//! The agent: makes one host look like the leader's wishes.
+//! The agent: reconciles one host with the leader's desired state.
 //!
 //! ```text
 //! controllers ─► session ─► reconciler ─► plan (pure) ─► driver ─► host
@@ -6,8 +6,8 @@
 //!                   └── report ◄─┘  └──────── ends, results ◄┘
 //! ```
 //!
-//! A library, so that the simulator runs what decides: `session::hub` and
-//! `reconciler::core`, both without I/O. `run` puts the parts together.
+//! It is a library so that the simulator can run `session::hub` and `reconciler::core`, which make
+//! the decisions and do no I/O. `run` wires the parts together.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 

@@ -1,25 +1,23 @@
-//! What the agent's lines say by default, and errors on one line. No secrets:
-//! specs are never printed, texts from outside are escaped where they are logged.
+//! The default log filter, and one-line formatting of errors. Specs hold secrets and are never
+//! logged; untrusted text is escaped where it is logged.
 
 use std::error::Error;
 use std::fmt::Write;
 
 use nube_telemetry::log::Filter;
 
-/// `RUST_LOG` chooses what is said. The kernel's newer attributes are none of an
-/// operator's business.
+/// The default hides warnings about netlink attributes of newer kernels.
 pub const FILTER: Filter = Filter {
     variable: "RUST_LOG",
     default: "info,netlink_packet_route=error",
 };
 
-/// An error and all that caused it, on one line.
+/// Formats an error and its sources on one line.
 #[must_use]
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
-        // Writing to a string cannot fail.
         let _ = write!(text, ": {cause}");
         next = cause.source();
     }

@@ -1,8 +1,8 @@
-//! `cloud-agent`: runs on every compute host, holds a session with each
-//! controller, and makes the host look like the leader's wishes.
+//! `cloud-agent`: runs on every compute host, keeps a session with each controller, and reconciles
+//! the host with the leader's desired state.
 //!
-//! This file only parses, enters the emulated host when one is named, and
-//! starts the runtime; `run` puts the parts together.
+//! This file parses the arguments, enters the network namespace if one is given, and starts the
+//! async runtime. `run` wires the parts together.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 
@@ -43,8 +43,8 @@ fn main() -> ExitCode {
         Command::ThawMachine => return guest_agent::freeze::run(),
         _ => {}
     }
-    // Logs, disks and records are for root alone, however the agent was started. Files for
-    // guests' users say so themselves.
+    // Logs, disks and records are private to root, whatever the inherited umask. Files for guest
+    // uids get an explicit mode.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match execute(args.command, args.log_format) {
         Ok(()) => ExitCode::SUCCESS,
@@ -59,14 +59,14 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
     let lines = || start(format, FILTER, None);
     match command {
         Command::Run { config, netns } => {
-            // Lines go where the config says: until it is read, to nobody else.
+            // Logging depends on the configuration; if that fails to load, use the defaults.
             let config = Config::load(&config).inspect_err(|_| drop(lines()))?;
             if let Some(name) = &netns {
                 // Before the runtime starts its threads: they inherit it.
                 host::namespace::enter(name)
                     .with_context(|| format!("cannot enter network namespace `{name}`"))?;
             }
-            // One TLS implementation, chosen once, before any connection.
+            // rustls needs its crypto provider before the first connection.
             if rustls::crypto::ring::default_provider()
                 .install_default()
                 .is_err()
@@ -99,7 +99,7 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
             drop(lines());
             testbed(command)
         }
-        // All of them came before this.
+        // Handled in `main`.
         Command::KvmProbe
         | Command::Fencer { .. }
         | Command::Containers
@@ -112,7 +112,7 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
     }
 }
 
-/// Runs with lines and, where one is configured, with spans to a collector.
+/// Runs the agent with logging and, if configured, trace export.
 fn run_logged(config: Config, format: Format) -> anyhow::Result<()> {
     block_on(async {
         let endpoint = config.otlp_endpoint.as_deref();
@@ -122,7 +122,7 @@ fn run_logged(config: Config, format: Format) -> anyhow::Result<()> {
             Ok(exporter) => (exporter, None),
             Err(error) => (None, Some(error)),
         };
-        // Held to the end: its drop sends the last spans.
+        // Dropping it flushes the last spans.
         let _exporter = start(format, FILTER, exporter);
         match failed {
             Some(error) => Err(error),

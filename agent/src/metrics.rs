@@ -1,5 +1,5 @@
-//! The agent's counters and histograms. One process is one agent, so they are global.
-//! Instances are counted, never named.
+//! The agent's counters and histograms. They are global, because a process runs one agent. No label
+//! names an instance.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -15,42 +15,32 @@ type VerbResult = [(&'static str, &'static str); 2];
 type Kind = [(&'static str, &'static str); 1];
 type Controller = [(&'static str, String); 1];
 
-/// From a record that is there already to a large image over a slow link.
+/// Buckets range from a step with nothing to do to a large download over a slow link.
 const SECONDS: [f64; 12] = [
     0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0, 300.0,
 ];
 
-/// The counters of this process.
 pub struct Events {
     verbs: Family<VerbResult, Counter>,
     verb_seconds: Family<VerbLabel, Histogram, fn() -> Histogram>,
     sessions: Family<Controller, Gauge>,
     network_changes: Family<Kind, Counter>,
-    /// 1 while a leader is obeyed.
     pub leader: Gauge,
-    /// The newest term that was obeyed.
     pub obeyed_term: Gauge,
-    /// Reports handed to the leader's session, repetitions too.
     pub reports_sent: Counter,
-    /// Totals of traffic and verdicts about targets handed to the leader.
     pub network_reports_sent: Counter,
-    /// Reports that a leader has committed.
     pub reports_acknowledged: Counter,
-    /// 1 while a report waits for its acknowledgement.
     pub reports_unacknowledged: Gauge,
-    /// Proofs of life, to all controllers together.
     pub heartbeats_sent: Counter,
-    /// Those that were answered.
     pub heartbeats_acknowledged: Counter,
 }
 
-/// The one set.
 pub fn events() -> &'static Events {
     static EVENTS: LazyLock<Events> = LazyLock::new(Events::new);
     &EVENTS
 }
 
-/// A session that is open, until it is dropped.
+/// Sets the session's gauge to 0 when dropped.
 pub struct Open(Gauge);
 
 impl Drop for Open {
@@ -77,7 +67,7 @@ impl Events {
         }
     }
 
-    /// A verb has ended: `done` or `failed`.
+    /// Records a finished verb; `result` is `done` or `failed`.
     pub fn verb(&self, verb: &'static str, result: &'static str, took: Duration) {
         let verb = ("verb", verb);
         self.verbs.get_or_create(&[verb, ("result", result)]).inc();
@@ -85,19 +75,18 @@ impl Events {
         self.verb_seconds.get_or_create(&[verb]).observe(seconds);
     }
 
-    /// Something of tenants' networks was made, replaced or taken away.
+    /// Counts network objects that were created, replaced or removed.
     pub fn network_changes(&self, kind: &'static str, count: u64) {
         let counter = self.network_changes.get_or_create(&[("kind", kind)]);
         counter.inc_by(count);
     }
 
-    /// A controller's session, counted from 1 as in `controllers`.
+    /// The gauge of a controller's session. Labels count from 1.
     pub(crate) fn session(&self, link: usize) -> Gauge {
         let number = (link + 1).to_string();
         self.sessions.get_or_create_owned(&[("controller", number)])
     }
 
-    /// A session has opened.
     pub fn session_open(&self, link: usize) -> Open {
         let gauge = self.session(link);
         gauge.set(1);
@@ -106,12 +95,12 @@ impl Events {
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         let name = "nube_agent_verbs";
-        registry.register(name, "Ended steps of instances", self.verbs.clone());
+        registry.register(name, "Finished steps of instances", self.verbs.clone());
         let (name, help) = ("nube_agent_verb_duration_seconds", "How long steps took");
         registry.register(name, help, self.verb_seconds.clone());
         let (name, help) = (
             "nube_agent_session_open",
-            "1 for each controller, by its place in the config, that talks with this agent",
+            "1 for each controller that has an open session with this agent",
         );
         registry.register(name, help, self.sessions.clone());
         let (name, help) = (
@@ -122,12 +111,12 @@ impl Events {
         for (name, help, gauge) in [
             (
                 "nube_agent_has_leader",
-                "1 while a leader is obeyed",
+                "1 while the agent follows a leader",
                 &self.leader,
             ),
             (
                 "nube_agent_obeyed_term",
-                "Newest term obeyed",
+                "Term of the last leader followed",
                 &self.obeyed_term,
             ),
             (
@@ -141,7 +130,7 @@ impl Events {
         for (name, help, counter) in [
             (
                 "nube_agent_reports_sent",
-                "Reports sent, repetitions too",
+                "Reports sent, including resends",
                 &self.reports_sent,
             ),
             (
@@ -156,12 +145,12 @@ impl Events {
             ),
             (
                 "nube_agent_heartbeats_sent",
-                "Proofs of life sent",
+                "Heartbeats sent",
                 &self.heartbeats_sent,
             ),
             (
                 "nube_agent_heartbeats_acknowledged",
-                "Proofs of life answered",
+                "Heartbeats acknowledged",
                 &self.heartbeats_acknowledged,
             ),
         ] {

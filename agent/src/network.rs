@@ -1,8 +1,7 @@
-//! Tenants' networks on this host: what they should be (`spec`, checked from the
-//! wire), and who makes them so.
+//! Tenant networks on this host. `spec` validates the desired state and `task` applies it.
 //!
 //! ```text
-//!  hub ─ DesiredNetworks ─► spec ─► task ─┬─► host/* (devices, routes, rules)
+//!  hub ─ DesiredNetworks ─► spec ─► task ─┬─► apply (devices, routes, rules)
 //!                                         ├─► service/* (metadata, DHCP, DNS)
 //!                                         └─► meter, health ─► hub ─► leader
 //! ```

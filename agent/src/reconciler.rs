@@ -1,25 +1,24 @@
-//! The one task that owns every machine of this host: the shell around
-//! [`core::Core`]. It brings the core its news and carries out what it says, in
-//! order, with the driver, the image cache and the journal.
+//! The task that owns every instance on this host: the I/O shell around [`core::Core`]. It feeds
+//! events to the core and executes its outputs in order, using the driver, the image cache and the
+//! journal.
 //!
 //! ```text
-//! wishes, ends of runs, answers of verbs, time ─► core ─► record ─► verb
-//!                                                  └─► view (watch) ─► session
+//! desired state, guest exits, verb results, time ─► core ─► record ─► verb
+//!                                                    └─► view (watch) ─► session
 //! ```
 //!
 //! Design notes
-//! - No locks: everything that changes a machine arrives at this task.
-//! - The order is always plan, note in memory, write the record, act. A crash
-//!   between any two leaves a record that recovery understands: the step is
-//!   done again, and every verb may be repeated.
-//! - A state is shown to the leader only after its record is durable, so the
-//!   control plane never knows more than the host remembers.
-//! - No retry loops: a failed verb becomes a state with a time, and the plan
-//!   tries again. The common path and the recovery path are the same code.
-//! - Records are written on this task: 0.2 to 4 ms each. A second task for the
-//!   disk was refused: nothing else could go on meanwhile anyway.
-//! - Until the leader has sent its list once, nothing is planned: the host
-//!   comes back as it is and waits (no controller, no change).
+//!
+//! - There are no locks: everything that changes an instance arrives at this task.
+//! - The order is always plan, update memory, write the record, act. A crash at any point leaves
+//!   a record that recovery understands, and every verb is idempotent.
+//! - A state is reported only after its record is durable, so the control plane never knows more
+//!   than the host remembers.
+//! - There are no retry loops. A failed verb becomes a state with a retry time, so the normal path
+//!   and the recovery path are the same code.
+//! - Records are written on this task, in 0.2 to 4 ms each. A separate task would not help, because
+//!   the next step has to wait for the write.
+//! - Until the leader's first list arrives, nothing is planned except fencing.
 
 pub mod convert;
 pub mod core;
@@ -56,37 +55,31 @@ use crate::log::chain;
 use crate::sandbox::fencer::Deadline;
 use crate::sandbox::watch::GuestEnded;
 
-/// The longest sleep: only bounds how late a missed wake-up can be.
+/// Upper bound on a sleep, in case a wake-up is missed.
 const IDLE_MS: u64 = 60_000;
 
-/// What the session tells the reconciler.
+/// Messages from the session to the reconciler.
 #[derive(Debug)]
 pub enum Event {
-    /// The leader's list, complete.
+    /// The leader's complete list of this node's instances.
     Desired {
-        /// One for each instance of this node.
         desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
-    /// The obeyed leader granted a lease.
     Lease(Held),
-    /// The leader has committed that these were found dead.
+    /// The leader has committed that these instances were found dead.
     Told(Vec<InstanceId>),
 }
 
-/// Why the reconciler could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The records could not be read.
     #[error(transparent)]
     Journal(#[from] journal::Error),
-    /// The host could not be looked at.
     #[error("cannot see what is on this host: {0}")]
     Driver(DriverError),
 }
 
-/// Makes the host look like the leader's wishes.
 pub struct Reconciler<D, I> {
     core: Core,
     driver: Arc<D>,
@@ -94,9 +87,9 @@ pub struct Reconciler<D, I> {
     journal: Journal,
     lanes: verb::Lanes,
     verbs: JoinSet<(InstanceId, u64, Done)>,
-    /// Fetches may be overtaken.
+    /// Kept so that a fetch can be aborted.
     fetches: BTreeMap<InstanceId, AbortHandle>,
-    /// As the core said last.
+    /// From the core's last `WakeAt`.
     wake_at_ms: Option<u64>,
     clock: Clock,
     deadline: Deadline,
@@ -105,8 +98,8 @@ pub struct Reconciler<D, I> {
 }
 
 impl<D: Driver, I: Images> Reconciler<D, I> {
-    /// Looks at the host and the journal; nothing is changed. The receiver
-    /// shows what is here from then on.
+    /// Reads the host's state and the journal, and changes nothing. The returned receiver follows
+    /// the state of all instances.
     pub async fn recover(
         driver: Arc<D>,
         images: Arc<I>,
@@ -115,11 +108,11 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         clock: Clock,
     ) -> Result<(Self, watch::Receiver<View>), Error> {
         let records = journal.load()?;
-        // Taken first: a guest that ends during recovery must not be missed.
+        // Subscribe first, so that a guest that exits during recovery is not missed.
         let ended = driver.ended();
         let (found, unexplained) = driver.recover().await.map_err(Error::Driver)?;
         let core = Core::recover(records, found, unexplained)
-            // Nothing beyond a whole lease can have been granted.
+            // No grant can reach further than one full lease.
             .with_deadline(deadline.read().min(clock.now_ms().saturating_add(LEASE_MS)));
         tracing::info!(
             instances = core.view().instances.len(),
@@ -157,9 +150,8 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                     self.feed(Input::GuestEnded(ended));
                 }
                 Some(paused) = paused.next() => self.feed(Input::Paused(paused)),
-                // Every end, an aborted fetch's too: a pattern that did not match it
-                // would switch this branch off, and the next verb's end would be
-                // noticed only at the next event.
+                // Match every result, including an aborted fetch. A pattern that failed to match
+                // would disable this branch until the next event.
                 joined = self.verbs.join_next(), if !self.verbs.is_empty() => self.joined(joined),
                 event = events.recv() => match event {
                     Some(Event::Desired { desired_list, fence_epoch }) => {
@@ -198,8 +190,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
-    /// Gives the core its news, and the answers to what it asks for, until it
-    /// asks for nothing more.
+    /// Feeds an input to the core, then the results of its outputs, until none are left.
     fn feed(&mut self, input: Input) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -210,7 +201,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
-    /// Does what the core says; the answer, where there is one at once.
+    /// Executes one output, and returns its result if that is available at once.
     fn carry_out(&mut self, output: Output) -> Option<Input> {
         match output {
             Output::PinImages(digests) => self.images.pin(digests),
@@ -221,7 +212,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             Output::Forget(id) => return Some(recorded(id, self.journal.forget(id))),
             Output::Prolong { deadline_ms } => {
                 if let Err(error) = self.deadline.prolong(deadline_ms) {
-                    tracing::error!(%error, "cannot tell fencers of the lease: leased guests will end");
+                    tracing::error!(%error, "cannot renew the deadline: leased guests will end");
                 }
             }
             Output::AbortFetch(id) => {

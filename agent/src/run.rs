@@ -1,5 +1,5 @@
-//! Puts the parts together: host facts, driver, reconciler, hub, links. Also
-//! `clean`, which needs the same configuration and lock.
+//! Wires the agent together: host facts, driver, reconciler, hub and links. Also has `clean`, which
+//! needs the same configuration and lock.
 
 use std::fs::{self, File, TryLockError};
 use std::net::{IpAddr, Ipv4Addr};
@@ -45,13 +45,12 @@ use crate::session::tls::Tls;
 use crate::session::{HubTask, Networking, link, renew};
 use crate::stream::Streams;
 
-/// Events that wait for a task; beyond, their senders wait.
+/// Capacity of the channels between tasks.
 const EVENTS_QUEUED: usize = 256;
-/// The host itself needs room: a guest that gets its last MiB kills the agent.
+/// Memory left to the host, so that guests cannot starve the agent.
 const MEMORY_RESERVE_MIB_MIN: u64 = 512;
 const RESERVE_PERCENT: u64 = 10;
-/// How long a shutdown waits for what blocks a thread. Records make it safe not
-/// to wait at all.
+/// How long shutdown waits for blocking tasks. The journal makes it safe not to wait at all.
 pub const SHUTDOWN: Duration = Duration::from_secs(2);
 
 /// Runs the agent until SIGTERM or SIGINT.
@@ -89,13 +88,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 }),
             })?;
             let store =
-                Store::open(&config.data_dir).context("cannot open what is kept of networks")?;
+                Store::open(&config.data_dir).context("cannot open the stored network state")?;
             let overlay = store.overlay(overlay_address(&config).await)?;
             if overlay.is_none() {
-                tracing::warn!("no overlay address: this host's networks end at it");
+                tracing::warn!("no overlay address: guests cannot reach other hosts");
             }
             let keys = OwnKeys::open(&config.data_dir, unix_now_s())
-                .context("cannot open this host's keys for other hosts")?;
+                .context("cannot open this host's WireGuard keys")?;
             let networks = TenantNetworks {
                 networks: driver.networks(),
                 guests: driver.guests().watch(),
@@ -122,7 +121,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
 }
 
-/// What the task that makes networks needs of the driver and the host.
+/// The network task's inputs from the driver and the host.
 struct TenantNetworks {
     networks: Arc<Networks>,
     guests: watch::Receiver<Present>,
@@ -139,7 +138,7 @@ impl TenantNetworks {
         tell: mpsc::Sender<agent_message::Message>,
         handshake: watch::Sender<Option<PublicKeys>>,
     ) -> Task {
-        // A resolver on loopback, such as systemd-resolved, exists only in the machine's own
+        // A resolver on loopback, such as systemd-resolved, exists only in the outer host's
         // namespace.
         let (host, resolvers) = (Namespace::outer(), "/etc/resolv.conf".into());
         Task::new(Parts {
@@ -184,7 +183,7 @@ async fn serve<D: Driver>(
     real_host: Option<(TenantNetworks, Health)>,
 ) -> anyhow::Result<()> {
     let (networks, health) = real_host.unzip();
-    let tls = Tls::load(&config).context("cannot prove who this node is")?;
+    let tls = Tls::load(&config).context("cannot load this node's certificate and key")?;
     let journal = Journal::open(&config.data_dir)?;
     let agent_epoch = journal.next_agent_epoch()?;
     let obeyed_term = journal.leader_term()?;
@@ -243,22 +242,22 @@ async fn serve<D: Driver>(
     until_asked(tasks).await
 }
 
-/// Waits for a request to end. That a task ends by itself is a bug.
+/// Waits for SIGTERM or SIGINT, or fails if a task exits.
 async fn until_asked(mut tasks: JoinSet<()>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        // None of them ends by itself: a bug. A fresh start adopts everything.
+        // No task should exit. A restarted agent adopts all guests.
         ended = tasks.join_next() => bail!("a part of the agent ended: {ended:?}"),
     }
-    tracing::info!("agent ends; guests go on");
+    tracing::info!("agent exits; guests keep running");
     Ok(())
 }
 
-/// Removes all guests of this node and what the agent remembers of them; with
-/// `keep_disks` they are only switched off, and get that long to shut down.
+/// Removes all guests of this node, their records and the image cache. With `keep_disks`, only
+/// stops the guests, and gives them that long to shut down.
 pub async fn clean(
     config: &Config,
     netns: Option<String>,
@@ -277,7 +276,7 @@ pub async fn clean(
     let mut removed = clean::clean(&target)
         .await
         .context("cannot remove all guests")?;
-    // The numbers of lives and terms stay: the node keeps its identity.
+    // The agent epoch and leader term stay, because the node keeps its identity.
     let journal = Journal::open(&config.data_dir)?;
     for id in journal.load()?.into_keys() {
         journal.forget(id)?;
@@ -291,13 +290,13 @@ pub async fn clean(
     Ok(removed)
 }
 
-/// Makes the data directory and takes it for this process: two agents on one
-/// directory would start every guest twice. Freed with the file.
+/// Creates and locks the data directory: two agents on one directory would start every guest twice.
+/// The lock is released when the file is closed.
 fn lock(config: &Config) -> anyhow::Result<File> {
     let dir = &config.data_dir;
     let fault = || format!("cannot use the data directory `{}`", dir.display());
     fs::create_dir_all(dir).with_context(fault)?;
-    // Guests' users pass through to their files, and list nothing.
+    // Guest uids can reach their files, but cannot list the directory.
     fs::set_permissions(dir, fs::Permissions::from_mode(0o711)).with_context(fault)?;
     let file = File::create(dir.join("lock")).with_context(fault)?;
     match file.try_lock() {
@@ -353,7 +352,7 @@ async fn controller_addresses(config: &Config) -> anyhow::Result<Vec<Ipv4Prefix>
     Ok(closed)
 }
 
-/// What can run here, in the controllers' words.
+/// The driver names that this host reports to the controllers.
 fn drivers(config: &Config, driver: &str) -> Vec<String> {
     let mut drivers = vec![driver.to_owned()];
     let containers = config.containers && config.driver == DriverKind::Qemu;
@@ -395,7 +394,7 @@ fn hello(
         labels: config.labels.clone(),
         unknown_resources: Vec::new(),
         overlay_address: overlay.map_or_else(String::new, |own| own.to_string()),
-        // Filled in at each greeting.
+        // Filled in at each handshake.
         overlay_key: Bytes::new(),
         overlay_key_next: Bytes::new(),
         problems: Vec::new(),

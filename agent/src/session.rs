@@ -1,5 +1,5 @@
-//! The talk with the controllers: a link to each, one hub that decides whom to
-//! obey and what to report. Only this file's rooms know the wire protocol.
+//! Sessions with the controllers: one link to each, and one hub that decides which leader to follow
+//! and what to report.
 //!
 //! ```text
 //! link 0 ─┐ LinkEvent                  Event ┌─► reconciler
@@ -7,9 +7,8 @@
 //! link 2 ─┘ ◄─────────── AgentMessage        └── View (watch)
 //! ```
 //!
-//! [`HubTask`] is the shell of [`hub::Hub`], which decides. All controllers down
-//! changes nothing here but silence: the view keeps the newest state of each
-//! instance until a leader listens again.
+//! [`HubTask`] is the I/O shell of [`hub::Hub`]. While all controllers are down, the view keeps the
+//! latest state of each instance until there is a leader again.
 
 pub mod blobs;
 pub mod hub;
@@ -36,28 +35,26 @@ use hub::{Hub, HubInput, HubOutput, TICK_MS};
 use roster::Roster;
 use rules::LinkId;
 
-/// What a link tells the hub.
 #[derive(Debug)]
 pub enum LinkEvent {
     /// The session is open; messages for the controller go here.
     Up(mpsc::Sender<AgentMessage>),
-    /// The controller said something.
+    /// A message from the controller.
     Said(controller_message::Message),
-    /// The session is over.
     Down,
 }
 
-/// The ends of the talk about networks: what is wished, and what is told.
+/// Channels between the hub and the network task.
 #[derive(Debug)]
 pub struct Networking {
-    /// The newest list of the obeyed leader; nothing before the first one.
+    /// The leader's latest list; `None` before the first.
     pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// Traffic and verdicts for the leader. They come again by themselves: what
-    /// nobody leads to hear is lost.
+    /// Traffic and health reports for the leader. They are periodic, so they are dropped while
+    /// there is no leader.
     pub said: mpsc::Receiver<agent_message::Message>,
 }
 
-/// Runs the hub: brings it its news and carries out what it says.
+/// Feeds events to the hub and executes its outputs.
 pub struct HubTask {
     hub: Hub,
     links: BTreeMap<LinkId, mpsc::Sender<AgentMessage>>,
@@ -69,7 +66,6 @@ pub struct HubTask {
 }
 
 impl HubTask {
-    /// Starts with nobody to obey.
     #[allow(clippy::too_many_arguments)]
     pub fn new(
         agent_epoch: u64,
@@ -118,7 +114,7 @@ impl HubTask {
                 },
                 _ = tick.tick() => None,
             };
-            // The newest first: what an event sends off is not older than need be.
+            // Update the view first, so that a report triggered by the event is current.
             let mut outputs = self.look();
             if let Some((link, event)) = event {
                 outputs.extend(self.link_event(link, event));
@@ -171,7 +167,7 @@ impl HubTask {
                 self.tell(event).await;
             }
             HubOutput::Networks(networks) => {
-                // Only the newest counts; nobody listens where guests are simulated.
+                // There is no receiver when guests are simulated.
                 let _ = self.networks.desired.send(Some(networks));
             }
             HubOutput::Lease(held) => self.tell(Event::Lease(held)).await,
@@ -183,15 +179,15 @@ impl HubTask {
             }
             HubOutput::NoteControllers(list) => {
                 if let Err(error) = self.journal.set_controllers(&list) {
-                    // They are followed all the same; a restart begins with older ones.
+                    // The list is used anyway; a restart would use an older one.
                     tracing::error!(error = %chain(&error), "cannot note where the controllers are");
                 }
             }
         }
     }
 
-    /// A full queue is a stuck controller: a report is due again soon, no proof
-    /// of life is lost that it would have read, and a dead session starts over.
+    /// Drops the message if the queue is full. The controller is stuck then: reports are resent, it
+    /// would not have read the heartbeat, and a dead session reconnects.
     fn send(&self, link: LinkId, message: AgentMessage) {
         let counter = match &message.message {
             Some(agent_message::Message::Report(_)) => &metrics::events().reports_sent,

@@ -1,8 +1,7 @@
-//! Byte streams that a controller asks for: a tunnel to a guest's TCP port, its serial
-//! console or log (`serial`), a command in a container (`exec`), a copy of its disk, or
-//! the word that files are here (`disk`). The agent calls back with Attach; the first
-//! message says whether the stream could be opened, then bytes flow both ways, and each
-//! side may end its half first.
+//! Serves the byte streams that a controller requests: a tunnel to a guest's TCP port, its serial
+//! console or log (`serial`), a command (`exec`), or a disk copy or image prefetch (`disk`). The
+//! agent calls back with `Attach`. The first message reports whether the stream could be opened.
+//! Bytes then flow both ways, and either side may close its half first.
 
 mod disk;
 mod exec;
@@ -43,16 +42,15 @@ use crate::sandbox::console::Console;
 /// container answers within a tenth of a second.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// The first attempts: a booting guest drops packets, and the kernel repeats a
-/// dropped SYN only after a second. Fresh attempts find an open port sooner: a
-/// whole second of each launch was spent waiting for that repetition.
+/// Timeout of the first attempts. A booting guest drops packets, and the kernel retransmits a SYN
+/// only after a second, so a fresh attempt finds an open port sooner.
 const ATTEMPT_FIRST: Duration = Duration::from_millis(150);
 /// Each attempt may last longer than the one before, up to this: a guest on a
 /// busy host needs time to answer.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// As in the public API.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Without a byte in either direction: far above a pause for lunch.
+/// Idle timeout of a stream, long enough for interactive sessions.
 const IDLE_MAX: Duration = Duration::from_secs(4 * 3600);
 /// Chunks under way to a controller that reads slowly; then the guest waits.
 const CHUNKS_UNDER_WAY: usize = 4;
@@ -60,17 +58,16 @@ const CHUNKS_UNDER_WAY: usize = 4;
 /// a copy is fast.
 const READ_BYTES_FIRST: usize = 8 * 1024;
 
-/// Serves streams, a bounded number at once, with a share for each instance.
+/// Serves streams, with a total limit and a limit per instance.
 pub struct Streams<D> {
     driver: Arc<D>,
     places: Shares<String>,
-    /// Commands cost more than other streams, and have places of their own beside.
+    /// Commands cost more than other streams, so they have an additional limit.
     execs: Shares<InstanceId>,
     disks: disk::Copies,
 }
 
 impl<D: Driver> Streams<D> {
-    /// None open yet.
     pub fn new(driver: Arc<D>, copies: Arc<dyn CopyStore>) -> Self {
         Self {
             driver,
@@ -182,7 +179,7 @@ impl<D: Driver> Streams<D> {
         let begun = Instant::now();
         let give_up_at = begun + wait;
         loop {
-            // A tenth of the time that has passed: never a large share of it.
+            // A tenth of the elapsed time, so that one attempt adds little delay.
             let patience = (begun.elapsed() / 10).clamp(ATTEMPT_FIRST, ATTEMPT_MAX);
             let error = match timeout(patience, self.attempt(id, port, target.knock)).await {
                 Ok(Ok(target)) => return Ok(target),
@@ -210,7 +207,7 @@ impl<D: Driver> Streams<D> {
 
 enum Target {
     Tunnel(TcpStream),
-    /// The port has answered a knock, and there are no bytes to send.
+    /// A probe found the port open; there are no bytes to send.
     Listens,
     Log(Bytes),
     Follow(BoxStream<'static, Bytes>),
@@ -237,8 +234,8 @@ async fn send_log(
             }
         }
     }
-    // Leaving now would cancel the call and with it what is still under way:
-    // the reader says when it has everything.
+    // Returning now would cancel the call and lose data in flight. The reader closes its half when
+    // it has everything.
     drop(up);
     while down.next().await.is_some_and(|said| said.is_ok()) {}
     Ok(())

@@ -1,5 +1,5 @@
-//! The hidden subcommand as the agent starts it: the deadline is its standard
-//! input, the guest's pid its argument.
+//! Tests the hidden `fencer` subcommand as the agent starts it, with the deadline as standard input
+//! and the guest's pid as argument.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -22,6 +22,6 @@ fn the_program_ends_a_guest_whose_deadline_is_over() {
         .status();
     let ended = guest.wait().expect("gone");
     assert_eq!(ended.signal(), Some(9), "{ended:?}");
-    // Only a parent can collect its child: this one is the test's.
+    // The fencer cannot reap the guest, which is the test's child here.
     assert!(!fencer.expect("it ran").success());
 }

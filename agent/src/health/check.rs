@@ -1,4 +1,4 @@
-//! Tries what every start needs of the host, on things that are thrown away afterwards.
+//! Checks that the host can start instances, by creating throwaway cgroups, devices and rules.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -20,7 +20,7 @@ use crate::runtime::qemu::MACHINE_TYPE;
 /// QEMU loads slowly on a host that is booting.
 const QEMU_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Everything but the firewall. Needs root.
+/// Runs all checks except the firewall check. Needs root.
 pub async fn host(qemu: &Path, has_kvm: bool) -> Vec<Problem> {
     let cgroups = cgroups().await.err();
     let cgroups = cgroups.map(|error| Problem::new("cgroups", Effect::NoGuests, error));

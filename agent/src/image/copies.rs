@@ -1,5 +1,5 @@
-//! Disks that were copied on this host: written without a name, and kept in the
-//! cache under their digest. A clone that starts here needs no download.
+//! Stores copies of disks in the image cache. A copy is written to an `O_TMPFILE` and linked under
+//! its digest, so a clone that starts on this host needs no download.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -13,35 +13,33 @@ use super::{BlobSource, Cache, Error, Images, header};
 use crate::guest::{DiskFormat, ImageSpec};
 use crate::host::durable;
 
-/// Done when it is done; its caller knows only the trait.
 pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
 
-/// Where a copy of a disk is made and kept.
+/// Storage for copies of disks.
 pub trait CopyStore: Send + Sync + 'static {
-    /// An empty file without a name, with room for so many bytes. It is gone with
-    /// whoever holds it.
+    /// Returns an unnamed file with `bytes` preallocated. It disappears when it is closed.
     fn scratch(&self, bytes: u64) -> Result<File, Error>;
 
-    /// Gives a finished copy its place among the images. Nobody may be able to write it
-    /// any more. Whether it is new here.
+    /// Adds a finished copy to the cache, and returns whether it is new. No process may still be
+    /// able to write to it.
     fn keep(&self, file: &File, sha256: &str, format: DiskFormat) -> Result<bool, Error>;
 
-    /// Takes away a copy that no controller wanted.
+    /// Removes a copy that no controller accepted.
     fn discard(&self, sha256: &str);
 
-    /// Brings the files of an image here before an instance is told to need them.
+    /// Prefetches the files of an image.
     fn fetch(&self, image: ImageSpec) -> Fetching<'_>;
 }
 
 impl<S: BlobSource> CopyStore for Cache<S> {
     fn scratch(&self, bytes: u64) -> Result<File, Error> {
-        // No digest begins like this: every file counts.
+        // "copy" is no prefix of a digest, so every file counts as used space.
         self.allocate("copy", bytes)?;
         let mut options = File::options();
         options.read(true).write(true).mode(0o600);
         let file = options.custom_flags(libc::O_TMPFILE).open(&self.dir)?;
         if bytes > 0 {
-            // A disk that is too full says so now, and not to a guest that writes.
+            // Fail now if the disk is too full, rather than in a guest's write later.
             rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes)
                 .map_err(|error| no_space(error.into(), bytes))?;
         }
@@ -93,14 +91,14 @@ fn no_space(error: io::Error, bytes: u64) -> io::Error {
     match error.kind() {
         io::ErrorKind::StorageFull => {
             let mib = bytes.div_ceil(1 << 20);
-            let text = format!("the host's disk has no room for a copy of up to {mib} MiB");
+            let text = format!("the host's disk has no space for a copy of up to {mib} MiB");
             io::Error::new(error.kind(), text)
         }
         _ => error,
     }
 }
 
-/// Reads a file without moving the place that others read from.
+/// Reads with `pread`, which leaves the shared file offset alone.
 struct ReadAt<'a> {
     file: &'a File,
     offset: u64,
@@ -134,7 +132,7 @@ mod test {
         let dir = tempfile::tempdir().expect("directory");
         let cache = Cache::open(dir.path(), 1 << 20, Nothing).expect("cache");
         let names = || fs::read_dir(&cache.dir).expect("directory").count();
-        let mut file = cache.scratch(64 << 10).expect("room");
+        let mut file = cache.scratch(64 << 10).expect("space");
         file.write_all(b"QFI\xfb, and then nothing that makes sense")
             .expect("written");
         assert!(matches!(
@@ -143,7 +141,7 @@ mod test {
         ));
         assert_eq!(names(), 0);
 
-        let mut file = cache.scratch(0).expect("room");
+        let mut file = cache.scratch(0).expect("space");
         crate::runtime::qemu::overlay::write_empty(&mut file, 64).expect("a disk");
         for is_new in [true, false] {
             let kept = cache.keep(&file, "bb", DiskFormat::Qcow2);

@@ -1,4 +1,4 @@
-//! How one file comes into the cache: part file, resume, checks, then its name.
+//! Downloads one file into the cache: appends to a part file, verifies it and renames it.
 
 use std::fs;
 use std::io::{self, Read};
@@ -12,15 +12,15 @@ use tokio::io::AsyncWriteExt;
 
 use super::{BlobSource, Cache, Error, Wanted, header};
 
-/// A source that sends nothing for this long is given up. Longer keeps a launch
-/// waiting for a stuck controller; shorter gives up on a busy one.
+/// Idle timeout of a download. Longer keeps a launch waiting for a stuck controller; shorter gives
+/// up on a busy one.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Streams in a row that may break without progress; each continues the last.
+/// Consecutive attempts that may fail without progress.
 const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl<S: BlobSource> Cache<S> {
-    /// Fetches a file. The caller holds the file's turn.
+    /// The caller holds the file's lock.
     pub(super) async fn fetch(&self, wanted: &Wanted<'_>) -> Result<(), Error> {
         let part = self.part(wanted.sha256);
         self.allocate(wanted.sha256, wanted.size_bytes)?;
@@ -36,7 +36,7 @@ impl<S: BlobSource> Cache<S> {
                 Err(Broken::Host(error)) => return Err(error.into()),
                 Err(Broken::TooLong) => {
                     fs::remove_file(&part)?;
-                    return Err(corrupt(wanted, "more bytes came than it should have"));
+                    return Err(corrupt(wanted, "the download exceeds the expected size"));
                 }
             }
             tracing::warn!(sha256 = wanted.sha256, cause = %last, "image fetch broke off");
@@ -49,7 +49,7 @@ impl<S: BlobSource> Cache<S> {
         })
     }
 
-    /// Appends to the part file until it has its full size; answers the digest.
+    /// Appends to the part file until it has its full size. Returns the digest.
     async fn continue_part(&self, wanted: &Wanted<'_>, part: &Path) -> Result<String, Broken> {
         let (mut hasher, mut length) = {
             let part = part.to_owned();
@@ -72,7 +72,7 @@ impl<S: BlobSource> Cache<S> {
             let before = length;
             loop {
                 let next = tokio::time::timeout(SILENCE, stream.next()).await;
-                match next.map_err(|_| Broken::Source("the source fell silent".to_owned()))? {
+                match next.map_err(|_| Broken::Source("the download timed out".to_owned()))? {
                     None => break,
                     Some(chunk) => {
                         let chunk = chunk.map_err(Broken::Source)?;
@@ -94,12 +94,12 @@ impl<S: BlobSource> Cache<S> {
         Ok(hex::encode(hasher.finalize()))
     }
 
-    /// Checks a complete part file and gives it its name.
+    /// Verifies a complete part file and renames it.
     fn admit(&self, wanted: &Wanted<'_>, part: &Path, digest: &str) -> Result<(), Error> {
         if digest != wanted.sha256 {
-            // Start over next time: no telling which byte is wrong.
+            // Start over next time: any byte may be the wrong one.
             fs::remove_file(part)?;
-            return Err(corrupt(wanted, "the digest of what came differs"));
+            return Err(corrupt(wanted, "the download has the wrong digest"));
         }
         if let Err(error) = inspect(wanted, part) {
             fs::remove_file(part)?;
@@ -112,8 +112,8 @@ impl<S: BlobSource> Cache<S> {
     }
 }
 
-/// Whether the file may be used as it is wanted. Asked at each use: what one image has as
-/// its initrd may be another's disk, and name a file of the host in its header.
+/// Checks the header of a disk. Called at each use, because a file cached as one image's initrd may
+/// be another's disk, with a header that names a file of the host.
 pub(super) fn inspect(wanted: &Wanted<'_>, path: &Path) -> Result<(), Error> {
     let Some(format) = wanted.format else {
         return Ok(());
@@ -128,7 +128,6 @@ pub(super) fn inspect(wanted: &Wanted<'_>, path: &Path) -> Result<(), Error> {
     })
 }
 
-/// Why an attempt ended early.
 enum Broken {
     Source(String),
     Host(io::Error),
@@ -248,7 +247,7 @@ mod test {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_of_an_earlier_life_is_continued() {
+    async fn a_part_file_from_before_a_restart_is_resumed() {
         let source = fake(b"hello world", &[]);
         let (_dir, cache) = cache(&source, 1000);
         let image = raw(b"hello world");
@@ -309,7 +308,7 @@ mod test {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn room_is_made_of_what_nobody_needs() {
+    async fn only_unused_files_are_evicted() {
         let source = fake(b"hello world", &[]);
         let (_dir, cache) = cache(&source, 30);
         let (pinned, unused) = ("1".repeat(64), "2".repeat(64));

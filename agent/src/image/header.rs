@@ -1,14 +1,13 @@
-//! Looks into the first bytes of a disk image before it may become anyone's
-//! base disk. QEMU follows a backing file or an external data file of a qcow2
-//! to any path on the host, so an image with such a reference could carry host
-//! files into a guest.
+//! Checks the header of a disk image before it becomes a base disk. QEMU follows a qcow2's backing
+//! file or external data file to any path on the host, so such an image could expose host files to
+//! a guest.
 
 use nube_disk::{Format, Refused, qcow2};
 
 use crate::guest::DiskFormat;
 
-/// As much of the file as is looked at: the header of version 3 and all header
-/// extensions lie within the first cluster, and QEMU's default is 64 KiB.
+/// How much of the file is inspected. The qcow2 v3 header and its extensions lie within the first
+/// cluster, which is 64 KiB by default.
 pub const BYTES_MAX: usize = 64 * 1024;
 /// A larger disk is a mistake or an attack on the host's memory.
 const VIRTUAL_BYTES_MAX: u64 = 64 << 40;
@@ -18,8 +17,7 @@ pub fn inspect(format: DiskFormat, head: &[u8]) -> Result<(), Refused> {
     match format {
         DiskFormat::Raw if qcow2::is_qcow2(head) => Err(Refused::NotRaw(Format::Qcow2)),
         DiskFormat::Raw => Ok(()),
-        // What begins like another file is no archive; the rest is read in a place
-        // where nothing can be lost.
+        // Only the magic number is checked here; the archive is unpacked in isolation.
         DiskFormat::Rootfs if nube_disk::format::is_archive(head) => Ok(()),
         DiskFormat::Rootfs => Err(Refused::Archive("it is no tar archive")),
         DiskFormat::Cd if nube_disk::format::is_cd(head) => Ok(()),

@@ -1,6 +1,5 @@
-//! Brings one network on this host into line with its plan and policy: the device
-//! to other hosts, what the kernel routes, and the rules, each only as far as it
-//! differs.
+//! Applies a network's plan and policy on this host: the VXLAN device, routes and rules. Only
+//! differences are changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,16 +25,16 @@ use crate::network::port::Networks;
 use crate::network::tenant::tap_name;
 use crate::network::wireguard::key::{PrivateKey, PublicKeys};
 
-/// What a host is told about its own namespace.
+/// Desired state of the host's own namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostPlan {
-    /// Elastic addresses that it announces, and the number of the network of each.
+    /// Elastic addresses to announce, each with its network's number.
     pub elastic: BTreeMap<Ipv4Addr, u32>,
 }
 
 impl Networks {
-    /// Makes a network here as `spec` says; without one nothing passes. A network
-    /// that is not here is no error: its last guest has just left.
+    /// Configures a network according to `spec`; without one, nothing is forwarded. A missing
+    /// network is not an error: its last guest has just left.
     pub async fn apply(
         &self,
         number: u32,
@@ -50,9 +49,8 @@ impl Networks {
         let (true, Some(uplink)) = (namespace.exists(), uplink) else {
             return Ok(Changes::new());
         };
-        // Rules name devices that need not be there: a container that is about to begin
-        // finds its own. Routes do need them, and a container that has ended took its
-        // device along.
+        // Rules may name devices that do not exist yet, so they are ready when a container starts.
+        // Routes need the device, and a container's veth disappears when it exits.
         let present: BTreeSet<InstanceId> = guests.keys().copied().collect();
         let devices = namespace.run_async(kernel::devices).await?;
         let mut guests = guests.clone();
@@ -88,10 +86,10 @@ impl Networks {
             changes.extend(made.await?);
             io::Result::Ok(changes)
         };
-        // Its error waits: a rule that was revoked goes even if a device or route fails.
+        // Return the error later: a revoked rule must go even if a device or route fails.
         let made = made.await;
-        // Rules take longest, and nobody else changes those of a network that stands. So a
-        // guest that begins does not wait for them.
+        // Replacing rules is the slowest part, and only this task changes those of an existing
+        // network. Release the lock so that starting guests do not wait for it.
         drop(turn);
         let replaced = namespace.run(move || nft::replace(&Standing::read()?, &tables));
         let replaced = match replaced.await {
@@ -133,8 +131,8 @@ impl Networks {
             .await
     }
 
-    /// Exchanges packets with these hosts and no others, as the host with this address and
-    /// key. A host that has never known another one needs no way to it.
+    /// Sets the WireGuard peers to exactly `hosts`. The device is not created until there is a
+    /// peer.
     pub async fn connect(
         &self,
         own: Ipv4Addr,
@@ -160,7 +158,7 @@ impl Networks {
         Ok(counted("elastic", gone))
     }
 
-    /// Host rules, then elastic addresses.
+    /// Updates the host's rules, then announces elastic addresses.
     pub async fn announce(&self, host: &HostPlan) -> io::Result<Changes> {
         let mut turn = self.turn().await;
         let announced = self.announced(host).await?;
@@ -182,7 +180,7 @@ impl Networks {
     async fn announced(&self, host: &HostPlan) -> io::Result<Announced> {
         let mut announced = Announced::new();
         for (address, number) in &host.elastic {
-            // A network that has left took its link along.
+            // The uplink is gone if the network was removed.
             if let Some(near) = self.uplink(*number).await? {
                 let inside = Ipv4Addr::from_bits(near.to_bits() + 1);
                 let link = crate::network::tenant::uplink_name(*number);
@@ -200,7 +198,7 @@ fn counted(kind: &'static str, changes: u64) -> Changes {
     }
 }
 
-/// The device to other hosts.
+/// A network's VXLAN device.
 struct Overlay {
     number: u32,
     own: Ipv4Addr,
@@ -209,7 +207,7 @@ struct Overlay {
 }
 
 impl Overlay {
-    /// Inside: its rules first, so that no frame passes without.
+    /// Runs in the network's namespace. Rules come first, so that no frame passes unfiltered.
     async fn switch_on(self) -> io::Result<()> {
         let links = Links::open()?;
         let index = links.require(OVERLAY).await?;
@@ -237,7 +235,7 @@ async fn is_on(links: &Links, index: u32, own: Ipv4Addr, mtu: u16) -> io::Result
     }))
 }
 
-/// Number and own address of the device that is there.
+/// VNI and local address of the existing device.
 async fn found(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
     let Some(index) = links.index(OVERLAY).await? else {
         return Ok(None);
@@ -264,8 +262,8 @@ async fn found(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
     Ok(vni.zip(own))
 }
 
-/// In the namespace that holds the way to other hosts, where the socket of the device
-/// stays: the device itself appears in the network's.
+/// Runs in the WireGuard namespace, where the device's socket stays. The device itself is created
+/// in the network's namespace.
 async fn make(vni: u32, own: Ipv4Addr, inside: BorrowedFd<'_>) -> io::Result<()> {
     let device = LinkVxlan::new(OVERLAY, vni)
         .local(own)

@@ -1,8 +1,8 @@
-//! Elastic addresses on the host's own network: the way to the guest's network,
-//! and answers to those who ask for the address. Runs in the host's namespace.
+//! Announces elastic addresses on the host's LAN, with a route into the guest's network and a proxy
+//! ARP entry for each. Runs in the host's namespace.
 //!
-//! The kernel's proxy entries are made for single addresses. `proxy_arp` would
-//! answer for everything that this host has another way to.
+//! Proxy entries cover single addresses. The `proxy_arp` sysctl would answer for every address that
+//! this host can route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,13 +21,13 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage,
 use crate::host::link::{Links, fault, set_sysctl};
 use crate::network::firewall::{UPLINK_PATTERN, UPLINK_PREFIX};
 
-/// Says that a proxy entry is ours (RTPROT numbers from 64 up are free).
+/// Marks a proxy entry as ours (RTPROT numbers from 64 up are free).
 const OWNER: u8 = 0x4e;
 
-/// Elastic addresses, with link and inner end of the link to each.
+/// Maps each elastic address to its uplink's name and inner address.
 pub type Announced = BTreeMap<Ipv4Addr, (String, Ipv4Addr)>;
 
-/// What there is of ours.
+/// Our routes and proxy entries in the kernel.
 struct Found {
     routes: BTreeMap<Ipv4Addr, (u32, Ipv4Addr, RouteMessage)>,
     proxies: BTreeMap<(u32, Ipv4Addr), NeighbourMessage>,
@@ -37,8 +37,8 @@ struct Found {
     outside_names: Vec<String>,
 }
 
-/// Takes away what is not announced any more. Comes before everything else: the
-/// address may be another host's already.
+/// Removes routes and proxy entries that are no longer wanted. Call it first: the address may
+/// already belong to another host.
 pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
     let links = Links::open()?;
     let found = Found::read(&links).await?;
@@ -60,7 +60,7 @@ pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
     Ok(changes)
 }
 
-/// Makes the ways and the answers, and tells the neighbourhood about new ones.
+/// Adds routes and proxy entries, and sends gratuitous ARP for new ones.
 pub async fn announce(wanted: &Announced) -> io::Result<u64> {
     let links = Links::open()?;
     let found = Found::read(&links).await?;
@@ -97,7 +97,7 @@ pub async fn announce(wanted: &Announced) -> io::Result<u64> {
     }
     if !wanted.is_empty() {
         for name in &found.outside_names {
-            // Whoever asks does not wait for an answer that nobody else gives.
+            // No other host answers for these addresses, so there is no reason to delay.
             set_sysctl(&format!("ipv4/neigh/{name}/proxy_delay"), "0")?;
         }
     }
@@ -213,7 +213,7 @@ fn proxy_of(message: &NeighbourMessage) -> Option<Ipv4Addr> {
         })
 }
 
-/// Gratuitous ARP, as a request and as an answer: some listen to one only.
+/// Sends gratuitous ARP as both request and reply, because some hosts accept only one.
 fn tell(index: u32, mac: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
     // SAFETY: no memory is passed; protocol 0 receives nothing.
@@ -221,7 +221,7 @@ fn tell(index: u32, mac: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
     if socket < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor was just made and belongs to nobody else.
+    // SAFETY: the descriptor was just created and has no other owner.
     let socket = unsafe { OwnedFd::from_raw_fd(socket) };
     for operation in [1, 2] {
         let mut frame = [0xff; 6].to_vec();
@@ -248,7 +248,7 @@ fn tell(index: u32, mac: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
                 length,
             )
         };
-        // A device that is down tells nobody, and has nobody to tell.
+        // A device that is down has no neighbours to update.
         if sent < 0 && io::Error::last_os_error().raw_os_error() != Some(libc::ENETDOWN) {
             return Err(io::Error::last_os_error());
         }

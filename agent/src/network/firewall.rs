@@ -1,5 +1,5 @@
-//! Rules of a host's own namespace and of testbeds. Those inside of networks are
-//! in `network::rules`.
+//! nftables rules that protect the host, the WireGuard namespace and testbeds. The policy of a
+//! network is in `network::rules`.
 //!
 //! ```text
 //!  network ─► veth nl-… ─► forward (own elastic addresses or the link's; not to
@@ -22,25 +22,24 @@ use crate::host::nft::word::{
 use crate::host::nft::{Rules, Table};
 use crate::network::rules::UPLINK;
 
-/// Links from the host namespace into networks begin with this.
+/// Matches the veths from the host's namespace into networks.
 pub const UPLINK_PATTERN: &str = "nl-*";
-/// Where links between the host and its networks have their addresses.
+/// Address range of those veths.
 pub const UPLINK_PREFIX: Ipv4Prefix = Ipv4Prefix::fixed([169, 254, 64, 0], 18);
-/// Where hosts send each other packets of networks, inside of WireGuard (IANA's port of
-/// VXLAN).
+/// IANA's VXLAN port. Used only inside WireGuard.
 pub const OVERLAY_PORT: u16 = 4789;
-/// Name of the table where packets of other hosts come in.
+/// The table that filters packets from other hosts.
 pub const OVERLAY_TABLE: &str = "nube_hosts";
 const MULTICAST_AND_ABOVE: Ipv4Prefix = Ipv4Prefix::fixed([224, 0, 0, 0], 3);
 
-/// What a host lets in, as told.
+/// Inbound traffic that the host forwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostPolicy {
     /// Elastic addresses that this host answers for, and the link to each.
     pub elastic: BTreeMap<Ipv4Addr, String>,
 }
 
-/// Rules of the namespace that the agent itself lives in.
+/// Rules of the agent's own namespace.
 #[must_use]
 pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Table {
     let mut rules = Rules::replacing("inet", table);
@@ -49,7 +48,7 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Ta
     rules.set("elastic", &["ifname", "ipv4_addr"], pairs);
     rules.counter("foreign");
     rules.base_chain("forward", "filter", "forward", 0, "accept");
-    // First, for flows that stand too: an address that moved away is used no more.
+    // First, so that established flows also stop using an address that has moved.
     rules.rule(
         "forward",
         vec![
@@ -76,12 +75,12 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Ta
         "forward",
         vec![from_link(UPLINK_PATTERN), to(&closed), drop()],
     );
-    // Into a network only as an answer: that covers other networks, too.
+    // Only replies may enter a network. This also isolates networks from each other.
     rules.rule("forward", vec![to_link(UPLINK_PATTERN), drop()]);
     rules.base_chain("input", "filter", "input", 0, "accept");
     // No address of this host serves guests.
     rules.rule("input", vec![from_link(UPLINK_PATTERN), drop()]);
-    // Nobody listens there: who sends it pretends to be a host.
+    // VXLAN arrives only through WireGuard, so a packet here is forged.
     rules.counter("overlay");
     let port = matches(payload("udp", "dport"), json!(OVERLAY_PORT));
     rules.rule("input", vec![port, count("overlay"), drop()]);
@@ -90,7 +89,7 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Ta
     rules.finish()
 }
 
-/// Where guests may not begin a flow, for the rules inside of each network.
+/// Destinations that guests may not connect to, for the rules inside each network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
     pub ranges: Vec<Ipv4Prefix>,
@@ -123,12 +122,11 @@ pub fn guard_rules(closed: &Closed) -> Table {
     rules.finish()
 }
 
-/// Rules of the namespace that holds the way to other hosts. WireGuard has proven where a
-/// packet comes from; the MAC inside must follow from that address, because it says in the
-/// network whose packet it is.
+/// Rules of the WireGuard namespace. WireGuard authenticates the outer source address. The inner
+/// source MAC must match it, because networks identify the sending host by that MAC.
 #[must_use]
 pub fn overlay_rules(peers: &BTreeSet<Ipv4Addr>) -> Table {
-    // Behind the headers of UDP and VXLAN and the inner destination.
+    // Bit offset, past the UDP and VXLAN headers and the inner destination MAC.
     const INNER_SOURCE: u32 = (8 + 8 + 6) * 8;
     let mut rules = Rules::replacing("inet", OVERLAY_TABLE);
     rules.counter("overlay");
@@ -166,8 +164,8 @@ pub fn testbed_rules(table: &str, bridge: &str, subnet: Ipv4Prefix, gateway: Ipv
         vec![from(&[subnet]), elsewhere, masquerade()],
     );
     rules.base_chain("input", "filter", "input", 0, "accept");
-    // Guests reach this machine as their host. Its other addresses must not be
-    // a way around the hosts' rules, which close the testbed's subnet to them.
+    // Guest traffic arrives here with its emulated host's address. The outer host's other addresses
+    // must not bypass the rules that close the testbed's subnet.
     let other_address = differs(payload("ip", "daddr"), json!(gateway.to_string()));
     rules.rule("input", vec![from_link(bridge), established(), accept()]);
     rules.rule("input", vec![from_link(bridge), other_address, drop()]);

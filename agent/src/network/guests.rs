@@ -1,5 +1,5 @@
-//! Guests whose ports are on this host, as the driver made them. Whoever makes
-//! networks waits here for what changes.
+//! The registry of guests that have a port on this host. The driver writes it and the network task
+//! watches it.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -12,15 +12,12 @@ use crate::guest::GuestSpec;
 use crate::host::process;
 use crate::host::process::Run;
 
-/// By instance.
 pub type Present = BTreeMap<InstanceId, Guest>;
 
-/// A guest with a port here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guest {
-    /// What it is made of.
     pub spec: Arc<GuestSpec>,
-    /// When its newest run began (`host::clock`); unknown until one does.
+    /// Start of the latest run, on `host::clock`; `None` before the first.
     pub started_ms: Option<u64>,
 }
 
@@ -32,7 +29,6 @@ impl Deref for Guest {
     }
 }
 
-/// The register.
 #[derive(Debug)]
 pub struct Guests {
     present: watch::Sender<Present>,
@@ -47,7 +43,7 @@ impl Default for Guests {
 }
 
 impl Guests {
-    /// A guest's port was made or changed.
+    /// Records that a guest's port was created or changed.
     pub fn insert(&self, guest: &GuestSpec) {
         self.present.send_if_modified(|present| {
             let known = present.get(&guest.instance);
@@ -61,7 +57,7 @@ impl Guests {
         });
     }
 
-    /// A run of it began, or was found.
+    /// Records that a run was started or adopted.
     pub fn started(&self, instance: InstanceId, run: &Run) {
         let started_ms = Some(process::started_ms(run));
         self.present.send_if_modified(|present| {
@@ -74,7 +70,6 @@ impl Guests {
         });
     }
 
-    /// A guest's port goes.
     pub fn remove(&self, instance: InstanceId) {
         self.present
             .send_if_modified(|present| present.remove(&instance).is_some());
@@ -88,7 +83,6 @@ impl Guests {
         others.any(|(_, guest)| guest.port.network_number == network_number)
     }
 
-    /// All of them, now and later.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Present> {
         self.present.subscribe()

@@ -1,5 +1,5 @@
-//! Whether targets of load balancers accept connections: asked by their own host,
-//! from inside their network. What counts as a change of verdict is pure.
+//! TCP health checks of load balancer targets. Each host checks its own targets, from inside their
+//! network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,39 +17,31 @@ use tokio::task::AbortHandle;
 use super::spec::NetworkSpec;
 use crate::host::namespace::Namespace;
 
-/// A target that has not answered by then has not answered.
+/// Connect timeout of one check.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Bytes of a reason, as the leader takes them.
+/// The longest reason that the leader accepts.
 const REASON_BYTES_MAX: usize = 100;
 
-/// Which target of which balancer.
 pub type Key = (LoadBalancerId, InstanceId);
 
-/// How a target is asked. Another value is another target: it begins anew.
+/// Parameters of a target's check. Changing one resets the verdict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
-    /// Where its network is.
     pub namespace: Namespace,
-    /// Of the placement.
     pub epoch: PlacementEpoch,
-    /// Who asks.
     pub source: Ipv4Addr,
-    /// Who is asked.
     pub target: SocketAddrV4,
-    /// Between two questions.
     pub interval_ms: u32,
-    /// Equal answers in a row that change the verdict.
+    /// Consecutive equal results that change the verdict.
     pub threshold: u8,
 }
 
-/// The answer so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// New connections may go there.
+    /// The target may receive new connections.
     pub healthy: bool,
-    /// For people.
     pub reason: String,
-    /// Answers in a row that contradict.
+    /// Consecutive results that contradict the verdict.
     against: u8,
 }
 
@@ -64,7 +56,7 @@ impl Default for Verdict {
 }
 
 impl Verdict {
-    /// Takes an answer; whether what is reported changed.
+    /// Records a result. Returns whether the reported state changed.
     pub fn take(&mut self, answer: Result<(), String>, threshold: u8) -> bool {
         let before = (self.healthy, self.reason.clone());
         if answer.is_ok() == self.healthy {
@@ -106,19 +98,17 @@ impl Drop for Target {
     }
 }
 
-/// All targets on this host.
 pub struct Health {
     targets: BTreeMap<Key, Target>,
     answers: mpsc::Sender<Answer>,
-    /// The last report was not empty: the next one is due though it be empty.
+    /// The last report was not empty, so the next one is sent even if it is.
     told: bool,
 }
 
-/// One answer of one target; the check says whether it is still asked like this.
+/// The result of one check. It carries the `Check`, so that stale results can be ignored.
 pub type Answer = (Key, Check, Result<(), String>);
 
 impl Health {
-    /// None yet; answers go there.
     #[must_use]
     pub fn new(answers: mpsc::Sender<Answer>) -> Self {
         Self {
@@ -128,7 +118,7 @@ impl Health {
         }
     }
 
-    /// Asks these from now on, and no others.
+    /// Replaces the set of targets to check.
     pub fn set(&mut self, wanted: BTreeMap<Key, Check>) {
         self.targets
             .retain(|key, target| wanted.get(key) == Some(&target.check));
@@ -146,7 +136,7 @@ impl Health {
         }
     }
 
-    /// Takes an answer; whether the leader should hear at once.
+    /// Records a result. Returns whether to report at once.
     pub fn take(&mut self, (key, check, answer): Answer) -> bool {
         match self.targets.get_mut(&key) {
             Some(target) if target.check == check => {
@@ -156,7 +146,7 @@ impl Health {
         }
     }
 
-    /// All verdicts; nothing when there are none and none were told before.
+    /// All verdicts; `None` if there are none and the last report was empty too.
     pub fn report(&mut self) -> Option<HealthReport> {
         let told = |((balancer, instance), target): (&Key, &Target)| TargetHealth {
             load_balancer_id: balancer.to_string(),

@@ -1,5 +1,5 @@
-//! The other hosts of the networks here: who they are, and that packets pass between them
-//! and this one. The task owns it and says when to look.
+//! Tracks the other hosts of the overlay and keeps WireGuard connected to them. Driven by the
+//! network task.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,21 +14,20 @@ use super::spec;
 use crate::network::port::Networks;
 use crate::network::wireguard::key::{PublicKey, PublicKeys};
 
-/// This host among the others.
 #[derive(Debug)]
 pub struct Hosts {
     own: Option<Ipv4Addr>,
     keys: OwnKeys,
     handshake: watch::Sender<Option<PublicKeys>>,
-    /// As the newest list says, this one too.
+    /// From the leader's latest list; includes this host.
     known: BTreeMap<Ipv4Addr, PublicKeys>,
-    /// This host's key and the other hosts that the way to them was last made of.
+    /// The key and peers that WireGuard was last configured with.
     connected: Option<(PublicKey, BTreeMap<Ipv4Addr, PublicKeys>)>,
 }
 
 impl Hosts {
-    /// A host that others reach at `own`. Controllers are greeted with what `greeting`
-    /// holds.
+    /// `own` is this host's overlay address. Its public keys are published to `handshake`, from
+    /// where they go to the controllers.
     #[must_use]
     pub fn new(
         own: Option<Ipv4Addr>,
@@ -46,25 +45,26 @@ impl Hosts {
         hosts
     }
 
-    /// This host's address for the others.
     #[must_use]
     pub fn own(&self) -> Option<Ipv4Addr> {
         self.own
     }
 
-    /// Takes a leader's list. With a host that makes no sense nothing is exchanged.
+    /// Stores the leader's list. Invalid entries are skipped, so those hosts are not peers.
     pub fn learn(&mut self, hosts: &[OverlayHost]) {
         self.known.clear();
         for wire in hosts {
             match spec::host(wire) {
                 Ok((address, keys)) => drop(self.known.insert(address, keys)),
-                Err(reason) => tracing::error!(reason, "a host of the leader's makes no sense"),
+                Err(reason) => {
+                    tracing::error!(reason, "ignored an invalid host in the leader's list")
+                }
             }
         }
     }
 
-    /// Makes the way to the others, as far as it differs, and then tells the controllers of
-    /// this host's keys: who hears of a key may expect it at once.
+    /// Updates WireGuard, then publishes this host's keys. In that order, because peers may expect
+    /// a key as soon as they receive it.
     pub async fn connect(&mut self, networks: &Networks) -> io::Result<Changes> {
         let changes = self.make(networks).await?;
         self.handshake();
@@ -87,22 +87,21 @@ impl Hosts {
         Ok(changes)
     }
 
-    /// The next [`Hosts::connect`] looks at what is there: somebody may have changed it, and
-    /// other hosts may have changed their keys.
+    /// Makes the next [`Hosts::connect`] inspect the device: it may have been changed externally,
+    /// and peers may have rotated their keys.
     pub fn check_again(&mut self) {
         self.connected = None;
     }
 
-    /// Whether the way to the others is gone: the process behind it may have died.
+    /// Whether the WireGuard device is gone, as happens when `wireguard-go` dies.
     pub async fn are_cut_off(&self, networks: &Networks) -> bool {
         let others = self.connected.as_ref().map(|(_, others)| others);
         others.is_some_and(|others| !others.is_empty())
             && matches!(networks.wireguard().is_up().await, Ok(false))
     }
 
-    /// Whether another host may begin to use its next key at any moment. Usually the leader
-    /// tells at once when it has; without a leader its packets are in vain until somebody
-    /// looks.
+    /// Whether a peer may switch to its next key at any time. The leader usually reports the switch
+    /// at once; without a leader, the peer's packets are dropped until the next check.
     #[must_use]
     pub fn change_keys(&self) -> bool {
         let mut others = self
@@ -112,11 +111,11 @@ impl Hosts {
         others.any(|(_, keys)| keys.next.is_some())
     }
 
-    /// Changes this host's key when it is time, for the next [`Hosts::connect`].
+    /// Rotates this host's key if that is due. The next [`Hosts::connect`] applies it.
     pub fn renew_key(&mut self, now_s: u64) {
         let shown = self.own.and_then(|own| self.known.get(&own));
         if let Err(error) = self.keys.renew(now_s, shown) {
-            // The ones before stay in use.
+            // The old keys stay in use.
             tracing::error!(%error, "cannot change this host's key");
         }
     }

@@ -1,6 +1,5 @@
-//! A network's namespace as the kernel has it, and the steps from there to a
-//! plan: only differences are changed, so that a look at what is right changes
-//! nothing and cuts nothing. All of it runs inside of the namespace.
+//! Reads a network namespace over netlink and applies a [`Plan`] to it. Only differences are
+//! changed, so applying the same plan again disturbs no flow. Runs inside the namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,10 +20,10 @@ use super::plan::{Plan, Way};
 use super::rules::{OVERLAY, UPLINK};
 use crate::host::link::{Links, fault};
 
-/// Changes that were made, by kind: a word for metrics.
+/// Number of changes by kind. The kind is a metric label.
 pub type Changes = BTreeMap<&'static str, u64>;
 
-/// What there is, and what is needed to take it away.
+/// The kernel's current state, with the messages needed to delete each entry.
 struct Found {
     links: BTreeMap<String, u32>,
     addresses: BTreeMap<(String, IpAddr, u8), AddressMessage>,
@@ -33,7 +32,7 @@ struct Found {
     forwards: BTreeMap<([u8; 6], Ipv4Addr), NeighbourMessage>,
 }
 
-/// Makes the namespace of the calling thread hold what the plan says.
+/// Applies the plan to the calling thread's namespace.
 pub async fn apply(plan: &Plan) -> io::Result<Changes> {
     let links = Links::open()?;
     let found = Found::read(&links).await?;
@@ -192,7 +191,7 @@ impl Found {
         Ok(())
     }
 
-    /// Last: what takes a thing's place is there before that goes.
+    /// Runs last, so that a replacement exists before the old entry goes.
     async fn remove(
         &self,
         plan: &Plan,
@@ -239,7 +238,7 @@ fn is_absent(error: &io::Error) -> bool {
         .is_some_and(|code| absent.contains(&code))
 }
 
-/// The kernel's own (loopback) and the link to the host are not the plan's.
+/// Skips loopback addresses and the uplink, which the plan does not manage.
 fn address_of(
     message: &AddressMessage,
     names: &BTreeMap<u32, String>,
@@ -364,7 +363,7 @@ fn forward_of(message: &NeighbourMessage) -> Option<([u8; 6], Ipv4Addr)> {
     Some((mac?, host?))
 }
 
-/// Devices of the namespace, for those who must know whether one is there.
+/// Names of the devices in the current namespace.
 pub async fn devices() -> io::Result<BTreeSet<String>> {
     Ok(Links::open()?.names().await?.into_values().collect())
 }

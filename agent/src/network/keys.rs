@@ -1,10 +1,10 @@
-//! This host's own keys for what it exchanges with other hosts, on disk: they outlive the
-//! agent, so that packets pass also while no controller can tell of new ones.
+//! Stores and rotates this host's WireGuard keys. They persist across agent restarts, so traffic
+//! flows even while no controller can distribute new ones.
 //!
 //! ```text
-//!  current, for a day ─► the next is drawn and told beside it, and not used
-//!                     ─► a leader's list shows both: other hosts hear of them as well
-//!                     ─► a while later the next is current, and the old one is forgotten
+//!  current, for a day ─► the next key is generated and published, but not used
+//!                     ─► the leader's list shows both, so other hosts receive them
+//!                     ─► a while later the next key becomes current; the old one is dropped
 //! ```
 
 use std::io;
@@ -15,16 +15,15 @@ use serde::{Deserialize, Serialize};
 use crate::host::durable;
 use crate::network::wireguard::key::{PrivateKey, PublicKeys};
 
-/// How long a key is used. WireGuard encrypts with keys of its own that last two minutes;
-/// this one only proves who is who. Longer: who has stolen it pretends longer.
+/// How long a key is used. It only authenticates: WireGuard's session keys last two minutes. The
+/// lifetime bounds how long a stolen key is useful.
 const LIFE_S: u64 = 24 * 60 * 60;
 
-/// The keys, and where they are kept.
 #[derive(Debug)]
 pub struct OwnKeys {
     path: PathBuf,
     kept: Stored,
-    /// A leader's list has shown the next key at the last look.
+    /// The leader's list showed the next key at the previous check.
     told: bool,
 }
 
@@ -32,12 +31,12 @@ pub struct OwnKeys {
 struct Stored {
     current: PrivateKey,
     next: Option<PrivateKey>,
-    /// Since when the current one is used, in seconds since 1970.
+    /// When the current key came into use, in Unix seconds.
     since_s: u64,
 }
 
 impl OwnKeys {
-    /// Reads them from `data_dir/networks`, which exists, or draws the first one.
+    /// Reads the keys from `data_dir/networks`, which must exist, or generates the first one.
     pub fn open(data_dir: &Path, now_s: u64) -> io::Result<Self> {
         let path = data_dir.join("networks").join("keys.json");
         let kept = match std::fs::read(&path) {
@@ -49,7 +48,7 @@ impl OwnKeys {
             let told = false;
             return Ok(Self { path, kept, told });
         }
-        // The first start, or a damaged file: other hosts hear of it with the greeting.
+        // First start, or a damaged file. Other hosts get the new key through the handshake.
         let first = Stored {
             current: PrivateKey::draw()?,
             next: None,
@@ -64,13 +63,11 @@ impl OwnKeys {
         Ok(keys)
     }
 
-    /// The one in use.
     #[must_use]
     pub fn current(&self) -> &PrivateKey {
         &self.kept.current
     }
 
-    /// What others may know.
     #[must_use]
     pub fn public(&self) -> PublicKeys {
         PublicKeys {
@@ -79,15 +76,15 @@ impl OwnKeys {
         }
     }
 
-    /// Takes one step if one is due; call it once a minute. `shown` is what the newest list
-    /// of a leader says of this host. The next key is used when it was there at two looks:
-    /// hosts that are told at the same time have it by then.
+    /// Advances the rotation if a step is due; call it once a minute. `shown` is this host's entry
+    /// in the leader's latest list. The next key is used once two consecutive calls have seen it
+    /// there, by which time the other hosts have it too.
     pub fn renew(&mut self, now_s: u64, shown: Option<&PublicKeys>) -> io::Result<bool> {
         let told = shown == Some(&self.public());
         let told_before = std::mem::replace(&mut self.told, told);
         let mut kept = self.kept.clone();
         match kept.next.take() {
-            // Also after a clock has jumped: too early does no harm.
+            // Also rotates after a clock jump; too early does no harm.
             None if now_s.abs_diff(kept.since_s) < LIFE_S => return Ok(false),
             None => kept.next = Some(PrivateKey::draw()?),
             Some(_) if !(told && told_before) => return Ok(false),

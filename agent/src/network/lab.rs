@@ -1,7 +1,6 @@
-//! Tests of whole networks in the kernel: emulated hosts on one bridge, each with
-//! the task of an agent, guests with network stacks of their own behind real
-//! taps, and somebody outside. Nothing waits for a time: each step is settled
-//! before the next one.
+//! Tests of whole networks in the kernel: emulated hosts on one bridge, each with a network task,
+//! guests with their own network stacks behind real taps, and an external host. Each step settles
+//! before the next, so the tests need no sleeps.
 
 mod guest;
 mod health;
@@ -39,15 +38,14 @@ use crate::network::scratch::Scratch;
 use crate::network::service::Services;
 use crate::network::wireguard::key::PublicKeys;
 
-/// An address of the world outside, beyond every host's own network.
+/// An external address, outside every host's subnet.
 pub const WORLD: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-/// Places in the testbed: two hosts, the world outside, and a host that may join later.
+/// Indexes in the testbed: two hosts, the external host, and a host that may join later.
 const OUTSIDE: usize = 2;
 const NEWCOMER: usize = 3;
 /// Elastic addresses are of 203.0.113.0/24, on the hosts' own network.
 pub const ELASTIC: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 50);
 
-/// One emulated host and its agent's task.
 pub struct LabHost {
     pub namespace: Namespace,
     pub overlay: Ipv4Addr,
@@ -56,20 +54,19 @@ pub struct LabHost {
     desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
     pub task: Option<Task>,
     pub told: mpsc::Receiver<Message>,
-    /// What its greeting says.
+    /// The keys that it sends in its handshake.
     pub keys: watch::Receiver<Option<PublicKeys>>,
-    /// The leader neither speaks with it nor of it any more.
+    /// The leader no longer sends to it or lists it.
     pub is_removed: bool,
     dir: tempfile::TempDir,
 }
 
-/// All of it. Labs follow each other: they share names and addresses.
+/// Only one lab exists at a time, because labs share names and addresses.
 pub struct Lab {
     pub hosts: Vec<LabHost>,
-    /// Who is outside of the cloud.
     pub outside: Namespace,
     pub outside_address: Ipv4Addr,
-    /// As the leader knows them; `wire` changes them.
+    /// The leader's desired networks; build entries with `wire`.
     pub desired_list: BTreeMap<u32, DesiredNetwork>,
     revision: u64,
     _scratch: Scratch,
@@ -117,7 +114,6 @@ impl Lab {
         lab
     }
 
-    /// One more host. Returns its number.
     pub async fn join(&mut self) -> usize {
         let host = LabHost::new(&self._scratch, NEWCOMER, self.outside_address).await;
         self.hosts.push(host);
@@ -125,7 +121,7 @@ impl Lab {
         self.hosts.len() - 1
     }
 
-    /// What every agent is told now, and has done before this returns.
+    /// Sends the desired networks to every host, and waits until they are applied.
     pub async fn tell(&mut self) {
         self.revision += 1;
         for host in 0..self.hosts.len() {
@@ -135,7 +131,7 @@ impl Lab {
         }
     }
 
-    /// Only one of them hears.
+    /// The same, for one host.
     pub async fn tell_one(&mut self, host: usize) {
         let hosts = self.hosts.iter().filter(|host| !host.is_removed);
         let hosts = hosts.map(LabHost::handshake).collect();
@@ -146,7 +142,7 @@ impl Lab {
                 port.local = port.host_address == host.overlay.to_string();
             }
             for address in &mut network.addresses {
-                // In the lab's wishes a zone names the host that announces.
+                // In the lab, an `@host` suffix names the host that announces the address.
                 let (address_text, announcer) = match address.address.split_once('@') {
                     Some((text, place)) => (text.to_owned(), place.to_owned()),
                     None => (address.address.clone(), String::new()),
@@ -167,7 +163,7 @@ impl Lab {
         assert!(task.settle().await, "everything could be made");
     }
 
-    /// A guest of a network on a host, with its groups.
+    /// Creates a guest with these security groups.
     pub async fn guest(&mut self, number: u32, host: usize, last: u8, groups: &[u64]) -> RealGuest {
         let port = wire::port(number, last);
         let instance = wire::instance(number, last);
@@ -188,7 +184,7 @@ impl Lab {
         guest
     }
 
-    /// As a driver removes it.
+    /// Removes a guest as the driver does.
     pub async fn remove(&mut self, host: usize, guest: &RealGuest) {
         let at = &self.hosts[host];
         at.guests.remove(guest.instance);
@@ -198,7 +194,7 @@ impl Lab {
             .expect("removed");
     }
 
-    /// Another life of an agent, over the same host and disk.
+    /// Restarts the agent's task, with the same host and data directory.
     pub fn restart(&mut self, host: usize) {
         let host = &mut self.hosts[host];
         host.task = None;
@@ -215,7 +211,7 @@ impl Lab {
         (host.told, host.keys) = (told, keys);
     }
 
-    /// A counter of the packet filter.
+    /// Reads an nftables counter.
     pub async fn counter(&self, of: &Namespace, family: &str, table: &str, name: &str) -> u64 {
         let question = serde_json::json!({ "nftables": [{ "list": { "counter": {
             "family": family, "table": table, "name": name,
@@ -275,18 +271,16 @@ impl LabHost {
         }
     }
 
-    /// As an operator does whose host was broken into: the next agent draws another key.
+    /// Deletes the keys, as after a compromise. The next agent generates new ones.
     pub fn forget_keys(&self) {
         let kept = self.dir.path().join("networks/keys.json");
         std::fs::remove_file(kept).expect("removed");
     }
 
-    /// Where it exchanges packets with other hosts.
     pub fn between_hosts(&self) -> &Namespace {
         self.networks.wireguard().namespace()
     }
 
-    /// A network's namespace here.
     pub fn inside(&self, number: u32) -> Namespace {
         self.networks.namespace(number)
     }
@@ -348,7 +342,6 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
     }
 }
 
-/// The id of a lab's network.
 pub fn network_id(number: u32) -> NetworkId {
     NetworkId(0x1000 + u64::from(number))
 }

@@ -1,9 +1,9 @@
-//! What guests exchanged with the internet, for the bill: counts of the kernel
-//! become totals that only grow, kept on disk.
+//! Meters guests' internet traffic for billing. Turns nftables counters into monotonic totals that
+//! are stored on disk.
 //!
-//! A total belongs to a placement of an instance. Beside it stands the count that
-//! it was last read at and which life of the kernel's table that was: neither a
-//! restart of the agent nor a table that was lost repeats or loses bytes.
+//! A total belongs to one placement of an instance. It is stored with the last counter value and
+//! the id of the table that it was read from, so that neither an agent restart nor a recreated
+//! table repeats or loses bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,12 +21,12 @@ use crate::host::durable;
 use crate::host::namespace::Namespace;
 use crate::host::nft::{self, Standing};
 
-/// Reports that still name an instance that left: one may be lost.
+/// How many more reports include an instance that has left, in case some are lost.
 const REPORTS_AFTER_LEAVING: u8 = 10;
-/// Instances that left and are remembered; the oldest make room.
+/// Beyond this, the oldest entries of departed instances are evicted.
 const ENTRIES_MAX: usize = 16_384;
 
-/// Whose address it is, and of which placement.
+/// Maps a guest's address to its instance and placement.
 pub type Owners = BTreeMap<Ipv4Addr, (InstanceId, PlacementEpoch)>;
 
 /// One placement of an instance.
@@ -36,16 +36,16 @@ struct Entry {
     epoch: PlacementEpoch,
     bytes_out: u64,
     bytes_in: u64,
-    /// Of the kernel's table.
+    /// Id of the nftables table that was read.
     life: String,
-    /// What the table said when it was last read.
+    /// Counter values at the last reading.
     read_out: u64,
     read_in: u64,
-    /// It is not here any more: so many reports are left.
+    /// Set once the instance has left: the number of reports that still include it.
     left: Option<u8>,
 }
 
-/// The book of all guests of a host. Pure.
+/// The totals of all guests of a host. No I/O.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Book {
     entries: Vec<Entry>,
@@ -66,7 +66,7 @@ impl Book {
             life.clone_into(&mut entry.life);
             (entry.read_out, entry.read_in) = (0, 0);
         }
-        // A count that fell began again.
+        // A counter that decreased was reset.
         let grown = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
         let out = grown(counts.0, entry.read_out);
         entry.bytes_out = entry.bytes_out.saturating_add(out);
@@ -76,8 +76,8 @@ impl Book {
         entry.left = None;
     }
 
-    /// The entry of this placement; an earlier one of the same instance has left,
-    /// and what it had read was its own.
+    /// Finds or creates the entry of this placement. A new entry marks an earlier placement of the
+    /// instance as left, and counts from that one's last reading.
     fn position(&mut self, instance: InstanceId, epoch: PlacementEpoch) -> usize {
         let of = |entry: &Entry| entry.instance == instance && entry.epoch == epoch;
         if let Some(at) = self.entries.iter().position(of) {
@@ -109,7 +109,7 @@ impl Book {
         self.entries.len() - 1
     }
 
-    /// The kernel forgot this guest's counters: they begin at nothing again.
+    /// Notes that the guest's counters were deleted and will restart at zero.
     fn reset(&mut self, instance: InstanceId) {
         for entry in self.entries.iter_mut().filter(|e| e.instance == instance) {
             (entry.read_out, entry.read_in) = (0, 0);
@@ -122,7 +122,7 @@ impl Book {
         }
     }
 
-    /// All totals; those of instances that left are told a few times more.
+    /// All totals. Those of departed instances are included a few more times.
     fn report(&mut self) -> TrafficReport {
         let told = |entry: &Entry| InstanceTraffic {
             instance_id: entry.instance.to_string(),
@@ -144,12 +144,11 @@ struct Inner {
     book: Book,
     kept: Book,
     owners: BTreeMap<u32, Owners>,
-    /// Whom the kernel's tables count, as they were made last.
+    /// The addresses in each network's table, as last written.
     counted: BTreeMap<u32, BTreeSet<Ipv4Addr>>,
 }
 
 impl Inner {
-    /// What the kernel has counted in a network.
     fn enter(&mut self, number: u32, reading: &Reading) {
         let owners = self.owners.get(&number);
         for (address, counts) in &reading.bytes {
@@ -160,20 +159,19 @@ impl Inner {
     }
 }
 
-/// The book with its file and the kernel's tables. Clones are the same.
+/// Connects the [`Book`] to its file and the nftables tables. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Meter {
     path: PathBuf,
-    /// Held from the reading of a table to its entry: an older reading that was entered
-    /// after a newer one would look like a count that began again, and be billed twice.
+    /// Held from reading a table until the reading is entered. An older reading entered after a
+    /// newer one would look like a counter reset, and be billed twice.
     turn: Arc<tokio::sync::Mutex<()>>,
     inner: Arc<Mutex<Inner>>,
     left: Arc<Notify>,
 }
 
 impl Meter {
-    /// Opens the book. A damaged one is moved aside: bytes that were not reported
-    /// are lost with it.
+    /// A damaged file is moved aside, and its unreported bytes are lost.
     pub fn open(path: PathBuf) -> io::Result<Self> {
         let book = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice::<Book>(&bytes).ok(),
@@ -217,7 +215,7 @@ impl Meter {
             && wanted.len() > counted.len()
             && wanted.is_superset(&counted)
         {
-            // The usual case: guests came, and nobody left whose count would have to be read.
+            // The usual case: guests were only added, so no final count needs reading.
             let change = rules::addition(wanted.difference(&counted));
             // Refused if the table is not there.
             if namespace.run(move || nft::apply(&change)).await.is_ok() {
@@ -260,7 +258,7 @@ impl Meter {
         Ok(())
     }
 
-    /// Before a guest's port goes. What cannot be read is not billed.
+    /// Call before removing a guest's port. What cannot be read is not billed.
     pub async fn read_last(&self, namespace: &Namespace, number: u32, instance: InstanceId) {
         if let Err(error) = self.read(namespace, number).await {
             tracing::warn!(%instance, %error, "cannot read the traffic of a guest that leaves");
@@ -280,7 +278,6 @@ impl Meter {
         self.left.notified().await;
     }
 
-    /// For the leader.
     #[must_use]
     pub fn report(&self) -> TrafficReport {
         self.lock().book.report()

@@ -1,11 +1,11 @@
-//! What a network's namespace on this host should hold: addresses, routes,
-//! neighbours, forwarding entries. Pure; `apply` makes it so.
+//! Computes the addresses, routes, neighbours and forwarding entries of a network's namespace on
+//! this host. No I/O; `kernel` applies the result.
 //!
 //! ```text
 //!  lo   gateways, metadata, resolver, this host's transit address
 //!  t…   <guest>/32 and /128 by link; fe80::1 is every guest's gateway
-//!  vx0  <guest elsewhere> via <its host's transit address>, whose MAC and
-//!       overlay address are known for good: nothing is asked for or learned
+//!  vx0  <remote guest> via <its host's transit address>, whose MAC and
+//!       overlay address are permanent entries: no ARP and no learning
 //!  up0  default, where the network has an internet gateway
 //! ```
 
@@ -23,21 +23,20 @@ use super::spec::NetworkSpec;
 use crate::guest::PortSpec;
 use crate::network::tenant::tap_name;
 
-/// Of a network's own range of IPv6.
+/// Prefix length of a network's IPv6 range.
 const NETWORK_V6_LENGTH: u8 = 48;
 
-/// Where a range leads.
+/// The next hop of a route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
-    /// Out of a device, to whoever is there.
+    /// Directly out of a device.
     Link(String),
-    /// By way of a neighbour on a device, whose own range does not matter.
+    /// Through an on-link gateway on a device.
     Via(IpAddr, String),
-    /// Nowhere, and the sender is told.
+    /// Rejected with an ICMP error.
     Unreachable,
 }
 
-/// All of it. Devices are named as in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Device, address, prefix length.
@@ -50,15 +49,14 @@ pub struct Plan {
     pub forwards: BTreeSet<([u8; 6], Ipv4Addr)>,
 }
 
-/// A host's IPv6 name inside of networks, on the link between hosts.
+/// A host's link-local IPv6 address on the overlay.
 #[must_use]
 pub fn transit_v6(overlay: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(0xfe80_u128 << 112 | u128::from(overlay.to_bits()))
 }
 
-/// What the namespace of a network should hold. `guests` have their taps there,
-/// whether or not `spec` knows them yet; without `spec` that is all. `uplink` is
-/// the host's end of the link between both.
+/// `guests` are those with a tap in the namespace, whether or not `spec` lists them yet. Without
+/// `spec`, only they are planned. `uplink` is the host's address on the veth.
 #[must_use]
 pub fn plan(
     spec: Option<&NetworkSpec>,
@@ -79,11 +77,11 @@ pub fn plan(
         let range = (subnet.range.address().into(), subnet.range.length());
         plan.routes.insert(range, Way::Unreachable);
     }
-    // Names of hosts mean nothing outside.
+    // Transit addresses must not leak out of the default route.
     let hosts = (TRANSIT.address().into(), TRANSIT.length());
     plan.routes.insert(hosts, Way::Unreachable);
-    // Guests ask for it by ARP. What is sent there is translated, or refused,
-    // before it could be taken for the host's own.
+    // Local so that ARP is answered. Packets to it are translated or rejected before local
+    // delivery.
     for balancer in spec.load_balancers.values() {
         plan.own(balancer.address.into(), 32);
     }
@@ -124,7 +122,7 @@ impl Plan {
         }
     }
 
-    /// Guests on other hosts.
+    /// Adds routes to guests on other hosts.
     fn elsewhere(
         &mut self,
         spec: &NetworkSpec,
@@ -140,7 +138,7 @@ impl Plan {
                 continue;
             };
             if guests.contains_key(instance) {
-                // It was here and is being cleared away: it is there now.
+                // It has moved, and its tap here is about to be removed.
                 self.forget_guest(*instance);
             }
             let (v4, v6) = (transit_address(host).into(), transit_v6(host).into());
@@ -151,7 +149,7 @@ impl Plan {
                 self.routes
                     .insert((address.into(), 128), Way::Via(v6, device()));
             }
-            // Targets of balancers answer hosts by name.
+            // Load balancer targets reply to the translating host's transit address.
             self.routes.insert((v4, 32), Way::Via(v4, device()));
             for address in [v4, v6] {
                 self.neighbours.insert((device(), address), mac);

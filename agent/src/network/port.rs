@@ -1,5 +1,5 @@
-//! Ports of guests: one network namespace per network on this host, one routed
-//! tap per guest in it.
+//! Creates and removes guests' ports: one network namespace per network on this host, with one
+//! routed tap per guest.
 //!
 //! ```text
 //!  guest ── tap t… ─┐ network namespace nb<node>-<number>
@@ -7,11 +7,9 @@
 //!                   └ up0 ══ veth ══ nl-<number> │ host namespace ── the world
 //! ```
 //!
-//! There is no bridge and no learning: a guest's frames end at its tap, so
-//! tenants neither see nor reach each other's broadcast, and networks may use
-//! the same addresses. Everything is named by ids and numbers alone, found
-//! again after a crash, and repaired by doing it again. The namespace goes with
-//! its last tap.
+//! There is no bridge and no MAC learning. A guest's frames end at its tap, so tenants share no
+//! broadcast domain and networks may use the same addresses. All names derive from ids and numbers,
+//! so every step can be repeated after a crash. The namespace is removed with its last tap.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -43,19 +41,16 @@ use crate::network::meter::Meter;
 #[derive(Debug)]
 pub struct Networks {
     node: NodeId,
-    /// The agent's own emulated host; its own namespace when `None`.
     host: Namespace,
-    /// The way to other hosts.
     wireguard: Wireguard,
-    /// Where guests may not go besides the host's own networks.
+    /// Ranges that guests may not reach, besides the host's own subnets.
     closed: Vec<Ipv4Prefix>,
-    /// Bytes of guests, read a last time before their port goes.
+    /// Read a last time before a port is removed.
     meter: Meter,
-    /// What the host's own rules let in, once it is known. One lock: changes of
-    /// devices and rules are short, and links are numbered by looking at what is
-    /// there.
+    /// The host's inbound policy, once known. Also the one lock for all changes to devices and
+    /// rules: they are short, and uplink addresses are allocated from the kernel's state.
     host_policy: Mutex<Option<HostPolicy>>,
-    /// Containers that wait for their turn.
+    /// Containers that wait for the lock to get a port.
     pub(super) unplugged: std::sync::Mutex<Vec<Unplugged>>,
 }
 
@@ -80,30 +75,27 @@ impl Networks {
         }
     }
 
-    /// What guests sent and received.
     #[must_use]
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
 
-    /// The host's own namespace.
     #[must_use]
     pub fn host(&self) -> &Namespace {
         &self.host
     }
 
-    /// The way to other hosts.
     #[must_use]
     pub fn wireguard(&self) -> &Wireguard {
         &self.wireguard
     }
 
-    /// The turn to change networks; see [`Networks::host_rules`].
+    /// Takes the lock for changing networks; see [`Networks::host_rules`].
     pub async fn turn(&self) -> MutexGuard<'_, Option<HostPolicy>> {
         self.host_policy.lock().await
     }
 
-    /// The host's rules, with what is let in as far as that is known.
+    /// Installs the host's rules. Without a `policy`, existing rules are kept.
     pub async fn host_rules(&self, policy: Option<HostPolicy>) -> io::Result<u64> {
         let closed = self.closed.clone();
         let table = host_table(self.node);
@@ -118,7 +110,7 @@ impl Networks {
         closed.extend(self.host.run_async(own_ranges).await?);
         let machine = Namespace::outer();
         if machine != Namespace::of(None) {
-            // This host is emulated, and the machine around it is closed too.
+            // This host is emulated, so close the outer host's addresses too.
             let own = machine.run_async(|| async { Links::open()?.addresses().await });
             closed.extend(
                 own.await?
@@ -134,7 +126,6 @@ impl Networks {
         self.host.run_async(move || uplink_address(number)).await
     }
 
-    /// Where a network is on this host.
     #[must_use]
     pub fn namespace(&self, network_number: u32) -> Namespace {
         Namespace::named(namespace_name(self.node, network_number))
@@ -154,7 +145,7 @@ impl Networks {
             .map_err(|error| DriverError::host("create port", error))
     }
 
-    /// Whether the network that a port will be in was begun here. It is repaired with each port.
+    /// Whether the port's namespace exists. It may be incomplete; each new port repairs it.
     #[must_use]
     pub fn is_here(&self, port: &PortSpec) -> bool {
         self.namespace(port.network_number).exists()
@@ -166,7 +157,7 @@ impl Networks {
         self.make_home(port, &policy).await
     }
 
-    /// As above, in the turn of the caller: `wish` is what it guards.
+    /// [`Networks::ensure_home`] for a caller that holds the lock, which guards `policy`.
     pub(super) async fn make_home(
         &self,
         port: &PortSpec,
@@ -196,8 +187,8 @@ impl Networks {
             .await
     }
 
-    /// Removes a guest's port, and its network here when it was the last. Containers that do
-    /// not run have no port, and are among `guests`. Absent is fine.
+    /// Removes a guest's port, and its network if that was the last. Stopped containers have no
+    /// port, but are in `guests`. Idempotent.
     pub async fn remove(
         &self,
         instance: InstanceId,
@@ -232,7 +223,7 @@ impl Networks {
             .map_err(|error| DriverError::host("remove network", error))
     }
 
-    /// Removes a guest's port when nobody knows any more where it is.
+    /// Removes a guest's port when its network is unknown.
     pub async fn remove_anywhere(
         &self,
         instance: InstanceId,
@@ -250,8 +241,8 @@ impl Networks {
     }
 
     async fn remove_network(&self, number: u32) -> io::Result<()> {
-        // The veth would go with the namespace, but some time later: a network
-        // that comes back at once must not meet its old link.
+        // The kernel would delete the veth with the namespace, but asynchronously. A network that
+        // is recreated at once must not find the old one.
         self.host
             .run_async(move || async move { Links::open()?.delete(&uplink_name(number)).await })
             .await?;
@@ -262,7 +253,7 @@ impl Networks {
         namespace.delete()
     }
 
-    /// The guest's end of its port, for one machine process.
+    /// Opens the guest's end of its tap, for one QEMU process.
     pub async fn open_tap(&self, instance: InstanceId, port: &PortSpec) -> io::Result<OwnedFd> {
         let name = tap_name(instance);
         self.namespace(port.network_number)
@@ -270,8 +261,7 @@ impl Networks {
             .await
     }
 
-    /// A TCP socket that speaks from the network's gateway. A socket stays in
-    /// the namespace that it was made in.
+    /// A TCP socket in the network's namespace, which connects from the gateway address.
     pub async fn socket(&self, port: &PortSpec) -> io::Result<OwnedFd> {
         let make = || {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -286,9 +276,8 @@ impl Networks {
         self.namespace(port.network_number).run(make).await
     }
 
-    /// Namespaces of this node that hold no tap and no guest's network: what a
-    /// crash in the middle of a removal leaves. Returns those that do hold
-    /// taps, for people.
+    /// Removes namespaces of this node that are not `wanted` and have no tap, as left by a crash
+    /// during removal. Returns descriptions of those that still have taps.
     pub async fn sweep(&self, wanted: &BTreeSet<u32>) -> io::Result<Vec<String>> {
         let mut unexplained = Vec::new();
         let prefix = namespace_prefix(self.node);

@@ -1,4 +1,4 @@
-//! Packet rules of networks, as data. Pure: from checked values to tables.
+//! Builds a network's nftables tables from its validated spec. No I/O.
 //!
 //! ```text
 //!  guest ─► tap ingress (spoof: own addresses only, per tap)
@@ -9,9 +9,9 @@
 //!        ─► postrouting (nat: elastic addresses, transit, masquerade)
 //! ```
 //!
-//! All of a network's policy stands in one table, `inet nube`, replaced as one
-//! transaction. Flows that it let through carry its generation as their mark:
-//! under another policy every flow is judged again, in both directions.
+//! A network's whole policy is in one table, `inet nube`, which is replaced in one transaction.
+//! Accepted flows carry the policy's generation as their conntrack mark, so after a change every
+//! flow is evaluated again, in both directions.
 
 pub mod balance;
 pub mod filter;
@@ -32,19 +32,18 @@ use crate::network::tenant::tap_name;
 
 /// Name of a network's table of rules, in the family `inet`.
 pub const TABLE: &str = "nube";
-/// Taps in a network namespace begin with this.
+/// Matches the taps in a network's namespace.
 pub const TAP_PATTERN: &str = "t*";
-/// The way to the host's namespace.
+/// The veth to the host's namespace.
 pub const UPLINK: &str = "up0";
-/// The way to other hosts.
+/// The VXLAN device to other hosts.
 pub const OVERLAY: &str = "vx0";
 
-/// What rules of one network on one host are made of.
+/// The inputs for one network's rules on one host.
 #[derive(Debug, Clone, Copy)]
 pub struct Policy<'a> {
-    /// The network.
     pub spec: &'a NetworkSpec,
-    /// This host, as other hosts reach it; without it nothing crosses hosts.
+    /// This host's overlay address; without it nothing crosses hosts.
     pub overlay: Option<Ipv4Addr>,
     /// Guests whose ports are on this host.
     pub guests: &'a BTreeSet<InstanceId>,
@@ -60,13 +59,13 @@ impl<'a> Policy<'a> {
             .collect()
     }
 
-    /// This host's name inside of networks.
+    /// This host's address inside networks.
     pub(super) fn transit(&self) -> Option<Ipv4Addr> {
         self.overlay.map(transit_address)
     }
 
-    /// Elastic addresses of guests: public, private, announced here. None where
-    /// there is no way out.
+    /// Elastic addresses of guests: public, private, announced here. Empty without an internet
+    /// gateway.
     pub(super) fn elastic(&self) -> impl Iterator<Item = (Ipv4Addr, Ipv4Addr, bool)> + 'a {
         let spec = self.spec;
         let open = spec.internet_gateway;
@@ -81,10 +80,9 @@ impl<'a> Policy<'a> {
     }
 }
 
-/// The policy of a network.
 #[must_use]
 pub fn table(policy: &Policy<'_>) -> Table {
-    // The first draft has no generation and gives its hash to the second.
+    // The generation is the hash of the rules rendered with generation 0.
     let draft = render(policy, 0).digest();
     let generation = (draft as u32).max(1);
     render(policy, generation).finish()
@@ -99,7 +97,7 @@ fn render(policy: &Policy<'_>, generation: u32) -> Rules {
     rules
 }
 
-/// Before a network's policy has come: the host itself is answered and reached,
+/// The rules until a network's policy arrives: guests and the host's services reach each other, and
 /// nothing is forwarded.
 #[must_use]
 pub fn closed() -> Table {

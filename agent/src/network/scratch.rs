@@ -1,6 +1,5 @@
-//! For tests: an emulated host of their own, gone at the end, also when a test
-//! fails. Several checkouts may run their tests on one machine at a time, so
-//! names and addresses carry the process id.
+//! Emulated hosts for tests, removed on drop. Names and addresses include the process id, so that
+//! several test processes can run at once.
 
 use std::net::Ipv4Addr;
 
@@ -8,16 +7,12 @@ use nube_types::NodeId;
 
 use super::testbed::{self, EmulatedHost};
 
-/// Emulated hosts on one bridge.
 pub struct Scratch {
     cluster: String,
-    /// The first of them.
     pub host: EmulatedHost,
-    /// All of them.
     pub hosts: Vec<EmulatedHost>,
     /// A node id that no other test has: the first host's.
     pub node: NodeId,
-    /// Its uids.
     pub uid_base: u32,
 }
 
@@ -33,7 +28,6 @@ impl Scratch {
         Self::with_hosts(ordinal, 1)
     }
 
-    /// Several hosts that reach each other.
     pub fn with_hosts(ordinal: u8, count: usize) -> Self {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let process = std::process::id() & 0xfff;
@@ -51,7 +45,7 @@ impl Scratch {
         }
     }
 
-    /// The id of a host, by its place.
+    /// The node id of the host with this index.
     pub fn node_of(&self, place: usize) -> NodeId {
         NodeId(self.node.0 | (place as u64) << 20)
     }

@@ -1,5 +1,5 @@
-//! What guests are told over their network: who they are (`metadata`), which
-//! address they have (`dhcp`, `ra`, `dhcp6`) and what others are called (`dns`).
+//! Network services for guests: instance metadata (`metadata`), address configuration (`dhcp`,
+//! `ra`, `dhcp6`) and name resolution (`dns`).
 //!
 //! ```text
 //!  network task ─ update(number, Site) ─► watch ─┬─► metadata  80/tcp, two addresses
@@ -7,11 +7,9 @@
 //!                                                └─► taps ─► dhcp, ra, dhcp6 for each
 //! ```
 //!
-//! Sockets are made inside of the network's namespace and stay in it wherever
-//! their task runs. Everything that reads a guest's bytes is a pure function from
-//! bytes and what is known to an answer; the tasks around them only carry. A task
-//! that fails starts again; new knowledge reaches those that run, and no socket
-//! is closed for it.
+//! Sockets are created inside the network's namespace and stay there wherever their task runs.
+//! Guest input is handled by pure functions from request bytes to a response; the tasks only do
+//! I/O. A failed task is restarted. Updates reach running tasks without closing any socket.
 
 pub mod dhcp;
 pub mod dhcp6;
@@ -43,30 +41,25 @@ use crate::guest::{GuestSpec, PortSpec};
 use crate::host::namespace::Namespace;
 use crate::network::spec::NetworkSpec;
 
-/// Between two attempts of a task that fails at once.
+/// Initial backoff of a failing task.
 const RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// What services of one network namespace need; complete each time.
+/// Everything that one network's services need. Each update replaces it whole.
 #[derive(Debug, Clone)]
 pub struct Site {
-    /// Where the sockets are made.
     pub namespace: Namespace,
-    /// The network, with its ports on all hosts.
     pub spec: NetworkSpec,
     /// Ports of this host, whose guests are served.
     pub ports: BTreeMap<InstanceId, LocalPort>,
 }
 
-/// A guest of this host.
 #[derive(Debug, Clone)]
 pub struct LocalPort {
-    /// Name of its tap.
     pub tap: String,
-    /// What it is told.
     pub guest: Arc<GuestSpec>,
-    /// When its run began, by the clock of `host::clock`; `None`: no run, or
-    /// nobody knows, and what only a young run may have stays closed.
+    /// Start of the current run, on `host::clock`. `None` if there is no run or its start is
+    /// unknown; the host key is then withheld.
     pub started_ms: Option<u64>,
 }
 
@@ -83,8 +76,7 @@ impl Current {
         Arc::new(Self { site, names })
     }
 
-    /// The guest of this host with that address: hosts let nobody else send from
-    /// it.
+    /// The local guest with this address. The anti-spoofing rules make the address trustworthy.
     pub(crate) fn local(&self, address: IpAddr) -> Option<(&InstanceId, &LocalPort)> {
         let address = address.to_canonical();
         self.site.ports.iter().find(|(_, local)| {
@@ -105,7 +97,6 @@ struct Shared {
     upstream: Upstream,
 }
 
-/// One network's tasks, and what they know.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     shared: Arc<Shared>,
@@ -121,7 +112,6 @@ struct Running {
     stop: CancellationToken,
 }
 
-/// Services of all networks of this host.
 #[derive(Debug)]
 pub struct Services {
     shared: Arc<Shared>,
@@ -129,8 +119,8 @@ pub struct Services {
 }
 
 impl Services {
-    /// `host` is where the world is reached from (names outside of the cloud are
-    /// asked there), `resolv_conf` whom to ask, `zone` the host's availability zone.
+    /// External names are resolved from the namespace `host`, using the resolvers in `resolv_conf`.
+    /// `zone` is the host's availability zone.
     #[must_use]
     pub fn new(host: Namespace, resolv_conf: PathBuf, zone: Option<String>) -> Self {
         let shared = Shared {
@@ -144,7 +134,7 @@ impl Services {
         }
     }
 
-    /// Serves a network by what is known now; starts with the first call.
+    /// Updates a network's services, and starts them on the first call.
     pub async fn update(&self, number: u32, site: Site) {
         let mut running = self.running.lock().await;
         let current = Current::of(site);
@@ -161,8 +151,8 @@ impl Services {
         running.insert(number, Running::begin(&self.shared, current));
     }
 
-    /// Ends a network's services and waits until their sockets are closed: an
-    /// open socket would keep the namespace alive. Absent is fine.
+    /// Stops a network's services and waits until their sockets are closed, because an open socket
+    /// keeps the namespace alive. Idempotent.
     pub async fn remove(&self, number: u32) {
         let removed = self.running.lock().await.remove(&number);
         if let Some(running) = removed {
@@ -213,7 +203,7 @@ impl Context {
         Arc::clone(&self.current.borrow())
     }
 
-    /// A socket of the network's namespace.
+    /// Runs `make` in the network's namespace.
     async fn make<T: Send + 'static>(
         &self,
         make: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -230,7 +220,7 @@ impl Context {
         });
     }
 
-    /// Runs a service, again and again should it fail.
+    /// Runs a service, and restarts it with backoff when it ends.
     fn keep<F, W>(&self, name: &'static str, serve: W)
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
@@ -254,7 +244,7 @@ impl Context {
         });
     }
 
-    /// The same services and knowledge, ended earlier.
+    /// A context whose tasks can be cancelled separately.
     fn child(&self) -> Self {
         Self {
             stop: self.stop.child_token(),
@@ -263,7 +253,6 @@ impl Context {
     }
 }
 
-/// The subnet that a port is in.
 pub(crate) fn subnet_of(port: &PortSpec) -> Ipv4Prefix {
     Ipv4Prefix::around(port.address, port.prefix_length)
 }

@@ -1,6 +1,5 @@
-//! From the wire to checked values: everything that devices, routes, rules and
-//! answers to guests are made of. A network that makes no sense is left out as a
-//! whole, with the reason; the others are not touched by it.
+//! Validates the leader's networks and converts them from protobuf. An invalid network is rejected
+//! as a whole, with a reason, and does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -25,10 +24,8 @@ const NUMBER_MAX: u32 = (1 << 24) - 1;
 /// IPv6 needs 1280 bytes; 9000 is the usual size of jumbo frames.
 const MTU: std::ops::RangeInclusive<u32> = 1_280..=9_000;
 
-/// One network as this host must know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkSpec {
-    /// Which.
     pub id: NetworkId,
     /// VXLAN network identifier; names devices and namespaces.
     pub number: u32,
@@ -36,26 +33,21 @@ pub struct NetworkSpec {
     pub name: Name,
     /// Guests reach the internet, and elastic addresses reach guests.
     pub internet_gateway: bool,
-    /// Of guests' interfaces and of the overlay's inside.
+    /// MTU of guests' interfaces and of the VXLAN device.
     pub mtu: u16,
     /// In order of their ranges; they do not overlap.
     pub subnets: Vec<SubnetSpec>,
-    /// Every port, by instance.
     pub ports: BTreeMap<InstanceId, NetworkPortSpec>,
-    /// Rules, by group.
     pub groups: BTreeMap<SecurityGroupId, Vec<RuleSpec>>,
     /// Elastic addresses that point into the network.
     pub elastic: BTreeMap<Ipv4Addr, ElasticSpec>,
-    /// Load balancers.
     pub load_balancers: BTreeMap<LoadBalancerId, LoadBalancerSpec>,
 }
 
 /// A range, and the address in it for which every host answers as the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubnetSpec {
-    /// The range.
     pub range: Ipv4Prefix,
-    /// In the range.
     pub gateway: Ipv4Addr,
 }
 
@@ -64,13 +56,11 @@ pub struct SubnetSpec {
 pub struct NetworkPortSpec {
     /// First label of the DNS name.
     pub name: Name,
-    /// Its only IPv4 address.
     pub address: Ipv4Addr,
     /// Its only routed IPv6 address.
     pub address_v6: Option<Ipv6Addr>,
-    /// Its only MAC.
     pub mac: [u8; 6],
-    /// Address of its host in the network between hosts; `None`: nothing can be sent there.
+    /// Overlay address of its host; `None` if it is unreachable.
     pub host: Option<Ipv4Addr>,
     /// How often the instance has been placed; traffic is counted for each placement.
     pub epoch: PlacementEpoch,
@@ -83,17 +73,13 @@ pub struct NetworkPortSpec {
 /// Which packets a rule is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
-    /// All.
     Any,
-    /// TCP.
     Tcp,
-    /// UDP.
     Udp,
     /// ICMP and ICMPv6.
     Icmp,
 }
 
-/// The other side of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peer {
     /// A range of one family.
@@ -102,51 +88,41 @@ pub enum Peer {
     Group(SecurityGroupId),
 }
 
-/// One thing that is allowed.
+/// An allow rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RuleSpec {
     /// For explanations and counters.
     pub id: SecurityRuleId,
     /// To the guest; otherwise from it.
     pub ingress: bool,
-    /// Which packets.
     pub protocol: Protocol,
     /// First and last destination port, in both directions; `None`: all. Only with TCP and UDP.
     pub ports: Option<(u16, u16)>,
-    /// With whom.
     pub peer: Peer,
 }
 
 /// What an elastic address points at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ElasticTarget {
-    /// A port of the network.
     Instance(InstanceId),
-    /// A load balancer of the network.
     LoadBalancer(LoadBalancerId),
 }
 
-/// An elastic address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElasticSpec {
-    /// Where it leads.
     pub target: ElasticTarget,
-    /// This host answers for it.
+    /// This host announces the address.
     pub announced: bool,
 }
 
-/// One listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListenerSpec {
     /// TCP or UDP.
     pub protocol: Protocol,
-    /// Its own port.
     pub port: u16,
-    /// Of the targets.
     pub target_port: u16,
 }
 
-/// One load balancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadBalancerSpec {
     /// Its own address. The controller gives it to no instance.
@@ -157,13 +133,11 @@ pub struct LoadBalancerSpec {
     pub targets: BTreeMap<InstanceId, bool>,
     /// TCP port that must accept.
     pub health_port: u16,
-    /// Time between two checks of a target.
     pub health_interval_ms: u32,
-    /// Equal answers in a row after which a target counts as healthy, or not any more.
+    /// Consecutive equal results after which a target becomes healthy or unhealthy.
     pub health_threshold: u8,
 }
 
-/// One network, or why it makes no sense.
 pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
     let number = Some(wire.number).filter(|number| (1..=NUMBER_MAX).contains(number));
     let mtu = Some(wire.mtu).filter(|mtu| MTU.contains(mtu));
@@ -194,7 +168,7 @@ pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
     })
 }
 
-/// Address of another host and the keys that its packets come under, or why that makes no sense.
+/// Validates a host's overlay address and WireGuard keys.
 pub fn host(wire: &OverlayHost) -> Result<(Ipv4Addr, PublicKeys), String> {
     let key = |field: &str, bytes: &[u8]| {
         let wrong = |_| format!("hosts.{field}: {} bytes are no key", bytes.len());
@@ -439,6 +413,6 @@ pub(crate) fn mac(text: &str) -> Option<[u8; 6]> {
         }
         *byte = u8::from_str_radix(part, 16).ok()?;
     }
-    // The lowest bit marks multicast addresses, from which nobody may send.
+    // The lowest bit marks a multicast address, which is not a valid source.
     (parts.next().is_none() && bytes[0] & 1 == 0).then_some(bytes)
 }

@@ -1,5 +1,5 @@
-//! The newest list of networks on disk: an agent that starts while no controller
-//! answers makes the networks as they were.
+//! Stores the latest list of networks on disk, so that an agent can restore them when it starts
+//! without a reachable controller.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -19,7 +19,6 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens or makes its directory.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let dir = data_dir.join("networks");
         std::fs::DirBuilder::new()
@@ -32,9 +31,8 @@ impl Store {
         })
     }
 
-    /// The overlay address to use: the one that was found, else the last one that
-    /// ever was. Names of controllers may not resolve just when all of them are
-    /// down, and then flows between hosts must go on.
+    /// Returns `found` and stores it, or else the last stored address. Controller names may not
+    /// resolve while all controllers are down, and traffic between hosts must continue.
     pub fn overlay(&self, found: Option<Ipv4Addr>) -> io::Result<Option<Ipv4Addr>> {
         let kept = match std::fs::read_to_string(&self.overlay) {
             Ok(text) => text.trim().parse().ok(),
@@ -47,7 +45,7 @@ impl Store {
         Ok(found.or(kept))
     }
 
-    /// What was kept. A damaged file is moved aside: the leader tells it again.
+    /// A damaged file is moved aside; the leader sends the list again.
     pub fn load(&self) -> io::Result<Option<DesiredNetworks>> {
         let bytes = match std::fs::read(&self.path) {
             Ok(bytes) => bytes,
@@ -62,7 +60,6 @@ impl Store {
         Ok(decoded)
     }
 
-    /// Makes it durable.
     pub fn keep(&self, networks: &DesiredNetworks) -> io::Result<()> {
         let body = networks.encode_to_vec();
         let mut bytes = digest(&body).to_vec();

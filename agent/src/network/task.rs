@@ -1,9 +1,9 @@
-//! The one task that makes networks here: what the leader wishes and which guests
-//! are here come in; devices, rules, services and reports go out.
+//! The network task. From the leader's desired networks and the guests on this host, it maintains
+//! devices, rules and services, and produces traffic and health reports.
 //!
-//! A network is touched when its wish or its guests changed, and looked at again
-//! every minute: what somebody else changed on the host is put back. The host's own rules
-//! are put back as soon as the kernel reports a change of rules or addresses.
+//! A network is updated when its spec or its guests change, and checked every minute to undo
+//! external changes. The host's own rules are restored as soon as the kernel reports a change of
+//! rules or addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,13 +32,12 @@ use crate::network::service::{LocalPort, Services, Site};
 use crate::network::tenant::tap_name;
 
 const ANSWERS_QUEUED: usize = 64;
-/// What could not be made is tried again.
 const RETRY: Duration = Duration::from_secs(2);
-/// After a change of guests the host is left in peace for several times as long as that took,
-/// up to this: a hundred guests that come at once are a few changes.
+/// After a change of guests, the task pauses for this multiple of the time that the change took, up
+/// to `REST_MAX`. That batches a burst of launches into a few updates.
 const REST_TIMES: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(500);
-/// For how long new rules wait for the guest of a new port. One whose image is here needs a few
+/// How long new rules wait for the guest of a new port. With a cached image, it takes a few
 /// milliseconds.
 const GUEST_WAIT: Duration = Duration::from_millis(30);
 /// Changes of the host's firewall come in bursts.
@@ -47,28 +46,20 @@ const REPAIR: Duration = Duration::from_secs(60);
 const METER: Duration = Duration::from_secs(10);
 const HEALTH: Duration = Duration::from_secs(5);
 
-/// What the task works with.
 #[derive(Debug)]
 pub struct Parts {
-    /// Devices and rules.
     pub networks: Arc<Networks>,
-    /// Guests here.
     pub guests: watch::Receiver<Present>,
-    /// The newest list of the obeyed leader.
+    /// The latest list from the leader.
     pub desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
-    /// To the leader.
     pub tell: mpsc::Sender<Message>,
-    /// Where the newest list is kept.
     pub store: Store,
-    /// This host and the others.
     pub hosts: Hosts,
-    /// How often traffic is reported.
     pub traffic_report: Duration,
-    /// For guests.
     pub services: Services,
 }
 
-/// What a network was last made of.
+/// The inputs that a network was last configured from.
 #[derive(PartialEq, Eq)]
 struct Made {
     spec: Option<NetworkSpec>,
@@ -76,7 +67,6 @@ struct Made {
     closed: Closed,
 }
 
-/// The task.
 pub struct Task {
     parts: Parts,
     specs: BTreeMap<u32, NetworkSpec>,
@@ -88,12 +78,11 @@ pub struct Task {
     host: Option<HostPlan>,
     health: Health,
     answers: mpsc::Receiver<health::Answer>,
-    /// All that this task has changed on the host.
     changed: Changes,
 }
 
 impl Task {
-    /// Starts with what is kept on disk.
+    /// Starts from the list stored on disk.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
@@ -118,7 +107,6 @@ impl Task {
         task
     }
 
-    /// Runs until the agent ends.
     pub async fn run(mut self) {
         let mut repair = every(REPAIR);
         let mut meter = every(METER);
@@ -180,17 +168,17 @@ impl Task {
             .collect()
     }
 
-    /// The leader tells of a port just before it tells of its guest. Rules that were written in
-    /// between would be out of date at once, and the guest would wait for both sets.
+    /// The leader sends a port just before its instance. Rules written in between would be outdated
+    /// at once, and the guest would wait for both updates.
     async fn await_guests(&mut self, new: BTreeSet<InstanceId>) {
         let are_here = |present: &Present| new.iter().all(|id| present.contains_key(id));
         let _ = tokio::time::timeout(GUEST_WAIT, self.parts.guests.wait_for(are_here)).await;
     }
 
-    /// Keeps packets passing between hosts, also while no leader tells anything.
+    /// Keeps WireGuard working, even without a leader.
     pub(super) async fn follow_hosts(&mut self) -> bool {
         if self.parts.hosts.are_cut_off(&self.parts.networks).await {
-            tracing::warn!("the way to other hosts is gone; making it anew");
+            tracing::warn!("the WireGuard device is gone; recreating it");
             self.forget_made();
             return self.settle().await;
         }
@@ -201,14 +189,14 @@ impl Task {
         true
     }
 
-    /// Everything is compared with what is there, the next time.
+    /// Makes the next pass compare everything with the kernel's state.
     fn forget_made(&mut self) {
         self.made.clear();
         self.host = None;
         self.parts.hosts.check_again();
     }
 
-    /// Puts back what somebody else has changed, and changes keys.
+    /// Undoes external changes, and rotates the key if that is due.
     pub(super) async fn repair(&mut self, now_s: u64) -> bool {
         self.forget_made();
         self.parts.hosts.renew_key(now_s);
@@ -221,12 +209,12 @@ impl Task {
         };
         self.learn(&desired);
         if let Err(error) = self.parts.store.keep(&desired) {
-            // It is followed all the same; a restart begins with an older list.
+            // The list is applied anyway; a restart would use an older one.
             tracing::error!(%error, "cannot keep the list of networks");
         }
     }
 
-    /// A network that makes no sense stays as it was known before.
+    /// An invalid network keeps its previous spec.
     fn learn(&mut self, desired: &DesiredNetworks) {
         self.informed = true;
         self.parts.hosts.learn(&desired.hosts);
@@ -237,7 +225,7 @@ impl Task {
                     specs.insert(spec.number, spec);
                 }
                 Err(reason) => {
-                    tracing::error!(reason, "a network of the leader's makes no sense");
+                    tracing::error!(reason, "ignored an invalid network from the leader");
                     if let Some(known) = self.specs.remove(&wire.number) {
                         specs.insert(wire.number, known);
                     }
@@ -247,7 +235,7 @@ impl Task {
         self.specs = specs;
     }
 
-    /// Makes everything that differs; whether all of it could be made.
+    /// Applies everything that differs. Returns whether all of it succeeded.
     pub async fn settle(&mut self) -> bool {
         let present = self.parts.guests.borrow_and_update().clone();
         let mut by_number: BTreeMap<u32, Present> = BTreeMap::new();
@@ -262,7 +250,7 @@ impl Task {
             self.parts.services.remove(number).await;
             self.served.remove(&number);
         }
-        // Nothing is known yet: what an agent before this one made stays.
+        // No list yet: leave the previous agent's configuration alone.
         if !self.informed {
             return true;
         }
@@ -408,7 +396,7 @@ impl Task {
         }
     }
 
-    /// Full queues and absent leaders: totals come again.
+    /// A report may be dropped, because totals are cumulative and sent again.
     fn report_traffic(&self) {
         let report = self.parts.networks.meter().report();
         if !report.instances.is_empty() {
@@ -432,7 +420,7 @@ impl Task {
                 true
             }
             Err(error) => {
-                tracing::warn!(step, %error, "a network is not as it should be");
+                tracing::warn!(step, %error, "cannot configure a network");
                 false
             }
         }
@@ -445,7 +433,6 @@ impl Task {
     }
 }
 
-/// Whose traffic is counted.
 fn owners(guests: &Present) -> Owners {
     let owner = |guest: &Guest| (guest.port.address, (guest.instance, guest.epoch));
     guests.values().map(owner).collect()

@@ -1,6 +1,5 @@
-//! One network's namespace, step by step: names, devices, addresses, routes and
-//! rules. Each step runs inside the namespace that it changes; `port` calls
-//! them in order and decides when a network comes and goes.
+//! The steps that set up a network's namespace: names, devices, addresses, routes and rules. Each
+//! step runs inside the namespace that it changes. `port` calls them in order.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,7 +17,7 @@ use crate::host::{namespace, nft, tap};
 use crate::network::rules::spoof::{self, GuardedPort};
 use crate::network::rules::{self, OVERLAY, UPLINK as UPLINK_INSIDE};
 
-/// The same on every host: a guest that moves keeps its neighbour.
+/// The same on every host, so that a guest's ARP cache stays valid when it moves.
 pub const GATEWAY_MAC: [u8; 6] = [0xfe, 0, 0, 0, 0, 1];
 /// Links between host and networks: each takes four addresses.
 const UPLINKS_MAX: u32 = 1 << (32 - 2 - UPLINK_PREFIX.length());
@@ -36,7 +35,7 @@ pub fn namespace_prefix(node: NodeId) -> String {
     format!("nb{}-", short(node))
 }
 
-/// Eight digits that tell the nodes of one machine apart.
+/// Eight digits that distinguish the nodes sharing one kernel.
 #[must_use]
 pub fn short(node: NodeId) -> String {
     node.hex()[8..].to_owned()
@@ -60,8 +59,8 @@ pub fn host_table(node: NodeId) -> String {
     format!("nube_{}", short(node))
 }
 
-/// In the host namespace: its rules. Those of an earlier agent stay until this one
-/// knows what it should let in: they may carry flows.
+/// In the host namespace: installs its rules. A previous agent's rules stay until the policy is
+/// known, because flows may depend on them.
 pub async fn ensure_host_rules(
     mut closed: Vec<Ipv4Prefix>,
     table: String,
@@ -100,7 +99,7 @@ pub async fn ensure_host(number: u32, inside: OwnedFd) -> io::Result<Ipv4Addr> {
     {
         return Ok(*address);
     }
-    // Half made, or its other end went with an older namespace: again.
+    // The link is incomplete, or its peer was in an older namespace: recreate it.
     links.delete(&name).await?;
     links.add_veth(&name, UPLINK_INSIDE, inside.as_fd()).await?;
     let index = links.require(&name).await?;
@@ -150,7 +149,7 @@ pub async fn ensure_inside(port: PortSpec, host_end: Ipv4Addr) -> io::Result<()>
         ("ipv4/conf/default/rp_filter", "0"),
         ("ipv4/conf/all/send_redirects", "0"),
         ("ipv4/conf/default/send_redirects", "0"),
-        // Devices get the addresses that they are given, and no others.
+        // No automatic link-local addresses.
         ("ipv6/conf/default/addr_gen_mode", "1"),
         ("ipv6/conf/all/disable_ipv6", "0"),
         ("ipv6/conf/default/disable_ipv6", "0"),
@@ -177,8 +176,8 @@ pub async fn ensure_inside(port: PortSpec, host_end: Ipv4Addr) -> io::Result<()>
     links.up(up).await
 }
 
-/// In the network's namespace: taps first, silent; then the rules; then the
-/// taps are switched on. No frame passes a tap without rules. Rules that stand are kept.
+/// In the network's namespace: creates the taps, installs their rules, and only then brings them
+/// up, so that no frame passes unfiltered. Unchanged rules are kept.
 pub async fn ensure_ports(ports: Vec<(InstanceId, PortSpec)>) -> io::Result<()> {
     let links = Links::open()?;
     let mut taps = Vec::new();
@@ -225,14 +224,14 @@ pub async fn remove_tap(tap: String) -> io::Result<bool> {
     has_taps(&links).await
 }
 
-/// Removes a device and its rules. Absent is fine.
+/// Removes a device and its rules. Idempotent.
 pub async fn unplug(links: &Links, tap: &str) -> io::Result<()> {
     links.delete(tap).await?;
     frames::forget(spoof::TABLE, tap, &Standing::read()?)
 }
 
-/// The overlay's device would go with the namespace some time later, when nothing
-/// holds it any more; until then its number is taken on this host.
+/// The kernel would delete the VXLAN device with the namespace, but asynchronously, and its VNI
+/// stays taken until then.
 pub async fn remove_overlay() -> io::Result<()> {
     Links::open()?.delete(OVERLAY).await
 }

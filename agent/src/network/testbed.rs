@@ -1,14 +1,13 @@
-//! Emulated hosts: a cloud of many nodes on one machine, for quickstarts and
-//! tests. Each node is a network namespace behind one bridge; an agent that
-//! enters it sees a host of its own.
+//! Emulated hosts, for running many nodes on one computer in quickstarts and tests. Each node is a
+//! network namespace behind one bridge.
 //!
 //! ```text
-//!  this machine ── nub<cell> (.1) ══ veth ══ eth0 (.11) nube-<cell>-0
-//!                                 ══ veth ══ eth0 (.12) nube-<cell>-1
+//!  outer host ── nub<cluster> (.1) ══ veth ══ eth0 (.11) nube-<cluster>-0
+//!                                  ══ veth ══ eth0 (.12) nube-<cluster>-1
 //! ```
 //!
-//! What was changed on the machine itself (`ip_forward`) is written down before
-//! it is changed, and put back when the last testbed goes.
+//! The outer host's `ip_forward` is saved before it is changed, and restored when the last testbed
+//! is deleted.
 
 use std::fs::File;
 use std::io;
@@ -24,22 +23,20 @@ use crate::host::link::{Links, get_sysctl, set_sysctl};
 use crate::host::namespace::Namespace;
 use crate::host::{durable, namespace, nft};
 
-/// Notes of what testbeds changed. Not in a cell's own directory: several cells
-/// share the setting.
+/// Outside any cluster's directory, because several testbeds share the saved setting.
 const STATE: &str = "/run/nube/testbed";
-/// Node addresses begin here; below are the machine and room for people.
+/// Lower addresses are for the outer host and for manual use.
 const FIRST_NODE: u32 = 11;
 /// Of a /24, leaving the broadcast address out.
 const NODES_MAX: usize = 240;
 
-/// One emulated host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmulatedHost {
     /// As the caller named it; used nowhere in the kernel.
     pub node: String,
     /// Enter it with [`namespace::enter`], never with `ip netns exec`.
     pub namespace: String,
-    /// Its address; the machine is at `.1`.
+    /// The outer host is at `.1`.
     pub address: Ipv4Addr,
 }
 
@@ -49,9 +46,8 @@ struct State {
     hosts: Vec<EmulatedHost>,
 }
 
-/// Makes or repairs the hosts of a cell: one per name, in order. `subnet` is
-/// the network address of a /24. Call outside of any async runtime, or from a
-/// blocking thread.
+/// Creates or repairs the hosts of a cluster: one per name, in order. `subnet` is the network
+/// address of a /24. Call outside of any async runtime, or from a blocking thread.
 pub fn create(cluster: &str, nodes: &[String], subnet: Ipv4Addr) -> io::Result<Vec<EmulatedHost>> {
     check(cluster)?;
     if nodes.is_empty() || nodes.len() > NODES_MAX {
@@ -60,7 +56,7 @@ pub fn create(cluster: &str, nodes: &[String], subnet: Ipv4Addr) -> io::Result<V
     let network = Ipv4Prefix::around(subnet, 24);
     let hosts = plan(cluster, nodes, network);
     let _lock = lock()?;
-    // Before anything is made: `delete` finds all of it from this note.
+    // Written first, so that `delete` can clean up a partial testbed.
     let state = State {
         subnet: network.address(),
         hosts: hosts.clone(),
@@ -85,7 +81,7 @@ pub fn create(cluster: &str, nodes: &[String], subnet: Ipv4Addr) -> io::Result<V
             let index = links.ensure_bridge(&bridge).await?;
             links.address(index, gateway, 24).await?;
             links.up(index).await?;
-            // Goes with the bridge.
+            // The route is deleted with the bridge.
             links.route_prefix_to_link(elastic(network), index).await?;
             for (ordinal, host) in wanted.iter().enumerate() {
                 ensure_host(&links, &cluster_name, ordinal, index, host, gateway).await?;
@@ -96,7 +92,7 @@ pub fn create(cluster: &str, nodes: &[String], subnet: Ipv4Addr) -> io::Result<V
     Ok(hosts)
 }
 
-/// Removes the hosts of a cell and puts the machine back. Absent is fine.
+/// Removes the hosts of a cluster and restores the outer host's settings. Idempotent.
 pub fn delete(cluster: &str) -> io::Result<()> {
     check(cluster)?;
     let _lock = lock()?;
@@ -121,7 +117,6 @@ pub fn delete(cluster: &str) -> io::Result<()> {
     restore_forwarding()
 }
 
-/// The hosts of a cell, as made.
 pub fn hosts(cluster: &str) -> io::Result<Vec<EmulatedHost>> {
     check(cluster)?;
     let bytes = std::fs::read(state_file(cluster))?;
@@ -179,8 +174,8 @@ fn nth(network: Ipv4Prefix, host: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.address().to_bits() + host)
 }
 
-/// Elastic addresses of the cell: a /24 of the range for benchmarks (RFC 2544),
-/// numbered as the testbed itself. `cloudctl up` gives it to the cell.
+/// The cluster's elastic addresses: a /24 of the benchmarking range (RFC 2544), with the same third
+/// octet as the testbed. `cloudctl up` gives it to the cluster.
 fn elastic(network: Ipv4Prefix) -> Ipv4Prefix {
     let [_, _, number, _] = network.address().octets();
     Ipv4Prefix::around(Ipv4Addr::new(198, 18, number, 0), 24)
@@ -206,16 +201,16 @@ fn refused(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text)
 }
 
-/// A cell is named by eight hexadecimal digits: they go into device names.
+/// The id must be eight hexadecimal digits, because it goes into device names.
 fn check(cluster: &str) -> io::Result<()> {
     let digit = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
     if cluster.len() == 8 && cluster.bytes().all(digit) {
         return Ok(());
     }
-    Err(refused("a testbed's cell is eight lower-case hex digits"))
+    Err(refused("--cluster must be eight lower-case hex digits"))
 }
 
-/// Testbeds of one machine change it one at a time; freed with the file.
+/// Serializes changes by all testbeds. Released when the file is closed.
 fn lock() -> io::Result<File> {
     std::fs::create_dir_all(STATE)?;
     let file = File::create(Path::new(STATE).join("lock"))?;
@@ -257,7 +252,7 @@ fn remove_file(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A thread without a runtime, whoever calls.
+/// Runs `work` on a new thread, outside any async runtime.
 fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

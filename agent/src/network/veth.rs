@@ -1,8 +1,7 @@
-//! Ports of containers: in the place of a machine's tap, and under its name, one end
-//! of a pair whose other end is the container's interface. Rules, routes and services
-//! do not tell the two apart.
+//! Ports of containers. A veth pair takes the place and name of a VM's tap, so rules, routes and
+//! services treat both alike.
 //!
-//! The pair ends with the container's network namespace, that is with its run.
+//! The pair is deleted with the container's network namespace, at the end of each run.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -22,10 +21,9 @@ use crate::guest::PortSpec;
 use crate::host::link::{Links, set_sysctl};
 use crate::host::namespace::{block_on, run_in};
 
-/// What containers call it.
 const INTERFACE: &str = "eth0";
 
-/// A container that begins and has no port yet.
+/// A starting container that has no port yet.
 #[derive(Debug)]
 pub struct Unplugged {
     instance: InstanceId,
@@ -36,11 +34,11 @@ pub struct Unplugged {
 }
 
 impl Networks {
-    /// Makes the port of a container that is about to begin, and its interface in the
-    /// network namespace `inside`, with addresses and the way out.
+    /// Creates the port of a starting container, and its interface in the network namespace
+    /// `inside`, with addresses and default routes.
     ///
-    /// Rules are changed by one after the other, and each change takes as long as that of ten
-    /// ports. So who has the turn makes the ports of all that wait for it.
+    /// Rule changes are serialized, and one change costs as much as ten ports. So the task that
+    /// holds the lock creates the ports of all waiters in one batch.
     pub async fn plug(
         &self,
         instance: InstanceId,
@@ -58,7 +56,7 @@ impl Networks {
         let number = port.network_number;
         let of_network = |one: &mut Unplugged| one.port.network_number == number;
         let all: Vec<_> = lock(&self.unplugged).extract_if(.., of_network).collect();
-        // Whose start was given up needs none.
+        // Skip starts that were cancelled.
         let all: Vec<_> = all
             .into_iter()
             .filter(|one| !one.answer.is_closed())
@@ -67,7 +65,7 @@ impl Networks {
             all.into_iter()
                 .for_each(|one| drop(one.answer.send(Ok(()))));
         } else {
-            // One of them is the reason, and the others do not pay for it.
+            // Retry one by one, so that one failure does not fail the others.
             for one in all {
                 let made = self.plug_all(std::slice::from_ref(&one), &policy).await;
                 drop(one.answer.send(made));
@@ -120,7 +118,7 @@ fn lock(waiting: &Mutex<Vec<Unplugged>>) -> MutexGuard<'_, Vec<Unplugged>> {
     waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// In the container's namespace: what a machine would learn by DHCP.
+/// In the container's namespace: configures what a VM would get from DHCP.
 async fn settle_in(port: PortSpec) -> io::Result<()> {
     let links = Links::open()?;
     links.up(links.require("lo").await?).await?;

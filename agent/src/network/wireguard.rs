@@ -1,6 +1,6 @@
-//! The way to other hosts: a WireGuard device in a network namespace that holds nothing
-//! else. Packets of guest networks are sent and received there and nowhere else, so that
-//! none leaves this host in clear, and none comes in but under the key of a known host.
+//! The encrypted tunnel to other hosts: a WireGuard device in a dedicated network namespace. All
+//! overlay traffic passes through it, so none leaves this host in clear text, and none is accepted
+//! without the key of a known host.
 //!
 //! ```text
 //!  network ─ vx0 ┐ namespace nb<node>-hosts          │ the host's namespace
@@ -8,11 +8,10 @@
 //!                └ nw<node> (WireGuard) ─────────────┼─ UDP 61789 ═ other hosts
 //! ```
 //!
-//! The kernel encrypts where it can, else `wireguard-go` does: a process that the agent
-//! starts and does not watch. It lives exactly as long as its device. So the device is all
-//! that anybody has to look for: the next agent finds it by its name and goes on with it;
-//! who removes it, or its namespace, ends the process; and if the process dies, the device
-//! is gone and the agent makes it anew.
+//! Without the kernel module, the agent starts `wireguard-go` and does not supervise it, because
+//! the process and its device end together. A restarted agent finds the device by name. Deleting
+//! the device or its namespace ends the process. If the process dies, the device disappears and the
+//! agent creates it again.
 
 pub mod key;
 mod peers;
@@ -35,18 +34,17 @@ use crate::host::link::{Links, fault, set_sysctl};
 use crate::host::namespace::Namespace;
 use crate::host::{nft, tool};
 
-/// Where hosts send each other what is encrypted. Not WireGuard's usual port, which a
-/// network of the operator's may have, and none of those that Linux gives to clients.
+/// Not WireGuard's usual port, which the operator may already use, and outside Linux's ephemeral
+/// range.
 pub const PORT: u16 = 61_789;
-/// The rest of the namespace's name.
+/// Suffix of the namespace's name.
 const HOSTS: &str = "hosts";
 const WG: &str = "/usr/bin/wg";
 const WIREGUARD_GO: &str = "/usr/bin/wireguard-go";
-/// In one call of the tool: arguments have an end.
+/// Peers per `wg` call, to stay below the argument size limit.
 const PEERS_AT_ONCE: usize = 1_000;
 const EVERYWHERE: Ipv4Prefix = Ipv4Prefix::fixed([0, 0, 0, 0], 0);
 
-/// One host's end.
 #[derive(Debug, Clone)]
 pub struct Wireguard {
     host: Namespace,
@@ -54,15 +52,15 @@ pub struct Wireguard {
     device: String,
 }
 
-/// Name of a node's device. The sockets of all devices that userspace makes lie in one
-/// directory of the machine, whatever namespaces they are in.
+/// Unique per node, because all `wireguard-go` control sockets share one directory across
+/// namespaces.
 #[must_use]
 pub fn device_name(node: NodeId) -> String {
     format!("nw{}", short(node))
 }
 
 impl Wireguard {
-    /// That of a node whose encrypted packets leave from this namespace.
+    /// `host` is the namespace that encrypted packets leave from.
     #[must_use]
     pub fn new(node: NodeId, host: Namespace) -> Self {
         Self {
@@ -78,7 +76,6 @@ impl Wireguard {
         &self.inside
     }
 
-    /// Whether the device is there.
     pub async fn is_up(&self) -> io::Result<bool> {
         if !self.inside.exists() {
             return Ok(false);
@@ -88,8 +85,8 @@ impl Wireguard {
         self.inside.run_async(look).await
     }
 
-    /// Lets this host, with this address and key, exchange packets with these hosts and no
-    /// others. Returns the number of changes.
+    /// Configures the device with this address and key, and exactly these peers. Returns the number
+    /// of changes.
     pub async fn connect(
         &self,
         own: Ipv4Addr,
@@ -99,7 +96,7 @@ impl Wireguard {
         self.inside.create()?;
         let known = hosts.keys().copied().collect();
         let guard = move || {
-            // Hosts speak for themselves alone: nothing is passed on.
+            // Never forward for other hosts.
             set_sysctl("ipv4/ip_forward", "0")?;
             let rules = firewall::overlay_rules(&known);
             nft::replace(&nft::Standing::read()?, &[rules])
@@ -127,14 +124,14 @@ impl Wireguard {
         Ok(true)
     }
 
-    /// Removes it with its namespace, and so ends the process behind it. Absent is fine.
+    /// Removes the device with its namespace, which also ends `wireguard-go`. Idempotent.
     pub fn remove(&self) -> io::Result<()> {
         self.inside.delete()
     }
 }
 
-/// In the inner namespace. One that is not complete was left by an agent that died, or
-/// belongs to an address that this host has no more.
+/// In the inner namespace. Deletes an incomplete device: it was left by an agent that died, or has
+/// an address that this host no longer uses.
 async fn is_complete(device: &str, own: Ipv4Addr) -> io::Result<bool> {
     let links = Links::open()?;
     let Some(index) = links.index(device).await? else {
@@ -148,8 +145,8 @@ async fn is_complete(device: &str, own: Ipv4Addr) -> io::Result<bool> {
     Ok(false)
 }
 
-/// In the host's namespace, where the socket for encrypted packets stays. The device
-/// itself comes to be inside, or is moved there.
+/// In the host's namespace, where the socket for encrypted packets stays. The device itself is
+/// created in `inside`, or moved there.
 async fn make(device: &str, inside: BorrowedFd<'_>) -> io::Result<()> {
     let links = Links::open()?;
     // An agent may have died before it could move it.
@@ -167,15 +164,15 @@ async fn make(device: &str, inside: BorrowedFd<'_>) -> io::Result<()> {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
         made => return made,
     }
-    // It returns as soon as the device is there, and goes on in the background.
+    // It daemonizes once the device exists.
     tool::run(WIREGUARD_GO, &[device], "")?;
-    // Its answer tells that it needs nothing more of this namespace.
+    // A reply shows that it has finished setting up in this namespace.
     tool::run(WG, &["show", device, "dump"], "")?;
     let index = links.require(device).await?;
     links.move_to(index, inside).await
 }
 
-/// In the inner namespace. The address comes last: what has it is complete.
+/// In the inner namespace. The address is added last, and marks the device as complete.
 async fn switch_on(device: &str, own: Ipv4Addr) -> io::Result<()> {
     let links = Links::open()?;
     let index = links.require(device).await?;

@@ -1,6 +1,6 @@
-//! Checks what the leader wants of this host's instances ("wishes"), and converts it from
-//! protobuf. An invalid wish becomes [`Desire::Refused`] with a reason that the owner can
-//! read. If even the instance's id is invalid, the caller logs the wish and ignores it.
+//! Validates the leader's desired instances and converts them from protobuf. An invalid one becomes
+//! [`Desire::Refused`], with a reason for the owner. If even its id is invalid, the caller logs it
+//! and ignores it.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const MIB_MAX: u64 = 64 * 1024 * 1024;
 /// An ed25519 key in OpenSSH's format has 400 bytes.
 const HOST_KEY_BYTES_MAX: usize = 4_096;
 
-/// Converts one wish. Fails only if the instance's id is invalid.
+/// Fails only if the instance's id is invalid.
 pub fn desired_instance(desired: v1::DesiredInstance) -> Result<DesiredInstance, String> {
     let instance: InstanceId = desired.instance_id.parse().map_err(|e| format!("{e}"))?;
     let epoch = PlacementEpoch(desired.placement_epoch);
@@ -34,13 +34,11 @@ pub fn desired_instance(desired: v1::DesiredInstance) -> Result<DesiredInstance,
         Ok(HostFailurePolicy::Unspecified | HostFailurePolicy::Keep) => Ok(false),
         Ok(HostFailurePolicy::Replace) => Ok(true),
         // A newer controller's policy may demand what this agent cannot do.
-        Err(_) => Err("this agent does not know what is to become of it when its host is lost"),
+        Err(_) => Err("this agent does not know the instance's host failure policy"),
     };
     let desire = match DesiredState::try_from(desired.state) {
         Ok(DesiredState::Running) => match leased.map_err(str::to_owned).and_then(|leased| {
-            let spec = desired
-                .spec
-                .ok_or("the wish to run came without a description")?;
+            let spec = desired.spec.ok_or("the request to run has no spec")?;
             guest(instance, epoch, leased, spec)
         }) {
             Ok(spec) => Desire::Running(Arc::new(spec)),
@@ -49,7 +47,7 @@ pub fn desired_instance(desired: v1::DesiredInstance) -> Result<DesiredInstance,
         Ok(DesiredState::Stopped) => Desire::Stopped,
         Ok(DesiredState::Deleted) => Desire::Deleted,
         Ok(DesiredState::Unspecified) | Err(_) => Desire::Refused(format!(
-            "this agent does not know the wish {}",
+            "this agent does not know the desired state {}",
             desired.state
         )),
     };
@@ -91,7 +89,7 @@ fn guest(
     let host_key = &spec.ssh_host_private_key;
     let key_text = |byte: u8| byte == b'\n' || (b' '..=b'~').contains(&byte);
     if host_key.len() > HOST_KEY_BYTES_MAX || !host_key.bytes().all(key_text) {
-        return Err("the host key is too long or no text of a key".to_owned());
+        return Err("the host key is too long or not ASCII text".to_owned());
     }
     let image_wire = spec.image.ok_or("no image was named")?;
     let metadata_only = image_wire.datasource() == Datasource::Ec2;
@@ -122,7 +120,7 @@ pub fn image(image: Image) -> Result<ImageSpec, String> {
         Ok(WireFormat::Raw) => DiskFormat::Raw,
         Ok(WireFormat::Qcow2) => DiskFormat::Qcow2,
         Ok(WireFormat::Cd) => DiskFormat::Cd,
-        // A file in the archive tells applications from systems.
+        // A file in the archive distinguishes application images from system images.
         Ok(WireFormat::Rootfs | WireFormat::Application) => DiskFormat::Rootfs,
         _ => return Err("the image's disk format is unknown to this agent".to_owned()),
     };
@@ -206,7 +204,7 @@ fn port(port: Port) -> Result<PortSpec, String> {
         address_v6: (!port.ipv6_address.is_empty())
             .then(|| port.ipv6_address.parse())
             .transpose()
-            .map_err(|_| "the port's IPv6 address is none")?,
+            .map_err(|_| "the port's IPv6 address is invalid")?,
         network_name: Name::new(&port.network_name)
             .map_err(|e| format!("network_name: {e}"))?
             .to_string(),
@@ -267,8 +265,8 @@ mod test {
     }
 
     #[test]
-    fn a_whole_desired_passes() {
-        let Desire::Running(spec) = desired_instance(desired()).expect("wish").desire else {
+    fn a_valid_desired_instance_passes() {
+        let Desire::Running(spec) = desired_instance(desired()).expect("valid").desire else {
             panic!("refused");
         };
         assert_eq!(spec.port.mac, [2, 0, 0, 0, 0, 5]);

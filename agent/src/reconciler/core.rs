@@ -1,15 +1,14 @@
-//! What is on this host, what is wanted, and what comes next. Without I/O: time
-//! and news come in, things to do come out, and the same inputs always give the
-//! same outputs. The shell (`reconciler.rs`) and the simulator both run it.
+//! The reconciler's deterministic state machine. It takes events and the time, returns actions, and
+//! does no I/O. Both the shell (`reconciler.rs`) and the simulator run it.
 //!
 //! ```text
 //! Desired, Told, GuestEnded, VerbFinished, Recorded, Wake
-//!    ─► machine ─► plan ─► WriteRecord ─► (Recorded) ─► Begin, Show
+//!    ─► instance ─► plan ─► WriteRecord ─► (Recorded) ─► Begin, Show
 //! ```
 //!
-//! Outputs are carried out in order. After `WriteRecord` or `Forget` nothing
-//! more comes of that instance until `Recorded` says how it went; so whoever
-//! runs this core cannot begin a step, or show a state, that is not durable.
+//! Outputs must be executed in order. After `WriteRecord` or `Forget`, an instance produces no
+//! output until `Recorded` arrives, so the caller cannot start a step or report a state before its
+//! record is written.
 
 mod exchange;
 mod show;
@@ -36,39 +35,35 @@ use terms::Terms;
 /// A record that could not be written is tried again this soon.
 const RECORD_RETRY_MS: u64 = 1_000;
 
-/// Decides for every machine of this host.
 #[derive(Debug)]
 pub struct Core {
     slots: BTreeMap<InstanceId, Slot>,
-    /// What the driver cannot explain.
+    /// Resources that the driver found and that belong to no instance.
     unexplained: Vec<String>,
     /// Whether the leader's list has come.
     listed: bool,
     terms: Terms,
     paused: BTreeSet<InstanceId>,
     next_token: u64,
-    /// As shown so far.
     view: View,
-    /// Of the input that is being handled.
+    /// Time of the input being handled.
     now_ms: u64,
     outputs: Vec<Output>,
 }
 
-/// What a step left behind.
 #[derive(Debug, PartialEq, Eq)]
 enum Turn {
-    /// Look again at once.
+    /// Plan again at once.
     Again,
     /// Nothing more to do now.
     Rest,
-    /// A record is on its way to the disk.
+    /// Wait for a record to be written.
     Capture,
 }
 
 impl Core {
-    /// After a start of the agent: what is on disk, and what the driver found.
-    /// `unexplained` is what it found and cannot explain, for people. What was
-    /// found is shown at once: the next start would find it again.
+    /// Builds the state after an agent start from the journal and what the driver found. The result
+    /// is published at once, because the next start would find it again.
     #[must_use]
     pub fn recover(
         mut records: BTreeMap<InstanceId, Record>,
@@ -114,8 +109,8 @@ impl Core {
         }
     }
 
-    /// Until when the fencers let leased guests run, as an earlier life of the
-    /// agent on this boot of the host had told them last. Nothing starts on it.
+    /// Sets the deadline that a previous agent process gave the fencers during this host boot. It
+    /// lets leased guests keep running, but not start.
     #[must_use]
     pub fn with_deadline(self, deadline_ms: u64) -> Self {
         Self {
@@ -124,13 +119,12 @@ impl Core {
         }
     }
 
-    /// All that was shown so far.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Takes one piece of news. `now_ms` never goes back within a life.
+    /// Handles one input. `now_ms` must not decrease.
     pub fn handle(&mut self, now_ms: u64, input: Input) -> Vec<Output> {
         self.now_ms = now_ms;
         match input {
@@ -186,7 +180,7 @@ impl Core {
                 }
                 slot.desired = Some(desired);
             } else {
-                tracing::warn!(instance = %id, desired = ?desired.version, "refused an older wish");
+                tracing::warn!(instance = %id, desired = ?desired.version, "refused a stale state");
             }
         }
         for (id, slot) in &mut self.slots {
@@ -254,7 +248,7 @@ impl Core {
         ids.into_iter().for_each(|id| self.settle(id));
     }
 
-    /// Lets leased guests run as long as the lease does. Without any nobody asks.
+    /// Extends the fencers' deadline to match the lease, if any guest is leased.
     fn prolong(&mut self) {
         if self.slots.values().any(|slot| slot.leased)
             && let Some(deadline_ms) = self.terms.prolong()
@@ -271,7 +265,7 @@ impl Core {
         }
     }
 
-    /// Takes steps until nothing is left to do now, then shows what is.
+    /// Takes steps until nothing is left to do now, then publishes the state.
     fn settle(&mut self, id: InstanceId) {
         loop {
             match self.take_step(id) {
@@ -282,7 +276,7 @@ impl Core {
         }
     }
 
-    /// One turn of plan and note; the record and the act follow.
+    /// Plans one step and notes it in memory. The record and the action follow.
     fn take_step(&mut self, id: InstanceId) -> Turn {
         let (now_ms, listed) = (self.now_ms, self.listed);
         let permit = self.slots.get(&id).map(|slot| self.permit(slot));
@@ -296,7 +290,7 @@ impl Core {
         }
         let mut planned = plan(slot.desired.as_ref(), &slot.machine, permit, now_ms);
         if !listed && planned.action != Some(Action::Fence) {
-            // Nobody has said yet what is wanted; a lease ends all the same.
+            // Without a list nothing is planned, but an expired lease still fences.
             planned = Plan::default();
         }
         let Some(action) = planned.action else {
@@ -332,7 +326,7 @@ impl Core {
         self.write_record(id, next)
     }
 
-    /// Brings the disk up to date with the machine before what comes next.
+    /// Writes the instance's record, if it changed, before `next`.
     fn write_record(&mut self, id: InstanceId, next: Next) -> Turn {
         let Some(slot) = self.slots.get_mut(&id) else {
             return Turn::Rest;
@@ -371,8 +365,8 @@ impl Core {
         }
     }
 
-    /// After the record. Without a durable one nothing new is made; what ends
-    /// or removes goes on, or a full disk could never be emptied.
+    /// Continues after a record write. If it failed, nothing new is created, but stops and removals
+    /// proceed; otherwise a full disk could never be emptied.
     fn go_on(&mut self, id: InstanceId, next: Next, durable: bool) -> Turn {
         let now_ms = self.now_ms;
         let permit = self.slots.get(&id).map(|slot| self.permit(slot));

@@ -1,18 +1,17 @@
-//! What one instance is on this host, and how events change that. Pure: no
-//! clock, no I/O, no tokio; `now_ms` comes in.
+//! The state of one instance on this host. No I/O; the time is passed in as `now_ms`.
 //!
 //! ```text
 //! Absent ─► Fetching ─► Fetched ─► Preparing ─► Prepared ─► Starting ─► Running
 //!    ▲          ▲______________________________________________│          │
-//!    │          │  every start walks this road again: after a host        ▼
+//!    │          │  every start repeats these steps: after a host          ▼
 //!    │          │  reboot taps and cgroups are gone, so the        Stopping, then
 //!    │          │  common path is the recovery path                    Stopped
-//!    │     Failed (retried a few times, then waits for a newer wish)
+//!    │     Failed (retried a few times, then waits for a newer desired state)
 //! Removed ◄─ Removing ◄─ any state: delete wins
 //! ```
 //!
-//! `plan` decides the next step, `begin` notes that it was begun (and is
-//! written down before it is done), `finished` and `ended` say what came of it.
+//! `plan` chooses the next step. `begin` notes it, and the record is written before the step runs.
+//! `finished` and `ended` apply the outcome.
 
 pub mod record;
 mod transition;
@@ -34,7 +33,7 @@ const RETRY_MS_FIRST: u64 = 1_000;
 /// Longest pause: a stuck delete is tried at least this often.
 const RETRY_MS_MAX: u64 = 30_000;
 
-/// Orders wishes: a newer placement beats every generation of an older one.
+/// Orders desired states: a newer placement beats every generation of an older one.
 #[derive(
     Debug,
     Clone,
@@ -50,18 +49,16 @@ const RETRY_MS_MAX: u64 = 30_000;
 pub struct Version {
     /// How often the instance has been placed.
     pub epoch: PlacementEpoch,
-    /// Which wish of that placement.
+    /// Version of the desired state within that placement.
     pub generation: u64,
 }
 
-/// What the leader wants of one instance.
+/// The leader's desired state for one instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredInstance {
-    /// Of which instance.
     pub instance: InstanceId,
     /// Older ones are refused.
     pub version: Version,
-    /// What should be.
     pub desire: Desire,
     /// Grows with each reboot that was asked for.
     pub reboot_count: u64,
@@ -69,16 +66,14 @@ pub struct DesiredInstance {
     pub force: bool,
 }
 
-/// What should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Desire {
-    /// It runs, made of this.
     Running(Arc<GuestSpec>),
     /// It is off; the disk stays.
     Stopped,
     /// Nothing of it is left.
     Deleted,
-    /// It should run, but its description makes no sense; the text says why.
+    /// It should run, but its spec is invalid for the given reason.
     Refused(String),
 }
 
@@ -87,33 +82,30 @@ pub enum Desire {
 pub enum Verb {
     /// Bring the image files into the cache. Touches nothing of the instance.
     Fetch,
-    /// Everything but the process.
+    /// Create everything but the process.
     Prepare,
-    /// The machine process.
+    /// Start the guest's process.
     Start,
-    /// Ask the guest to end.
+    /// Ask the guest to shut down.
     PowerButton,
-    /// End it.
+    /// Kill the guest.
     PowerCut,
     /// Remove every trace.
     Remove,
 }
 
-/// A verb under way. The token tells a late answer from the current one.
+/// A verb in progress. The token distinguishes a late result from the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Busy {
-    /// What is being done.
     pub verb: Verb,
-    /// Names this attempt.
     pub token: u64,
 }
 
-/// What a finished verb has to say.
+/// The result of a verb.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// It worked.
     Ok,
-    /// A start worked; this life runs now.
+    /// A start succeeded and created this run.
     Started(Run),
     /// It failed; the driver's reason.
     Failed(String),
@@ -122,18 +114,17 @@ pub enum Done {
 /// What a successful start fulfils.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Goal {
-    /// This wish,
     pub version: Version,
-    /// and every reboot up to here: a boot after the request is a reboot.
+    /// A boot also satisfies every reboot that was requested up to this count.
     pub reboot_count: u64,
 }
 
-/// Where the instance is in its life on this host.
+/// The instance's lifecycle phase on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
     /// Nothing was done for it yet.
     Absent,
-    /// Image files are on their way.
+    /// Image files are being downloaded.
     Fetching,
     /// Image files are here.
     Fetched,
@@ -149,53 +140,50 @@ pub enum Phase {
     Starting(Goal),
     /// The process runs; `LocalInstance::run` names it.
     Running,
-    /// It was asked to end.
+    /// It was asked to shut down.
     Stopping {
         /// When the power is cut.
         cut_at_ms: u64,
     },
-    /// The host's lease ran out: its power is cut, wish or no wish, and again
-    /// at `retry_at_ms` when that failed.
+    /// The host's lease expired, so the guest is killed whatever its desired state. Retried at
+    /// `retry_at_ms` after a failure.
     Fencing {
-        /// Pause after a failure.
         retry_at_ms: u64,
     },
     /// It does not run.
     Stopped(Ending),
     /// Being removed; tried again at `retry_at_ms` when that failed.
     Removing {
-        /// Pause after a failure.
         retry_at_ms: u64,
     },
     /// No trace is left; kept until the leader no longer lists it.
     Removed,
-    /// Something went wrong.
     Failed(Failure),
 }
 
 /// Why it does not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Ending {
-    /// A wish.
+    /// The leader requested the stop.
     Asked,
-    /// The guest switched itself off. It is not started again for the wish
-    /// that was fulfilled already: the owner's `poweroff` is a wish too.
+    /// The guest powered itself off. It is not restarted for a desired state that was already
+    /// applied, because the owner's `poweroff` is deliberate.
     PoweredOff,
-    /// The process ended while no agent watched.
+    /// The process exited while no agent was running.
     FoundDead {
         /// The leader has committed it. Only then may it start again, or the
         /// gap would vanish from the history and from the bill.
         told: bool,
     },
-    /// It was cut because the host's lease ran out: it may run elsewhere by now.
+    /// It was killed because the host's lease expired, and may be running elsewhere by now.
     Fenced {
-        /// As above: nobody listened when it ended.
+        /// As for `FoundDead`.
         told: bool,
     },
 }
 
 impl Ending {
-    /// Whether the leader still has to learn of an end that it could not see.
+    /// Whether the leader has yet to commit an exit that it could not observe.
     #[must_use]
     pub fn is_untold(self) -> bool {
         matches!(
@@ -205,55 +193,50 @@ impl Ending {
     }
 }
 
-/// What went wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The verb that failed; none: the process crashed, or the disk is gone.
     pub verb: Option<Verb>,
-    /// For people: why and what to do next.
+    /// For the owner: the cause and the next step.
     pub reason: String,
-    /// When it is tried again; none: a newer wish is needed.
+    /// `None` if it is retried only for a newer desired state.
     pub retry_at_ms: Option<u64>,
-    /// The wish that failed.
+    /// The desired state that failed.
     pub version: Version,
 }
 
 /// One instance on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalInstance {
-    /// Which instance.
     pub id: InstanceId,
-    /// The newest wish that was taken; older ones are refused.
+    /// The newest desired state that was accepted; older ones are refused.
     pub accepted: Version,
-    /// The newest wish that was fulfilled.
+    /// The newest desired state that was reached.
     pub applied: Version,
     /// The placement that the present phase serves.
     pub epoch: PlacementEpoch,
-    /// Reboots fulfilled. Unknown after the journal was lost: then those asked
-    /// so far count as done, since a running guest must not be rebooted for it.
+    /// Reboots done. `None` after the journal was lost: all reboots requested so far then count as
+    /// done, so that a running guest is not rebooted by mistake.
     pub reboots: Option<u64>,
-    /// The newest life known here.
+    /// The latest known run.
     pub run: Option<Run>,
     /// Between the power button of a reboot and the next boot.
     pub rebooting: bool,
-    /// A preparation was begun: the host may hold traces.
+    /// A preparation has started, so the host may hold resources of it.
     pub touched: bool,
     /// A preparation was finished: there is a disk with the tenant's data.
     pub prepared: bool,
-    /// Where it is.
     pub phase: Phase,
-    /// The verb under way.
     pub busy: Option<Busy>,
     /// Failures in a row.
     pub failures: u32,
     /// What failed last, while it is tried again.
     pub trouble: String,
-    /// An end that arrived before the start it belongs to had answered.
+    /// An exit that arrived before the result of its start.
     pub early_end: Option<(Run, GuestExit)>,
 }
 
 impl LocalInstance {
-    /// An instance nothing was done for yet.
     #[must_use]
     pub fn new(id: InstanceId) -> Self {
         Self {
@@ -274,14 +257,14 @@ impl LocalInstance {
         }
     }
 
-    /// Whether a wish counts, and notes it. An older one is refused: it comes
-    /// from a deposed leader or a delayed message.
+    /// Accepts a desired state, unless it is older than the current one. An older one comes from a
+    /// deposed leader or a delayed message.
     pub fn take(&mut self, desired: &DesiredInstance) -> bool {
         if desired.version < self.accepted {
             return false;
         }
         if desired.version > self.accepted {
-            // A newer wish starts with fresh patience.
+            // A newer desired state gets a full set of attempts.
             self.failures = 0;
         }
         self.accepted = desired.version;
@@ -298,13 +281,13 @@ impl LocalInstance {
         self.reboots.is_some_and(|done| desired.reboot_count > done)
     }
 
-    /// Whether a process runs, or a reboot says that one does.
+    /// Whether a process runs, or a reboot is in progress.
     #[must_use]
     pub fn is_on(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::Stopping { .. }) || self.rebooting
     }
 
-    /// The generation to report: only wishes of the present placement count.
+    /// The generation to report. Only the current placement counts.
     #[must_use]
     pub fn applied_generation(&self) -> u64 {
         if self.applied.epoch == self.epoch {

@@ -1,10 +1,9 @@
-//! What this agent must not forget, on disk: one small file per instance, the
-//! number of this agent's life, and the highest term of a leader it obeyed.
+//! The agent's durable state: one small file per instance, the agent epoch, the term of the last
+//! leader that it followed, and the controllers' addresses.
 //!
-//! Every write goes beside, is synced and renamed: a crash leaves the old file
-//! or the new one. What was left unfinished is swept at the start. A
-//! file that cannot be read is moved aside and its instance is treated as
-//! unrecorded, the careful case: a damaged file must not stop a host.
+//! Files are replaced by write, fsync and rename, so a crash leaves the old or the new version.
+//! Temporary files are removed at start. An unreadable record is moved aside and its instance
+//! treated as unrecorded, so that a damaged file does not stop the host.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
@@ -16,25 +15,17 @@ use nube_types::InstanceId;
 use crate::host::durable;
 use crate::reconciler::instance::record::Record;
 
-/// Why the journal could not do its work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file could not be read or written.
     #[error("journal: {step} `{}`", path.display())]
     Io {
-        /// What was tried.
         step: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// Why it failed.
         source: io::Error,
     },
     /// A number file holds something else. Guessing a number could repeat one.
     #[error("journal: `{}` does not hold a number; restore it or move it away", path.display())]
-    NotANumber {
-        /// Which file.
-        path: PathBuf,
-    },
+    NotANumber { path: PathBuf },
 }
 
 /// The files under `data_dir/journal`.
@@ -87,7 +78,6 @@ impl Journal {
         Ok(records)
     }
 
-    /// Makes a record durable.
     pub fn write(&self, record: &Record) -> Result<(), Error> {
         let path = self.path(record.instance);
         let bytes = serde_json::to_vec(record)
@@ -95,7 +85,7 @@ impl Journal {
         self.replace(&path, &bytes)
     }
 
-    /// Forgets an instance. Absent is fine.
+    /// Deletes an instance's record. Idempotent.
     pub fn forget(&self, instance: InstanceId) -> Result<(), Error> {
         let path = self.path(instance);
         match fs::remove_file(&path) {
@@ -107,25 +97,23 @@ impl Journal {
         }
     }
 
-    /// The number of this life of the agent: one more than the last. Durable
-    /// before it is used, so that no two lives share a number.
+    /// Increments the agent epoch. It is durable before it is used, so no two agent processes share
+    /// one.
     pub fn next_agent_epoch(&self) -> Result<u64, Error> {
         let epoch = self.number("agent_epoch")?.saturating_add(1);
         self.replace(&self.dir.join("agent_epoch"), epoch.to_string().as_bytes())?;
         Ok(epoch)
     }
 
-    /// The highest term of a leader that was obeyed.
     pub fn leader_term(&self) -> Result<u64, Error> {
         self.number("leader_term")
     }
 
-    /// Notes the term of the leader that is obeyed from now on.
     pub fn set_leader_term(&self, term: u64) -> Result<(), Error> {
         self.replace(&self.dir.join("leader_term"), term.to_string().as_bytes())
     }
 
-    /// Where the controllers were, as the last leader said; empty before one has.
+    /// The controllers' addresses from the last leader; empty if none was received.
     pub fn controllers(&self) -> Result<Vec<String>, Error> {
         let path = self.dir.join("controllers");
         match fs::read_to_string(&path) {
@@ -135,7 +123,7 @@ impl Journal {
         }
     }
 
-    /// Remembers where the controllers are: checked addresses, without line ends.
+    /// The addresses must be validated: they are stored one per line.
     pub fn set_controllers(&self, controllers: &[String]) -> Result<(), Error> {
         let text = controllers.join("\n");
         self.replace(&self.dir.join("controllers"), text.as_bytes())
@@ -188,7 +176,7 @@ mod test {
     fn record(n: u64) -> Record {
         let mut machine = LocalInstance::new(InstanceId(n));
         machine.phase = crate::reconciler::instance::Phase::Running;
-        machine.record().expect("a running machine has a record")
+        machine.record().expect("a running instance has a record")
     }
 
     #[test]
@@ -276,7 +264,7 @@ mod test {
     }
 
     #[test]
-    fn a_record_under_another_name_is_not_believed() {
+    fn a_record_under_another_name_is_ignored() {
         let dir = tempfile::tempdir().expect("dir");
         let journal = Journal::open(dir.path()).expect("open");
         let bytes = serde_json::to_vec(&record(1)).expect("json");
@@ -285,7 +273,7 @@ mod test {
     }
 
     #[test]
-    fn each_life_has_its_number() {
+    fn each_agent_start_has_its_own_epoch() {
         let dir = tempfile::tempdir().expect("dir");
         let journal = Journal::open(dir.path()).expect("open");
         assert_eq!(journal.next_agent_epoch().expect("epoch"), 1);

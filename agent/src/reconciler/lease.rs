@@ -1,12 +1,10 @@
-//! How long this host may run guests that another host may replace. Pure: no
-//! clock, no I/O; all times are milliseconds of the host's clock that also runs
-//! while it sleeps (`CLOCK_BOOTTIME`).
+//! Tracks the host's lease, which limits how long it may run guests that another host may replace.
+//! No I/O. Times are milliseconds of `CLOCK_BOOTTIME`, which includes suspend.
 //!
-//! The obeyed leader may answer a heartbeat with a grant. The lease then counts
-//! from the *sending* of that heartbeat: whatever the way there and back took,
-//! the leader's own count began later, so the host's end is never the later one.
-//! A new life of the agent holds none until it is granted; a host that stopped
-//! in time is all that a fence rests on (`controller`, `agents/lease.rs`).
+//! The leader may answer a heartbeat with a grant. The lease counts from when that heartbeat was
+//! *sent*. The leader starts counting later, so the lease always expires on the host first. A
+//! restarted agent has no lease until one is granted. Fencing relies only on the host stopping in
+//! time (see the controller's `agents/lease.rs`).
 
 use std::collections::BTreeMap;
 
@@ -18,20 +16,20 @@ const UNANSWERED_MAX: usize = 64;
 /// A lease as it was granted last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// Counts with a list of wishes of the same fence alone.
+    /// The lease is valid only with a desired list of the same fence epoch.
     pub fence_epoch: u64,
-    /// From here on somebody else may run the guests.
+    /// From this time on, another host may run the guests.
     pub ends_at_ms: u64,
 }
 
 impl Held {
-    /// When the guests are cut: early enough that a slow cut does not matter.
+    /// When guests are killed: early enough that a slow kill still finishes in time.
     #[must_use]
     pub fn stop_at_ms(&self) -> u64 {
         self.ends_at_ms.saturating_sub(LEASE_STOP_MARGIN_MS)
     }
 
-    /// Whether a guest of a list with this fence may run now.
+    /// Whether the lease is valid now for a list with this fence epoch.
     #[must_use]
     pub fn may_run(&self, fence_epoch: u64, now_ms: u64) -> bool {
         self.fence_epoch == fence_epoch && now_ms < self.stop_at_ms()
@@ -41,14 +39,14 @@ impl Held {
 /// Counts leases from heartbeats and their answers.
 #[derive(Debug, Clone, Default)]
 pub struct Lease {
-    /// Unanswered heartbeats to the obeyed leader, and when they were sent.
+    /// Send times of unanswered heartbeats to the leader, by sequence.
     sent: BTreeMap<u64, u64>,
     held: Option<Held>,
 }
 
 impl Lease {
-    /// A heartbeat goes to the obeyed leader. Sequences grow over all
-    /// controllers together: one names both heartbeat and receiver.
+    /// Records a heartbeat to the leader. Sequences are unique across controllers, so one
+    /// identifies both the heartbeat and its receiver.
     pub fn sent(&mut self, sequence: u64, now_ms: u64) {
         self.sent
             .retain(|_, sent_at_ms| now_ms < sent_at_ms.saturating_add(LEASE_MS));
@@ -58,22 +56,21 @@ impl Lease {
         }
     }
 
-    /// Another leader is obeyed, or none: what the one before still says does
-    /// not count. A lease that is held runs on to its end.
+    /// Call when the leader changes or is lost: the old leader's grants no longer count. The
+    /// current lease runs to its end.
     pub fn obey_another(&mut self) {
         self.sent.clear();
     }
 
-    /// The obeyed leader answered a heartbeat with a grant. Whether it counts:
-    /// answers that are older than the newest one do not, nor do answers to
-    /// what was never sent.
+    /// Records a grant, and returns whether it counts. Grants for unknown heartbeats, or for ones
+    /// older than the last answered, do not.
     pub fn granted(&mut self, sequence: u64, fence_epoch: u64, duration_ms: u32) -> bool {
         let Some(sent_at_ms) = self.sent.remove(&sequence) else {
             return false;
         };
         self.sent = self.sent.split_off(&sequence);
         let ends_at_ms = sent_at_ms.saturating_add(LEASE_MS.min(duration_ms.into()));
-        // A promise once made is not taken back, unless a fence came between.
+        // A lease is never shortened, unless the fence epoch changed.
         let before = self.held.filter(|held| held.fence_epoch == fence_epoch);
         self.held = Some(Held {
             fence_epoch,
@@ -82,19 +79,19 @@ impl Lease {
         true
     }
 
-    /// The newest lease, over or not.
+    /// The latest lease, even if it has expired.
     #[must_use]
     pub fn held(&self) -> Option<Held> {
         self.held
     }
 
-    /// When the newest lease ends; none was granted: it is over since ever.
+    /// When the latest lease ends; 0 if none was granted.
     #[must_use]
     pub fn ends_at_ms(&self) -> u64 {
         self.held.map_or(0, |held| held.ends_at_ms)
     }
 
-    /// Whether a guest of a list with this fence may run now.
+    /// Whether the lease is valid now for a list with this fence epoch.
     #[must_use]
     pub fn may_run(&self, fence_epoch: u64, now_ms: u64) -> bool {
         self.held
@@ -172,7 +169,7 @@ mod test {
     }
 
     #[test]
-    fn a_new_life_has_none() {
+    fn a_restarted_agent_has_no_lease() {
         let mut lease = Lease::default();
         lease.sent(1, 0);
         lease.granted(1, 0, FULL);

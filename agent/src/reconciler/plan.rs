@@ -1,15 +1,15 @@
-//! What to do next for one instance: desired x observed -> one action. Pure; the
-//! table in `plan/test.rs` lists every combination.
+//! Chooses the next action for one instance from its desired and observed state. No I/O. The table
+//! in `plan/test.rs` lists every combination.
 //!
-//! Rules in order of rank:
-//! 1. One verb at a time per instance; only a fetch may be overtaken, because it
-//!    touches nothing of the instance.
-//! 2. Delete wins in every state and is tried until it worked.
-//! 3. A leased guest whose lease is over is cut, wish or no wish: another host
-//!    may be starting it.
-//! 4. An instance the leader does not list is never touched.
-//! 5. What runs for an older placement is cut before anything new begins.
-//! 6. A fulfilled wish causes nothing: no flapping.
+//! Rules, by priority:
+//! 1. One verb at a time per instance. Only a fetch may be interrupted, because it changes nothing
+//!    of the instance.
+//! 2. Delete wins in every state and is retried until it succeeds.
+//! 3. A leased guest whose lease has expired is killed whatever its desired state, because another
+//!    host may be starting it.
+//! 4. An instance that the leader does not list is never touched.
+//! 5. A run of an older placement is killed before anything new starts.
+//! 6. A desired state that is reached causes no action.
 
 #[cfg(test)]
 pub(crate) mod test;
@@ -18,18 +18,16 @@ use crate::reconciler::instance::{
     Desire, DesiredInstance, Ending, Failure, LocalInstance, Phase, Verb,
 };
 
-/// The next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Do this on the host.
     Do(Verb),
-    /// The wish is so already: note it as applied.
+    /// The desired state is already reached: mark it as applied.
     Fulfil,
-    /// The wish cannot be carried out; the text says why.
+    /// The desired state cannot be reached, for the given reason.
     Refuse(String),
-    /// The host's lease is over: cut its power.
+    /// The host's lease has expired: kill the guest.
     Fence,
-    /// Nothing of it is here and nobody wants it: drop machine and record.
+    /// The instance is unlisted and has nothing on the host: drop its state and record.
     Forget,
 }
 
@@ -38,19 +36,16 @@ pub enum Action {
 pub enum LeasePermit {
     /// Everything: it needs no lease, or the lease is in force.
     Start,
-    /// Run on, for the lease of an earlier life of the agent is not over yet.
-    /// Nothing may start.
+    /// Keep running, because a previous agent process's lease has not expired. Nothing may start.
     RunOn,
-    /// Nothing.
+    /// The lease has expired.
     Stop,
 }
 
-/// What to do now, and when to look again without an event.
+/// What to do now, and when to plan again if no event comes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// At most one action.
     pub action: Option<Action>,
-    /// Look again at this time.
     pub wake_at_ms: Option<u64>,
 }
 
@@ -84,7 +79,7 @@ impl Plan {
         }
     }
 
-    /// For states that are as wished: only the generation is left to note.
+    /// For a state that is as desired: only the generation is left to note.
     fn noted(desired: &DesiredInstance, machine: &LocalInstance) -> Self {
         if machine.applied < desired.version {
             Self::act(Action::Fulfil)
@@ -94,7 +89,6 @@ impl Plan {
     }
 }
 
-/// The next step for one instance.
 #[must_use]
 pub fn plan(
     desired: Option<&DesiredInstance>,
@@ -106,11 +100,11 @@ pub fn plan(
     let deleted = desired.is_some_and(|desired| desired.desire == Desire::Deleted);
     if busy.is_none() && !deleted {
         if let Phase::Fencing { retry_at_ms } = machine.phase {
-            // To the end, also when a lease is back.
+            // Finish fencing even if the host has a lease again.
             return Plan::act_at(Action::Fence, retry_at_ms, now_ms);
         }
-        // A removal that failed may have left the guest running, and nobody who lists it
-        // tries again.
+        // A failed removal may have left the guest running, and is not retried once the instance is
+        // unlisted.
         let is_left = desired.is_none() && matches!(machine.phase, Phase::Removing { .. });
         if permit == LeasePermit::Stop && (machine.is_on() || is_left) {
             return Plan::act(Action::Fence);
@@ -125,7 +119,7 @@ pub fn plan(
         Some(_) => return Plan::none(),
     }
     if let Phase::Removing { retry_at_ms } = machine.phase {
-        // Also when a newer placement came in: first the old traces go.
+        // Even for a newer placement, the old resources are removed first.
         return Plan::verb_at(Verb::Remove, retry_at_ms, now_ms);
     }
     match &desired.desire {
@@ -215,7 +209,7 @@ fn plan_refused(
     now_ms: u64,
 ) -> Plan {
     match &machine.phase {
-        // What runs well is not ended over a description nobody can read.
+        // An invalid spec is no reason to stop a running guest.
         Phase::Running | Phase::Removed => Plan::none(),
         Phase::Stopping { cut_at_ms } => go_on_stopping(*cut_at_ms, desired, machine, now_ms),
         Phase::Stopped(ending) if ending.is_untold() => Plan::none(),
@@ -224,7 +218,7 @@ fn plan_refused(
     }
 }
 
-/// Whether a wish ends a failure: it is newer, or the failure was not final.
+/// Whether `desired` supersedes a failure: it is newer, or the failure was not final.
 fn overtakes(desired: &DesiredInstance, failure: &Failure) -> bool {
     desired.version > failure.version || failure.retry_at_ms.is_some()
 }

@@ -1,10 +1,9 @@
-//! What the leader is told: each machine as it is, in reports that are ordered,
-//! acknowledged and sent again. Pure; the session task owns the [`Outbox`].
+//! Builds the reports of instance state for the leader, and orders and repeats them until they are
+//! acknowledged. No I/O; the session's hub owns the [`Outbox`].
 //!
-//! The outbox compares what is with what the leader has acknowledged, so its
-//! memory is bounded by the number of instances however long no leader listens:
-//! a newer state of an instance replaces an unsent older one. One report is
-//! under way at a time; what changes meanwhile rides in the next.
+//! The outbox compares the current state with what the leader has acknowledged, so its memory is
+//! bounded by the number of instances however long there is no leader. One report is in flight at a
+//! time, and later changes go into the next.
 
 use std::collections::BTreeMap;
 
@@ -22,28 +21,24 @@ pub const RESEND_MS: u64 = 3_000;
 /// Instances in one partial report: keeps it below the message limit.
 const INSTANCES_PER_REPORT_MAX: usize = 1_000;
 
-/// All that there is to tell.
+/// The host's state as reported to the leader.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct View {
-    /// Every machine on this host, listed by the leader or not.
+    /// Every instance on this host, whether or not the leader lists it.
     pub instances: BTreeMap<InstanceId, ObservedInstance>,
-    /// What nobody can explain, for people.
+    /// Descriptions of resources that belong to no known instance.
     pub unknown: Vec<String>,
 }
 
-/// One step of a [`View`].
+/// An update to a [`View`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// An instance is new or differs.
     Instance(InstanceId, Box<ObservedInstance>),
-    /// An instance was forgotten.
     Gone(InstanceId),
-    /// What nobody can explain, anew.
     Unknown(Vec<String>),
 }
 
 impl View {
-    /// Follows one step.
     pub fn apply(&mut self, change: Change) {
         match change {
             Change::Instance(id, seen) => drop(self.instances.insert(id, *seen)),
@@ -71,7 +66,6 @@ struct UnderWay {
 }
 
 impl Outbox {
-    /// For this life of the agent.
     #[must_use]
     pub fn new(agent_epoch: u64) -> Self {
         Self {
@@ -83,13 +77,12 @@ impl Outbox {
         }
     }
 
-    /// Whether a report waits for its acknowledgement.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// Another leader listens, or the same one anew: it is told everything.
+    /// Makes the next report a full one, for a new leader or a new session.
     pub fn restart(&mut self) {
         self.full_due = true;
         self.under_way = None;
@@ -143,8 +136,8 @@ impl Outbox {
         Some(report)
     }
 
-    /// The leader has committed a report. Answers the instances whose
-    /// `found_dead` it now knows.
+    /// Records that the leader committed a report. Returns the instances that the report marked
+    /// `found_dead`.
     pub fn acked(&mut self, agent_epoch: u64, sequence: u64) -> Vec<InstanceId> {
         let fits = |under_way: &mut UnderWay| {
             agent_epoch == self.agent_epoch && sequence == under_way.report.sequence
@@ -175,7 +168,7 @@ impl Outbox {
     }
 }
 
-/// One machine as the leader sees it.
+/// Converts an instance's state for a report.
 #[must_use]
 pub fn observe(machine: &LocalInstance) -> ObservedInstance {
     let (state, stage) = state_and_stage(machine);
@@ -191,7 +184,8 @@ pub fn observe(machine: &LocalInstance) -> ObservedInstance {
             .as_ref()
             .map(crate::host::process::Run::id)
             .unwrap_or_default(),
-        // Told or not, an end by lease is nobody's wish: it waits for a lease.
+        // A fenced instance stays `found_dead` even after it was reported: its stop was not
+        // requested, and it waits for a lease.
         found_dead: match machine.phase {
             Phase::Stopped(Ending::Fenced { .. }) => true,
             Phase::Stopped(ending) => ending.is_untold(),
@@ -222,8 +216,7 @@ fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
         }
         Phase::Failed(failure) => (State::Failed, stage_of(failure)),
     };
-    // A reboot is one stay: it is billed through, as everywhere else, and the
-    // run id says when the new life began.
+    // A rebooting instance stays running and is billed throughout. The new run id marks the boot.
     if machine.rebooting && !matches!(machine.phase, Phase::Failed(_)) {
         return (State::Running, Stage::Boot);
     }
@@ -256,7 +249,7 @@ fn reason(machine: &LocalInstance) -> String {
     }
 }
 
-/// Cuts a text for people to its limit, at a character, controls escaped.
+/// Escapes control characters and truncates to the limit for reasons, at a character boundary.
 #[must_use]
 pub fn shorten(text: &str) -> String {
     let mut short = String::new();

@@ -1,6 +1,5 @@
-//! Stories with a scripted host: what the leader wishes, what the host does,
-//! what is reported. The agent is killed at every record and must come back to
-//! the same end. Time is tokio's paused clock: the stories take no real time.
+//! Scenario tests of the reconciler with a scripted host, including agent crashes during every
+//! verb. They run on tokio's paused clock and take no real time.
 
 mod lease;
 
@@ -34,7 +33,7 @@ use crate::sandbox::watch::{GuestEnded, GuestExit};
 
 const ID: InstanceId = InstanceId(1);
 
-/// A host in memory; it outlives the agents of a story.
+/// A host in memory, which outlives the agents of a scenario.
 #[derive(Clone, Default)]
 struct Host(Arc<Mutex<Inside>>);
 
@@ -84,7 +83,7 @@ impl Host {
         if let Some(pid) = inside.processes.remove(&id)
             && let Some(ended) = &inside.ended
         {
-            // Without an agent nobody listens.
+            // There is no receiver while no agent runs.
             let _ = ended.try_send(GuestEnded {
                 instance: id,
                 run: run(pid),
@@ -205,7 +204,7 @@ impl Images for Host {
     }
 }
 
-/// One life of the agent.
+/// One agent process.
 struct Agent {
     events: mpsc::Sender<Event>,
     view: watch::Receiver<View>,
@@ -217,7 +216,7 @@ impl Agent {
         let journal = Journal::open(dir).expect("journal");
         let driver = Arc::new(host.clone());
         let deadline = Deadline::open(dir, "boot").expect("deadline");
-        // One clock for all lives, as a host has it.
+        // All agent processes share the host's clock.
         let clock = *host
             .inside()
             .clock
@@ -387,7 +386,7 @@ async fn a_crash_fails_with_the_next_step_named() {
         reason.contains("signal 11") && reason.contains("cloudctl start"),
         "{reason}"
     );
-    // The verdict outlives the agent.
+    // The failure survives an agent restart.
     agent.kill().await;
     let mut agent = Agent::start(&host, dir.path()).await;
     agent.desired(&desired(running(), 1)).await;
@@ -458,7 +457,7 @@ async fn what_the_leader_does_not_list_is_left_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_placement_cuts_the_old_life_and_keeps_the_disk() {
+async fn a_newer_placement_kills_the_old_run_and_keeps_the_disk() {
     let (_dir, host, mut agent) = launched().await;
     let version = Version {
         epoch: PlacementEpoch(2),
@@ -486,7 +485,7 @@ async fn a_newer_placement_cuts_the_old_life_and_keeps_the_disk() {
     assert_eq!(
         host.pid(),
         Some(2),
-        "a wish of the older placement does not count"
+        "a request for the older placement is ignored"
     );
 }
 
@@ -525,7 +524,7 @@ async fn a_delete_is_tried_until_it_works_and_overtakes_a_fetch() {
     let begun = tokio::time::Instant::now();
     agent.desired(&desired(Desire::Deleted, 2)).await;
     agent.reports(State::Deleted, 2).await;
-    // On the paused clock: an end that is noticed by chance costs a minute.
+    // A missed verb result would cost a minute on the paused clock.
     assert!(
         begun.elapsed() < Duration::from_secs(1),
         "{:?}",
@@ -558,8 +557,8 @@ async fn a_full_disk_stops_starts_but_not_deletes() {
     );
 }
 
-/// The heart of C5: the agent is killed in the middle of each verb of a whole
-/// life, and the end must be as if it never was.
+/// Invariant C5: the agent is killed during each verb of an instance's lifecycle, and the outcome
+/// must be the same as without the kill.
 #[tokio::test(start_paused = true)]
 async fn killed_in_every_verb_it_still_does_each_thing_once() {
     for done in [false, true] {
@@ -604,10 +603,10 @@ async fn killed_in_every_verb_it_still_does_each_thing_once() {
                     requested.reboot_count.min(requested.version.generation - 1)
                 );
             }
-            // One lock after the other: both look inside.
+            // A separate statement, because `pid()` takes the same lock.
             let started = host.inside().next_pid;
             assert_eq!((started, host.pid()), (2, None), "killed in verb {verbs}");
-            // Kills in the middle of a removal are a story of their own.
+            // Kills during a removal are not part of this scenario.
             host.inside().verbs_left = None;
             agent.desired(&desired(Desire::Deleted, 9)).await;
             agent.reports(State::Deleted, 9).await;

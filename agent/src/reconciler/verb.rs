@@ -1,6 +1,5 @@
-//! One verb, from a free place in its lane to its answer. Deadlines are far
-//! above what a verb takes on a busy host: they only keep a stuck host call
-//! from blocking its instance for ever, deletes above all.
+//! Runs one verb under a concurrency limit and a deadline. Deadlines are far above what a verb
+//! takes on a busy host. They only keep a stuck call from blocking its instance for ever.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -17,13 +16,13 @@ use crate::image::Images;
 use crate::metrics;
 use crate::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
 
-/// Starts at once on one host: each costs a core for a while, so more make all
-/// of them late; fewer leave cores idle.
+/// Concurrent prepares and starts. Each needs a core for a while, so more delay all of them, and
+/// fewer leave cores idle.
 const STARTS_MAX: usize = 8;
-/// Ends at once: cheap, and never behind a queue of starts.
+/// Concurrent stops and removals. They are cheap, and never queue behind starts.
 const ENDS_MAX: usize = 32;
 
-/// Bounds what happens at once. Fetches wait for the network, not for a lane.
+/// Concurrency limits. Fetches are bound by the network and have none.
 #[derive(Clone)]
 pub struct Lanes {
     starts: Arc<Semaphore>,
@@ -39,7 +38,7 @@ impl Lanes {
     }
 }
 
-/// Does a verb, seen by the figures and in a span of its own.
+/// Runs a verb, with metrics and a tracing span.
 pub async fn run<D: Driver, I: Images>(
     driver: Arc<D>,
     images: Arc<I>,
@@ -77,7 +76,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
         Verb::PowerButton | Verb::PowerCut | Verb::Remove => Some(lanes.ends),
     };
     let _place = match lane {
-        // The lanes are never closed; without a place the verb just runs.
+        // The semaphores are never closed.
         Some(lane) => lane.acquire_owned().await.ok(),
         None => None,
     };
@@ -92,8 +91,7 @@ async fn perform_in_lane<D: Driver, I: Images>(
         ),
     };
     if verb == Verb::Start {
-        // A half-started process must not live on beside a state that says it
-        // does not run.
+        // A half-started process must not survive a start that is reported as failed.
         let cut = within(deadline(Verb::PowerCut), driver.power_cut(desired.instance)).await;
         if let Err(reason) = cut {
             return Done::Failed(format!("{done}; then {reason}"));
@@ -109,20 +107,20 @@ async fn perform<D: Driver, I: Images>(
     desired: &DesiredInstance,
 ) -> Result<Done, String> {
     let id = desired.instance;
-    let no_spec = || "the wish changed before its step began".to_owned();
+    let no_spec = || "the desired state changed before its step began".to_owned();
     match verb {
         Verb::Fetch | Verb::Prepare => {
             let Desire::Running(spec) = &desired.desire else {
                 return Err(no_spec());
             };
-            // Also before Prepare: at once when the files are still here.
+            // For `Prepare` this returns at once if the files are still cached.
             let files = images
                 .ensure(&spec.image)
                 .await
                 .map_err(|e| e.to_string())?;
             match verb {
                 Verb::Prepare => driver.prepare(spec, &files).await.map_err(text)?,
-                // Here, because a fetch takes no place from others and ends with a delete.
+                // Wait here, because a fetch holds no permit and a delete can abort it.
                 _ => driver.await_turn(spec, &files).await,
             }
         }
@@ -154,7 +152,7 @@ fn text(error: DriverError) -> String {
 
 fn deadline(verb: Verb) -> Duration {
     Duration::from_secs(match verb {
-        // Bounded inside by silence, not by size; a day ends what slips through.
+        // A fetch has its own idle timeout, so this is only a backstop.
         Verb::Fetch => 24 * 3600,
         Verb::Prepare | Verb::Start | Verb::PowerCut => 120,
         Verb::PowerButton => 10,

@@ -1,5 +1,5 @@
-//! Image files from any connected controller. Blobs are named by content, so it
-//! does not matter which controller serves them, leader or not.
+//! Fetches image files from any connected controller. Blobs are content-addressed, so it need not
+//! be the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,26 +20,23 @@ pub struct Controllers {
 }
 
 impl Controllers {
-    /// None yet.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A session was opened.
     pub fn insert(&self, link: LinkId, channel: Channel) {
         self.channels.send_modify(|channels| {
             channels.insert(link, channel);
         });
     }
 
-    /// A session is over.
     pub fn remove(&self, link: LinkId) {
         self.channels.send_modify(|channels| {
             channels.remove(&link);
         });
     }
 
-    /// Those connected at this moment, if any.
+    /// The controllers that are connected now, without waiting.
     #[must_use]
     pub fn connected_now(&self) -> Vec<(LinkId, Channel)> {
         listed(&self.channels.borrow())

@@ -1,8 +1,8 @@
-//! Whom to obey and what to report. Without I/O: time and news come in, messages
-//! and notes come out. The shell (`session.rs`) and the simulator both run it.
+//! Decides which leader to follow and what to report. No I/O; both the shell (`session.rs`) and the
+//! simulator run it.
 //!
-//! Outputs are carried out in order; none of them is answered. A message that
-//! cannot be sent is lost: reports and proofs of life come again by themselves.
+//! Outputs are executed in order and have no result. A message that cannot be sent is dropped,
+//! because reports and heartbeats are repeated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,53 +19,47 @@ use crate::reconciler::instance::DesiredInstance;
 use crate::reconciler::lease::{Held, Lease};
 use crate::reconciler::report::{Outbox, View};
 
-/// How often [`HubInput::Tick`] must come: claims grow steady, reports and
-/// proofs of life fall due without any other news.
+/// Required interval of [`HubInput::Tick`], which drives heartbeats, resends and the ageing of
+/// leadership claims.
 pub const TICK_MS: u64 = 250;
 
-/// What happened.
 #[derive(Debug)]
 pub enum HubInput<'a> {
-    /// A session is open, with nothing said yet but the agent's hello.
+    /// A session has opened, and only the agent's `Hello` has been sent.
     LinkUp(LinkId),
-    /// A session is over.
     LinkDown(LinkId),
-    /// A controller said something.
     Said(LinkId, Message),
-    /// What there is to tell has changed.
+    /// The state to report has changed.
     View(&'a View),
-    /// To the obeyed leader, if there is one; nobody waits for it.
+    /// A message for the leader. Dropped if there is none.
     Tell(Box<agent_message::Message>),
-    /// Time went on.
     Tick,
 }
 
-/// What is to be done, in this order.
+/// Actions, to be executed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum HubOutput {
-    /// To this controller, if its queue has room.
+    /// Send to this controller, unless its queue is full.
     Send(LinkId, Box<AgentMessage>),
-    /// The obeyed leader's list, for the reconciler.
+    /// The leader's list of this node's instances, for the reconciler.
     Obey {
-        /// One for each instance of this node.
         desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
-    /// What the obeyed leader says of networks, for those who make them.
+    /// The leader's list of networks, for the network task.
     Networks(Arc<DesiredNetworks>),
-    /// The obeyed leader granted a lease, for the reconciler.
+    /// A lease from the leader, for the reconciler.
     Lease(Held),
-    /// The leader has committed that these were found dead.
+    /// The leader has committed that these instances were found dead.
     Told(Vec<InstanceId>),
-    /// Remember the term that is obeyed. That this failed changes nothing: the
-    /// note only guards against a deposed leader right after a restart.
+    /// Store the leader's term. A failure can be ignored: the term only guards against a deposed
+    /// leader right after a restart.
     NoteTerm(u64),
-    /// Remember where the controllers are.
+    /// Store the controllers' addresses.
     NoteControllers(Vec<String>),
 }
 
-/// Decides whom to obey and what to report.
 pub struct Hub {
     leadership: Leadership,
     gate: RevisionGate,
@@ -75,7 +69,7 @@ pub struct Hub {
     leader: Option<LinkId>,
     roster: Roster,
     view: View,
-    /// Numbers all proofs of life of this agent's life, over all links.
+    /// Sequence of the last heartbeat, counted across all links.
     beats: u64,
     lease: Lease,
     outputs: Vec<HubOutput>,
@@ -83,20 +77,19 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Link {
-    /// The newest list from there. It counts only while this link leads, which
-    /// may be decided later than the list arrives.
+    /// The latest list from this controller. Held until the link becomes the leader, which may
+    /// happen after the list arrives.
     desired: Option<Desired>,
-    /// As above, of networks.
+    /// The same for networks.
     networks: Option<DesiredNetworks>,
-    /// Where it says the controllers are; counts on the same terms.
+    /// Its list of controllers.
     controllers: Vec<String>,
-    /// When the next proof of life is due.
+    /// When the next heartbeat is due.
     beat_at_ms: u64,
 }
 
 impl Hub {
-    /// Starts with nobody to obey. `agent_epoch` is this life's number,
-    /// `obeyed_term` what was noted last, `view` what is here at the start.
+    /// Starts without a leader. `obeyed_term` is the stored term and `view` the recovered state.
     #[must_use]
     pub fn recover(agent_epoch: u64, obeyed_term: u64, roster: Roster, view: View) -> Self {
         Self {
@@ -114,25 +107,22 @@ impl Hub {
         }
     }
 
-    /// The controller that is obeyed.
     #[must_use]
     pub fn leader(&self) -> Option<LinkId> {
         self.leader
     }
 
-    /// The term of the newest leader that was obeyed.
     #[must_use]
     pub fn obeyed_term(&self) -> u64 {
         self.leadership.obeyed_term()
     }
 
-    /// Whether a report waits for its acknowledgement.
     #[must_use]
     pub fn awaits_acknowledgement(&self) -> bool {
         self.outbox.is_under_way()
     }
 
-    /// Takes one piece of news. `now_ms` never goes back within a life.
+    /// Handles one input. `now_ms` must not decrease.
     pub fn handle(&mut self, now_ms: u64, input: HubInput<'_>) -> Vec<HubOutput> {
         match input {
             HubInput::LinkUp(link) => {
@@ -173,7 +163,7 @@ impl Hub {
 
     fn said(&mut self, now_ms: u64, from: LinkId, message: Message) {
         let Some(link) = self.links.get_mut(&from) else {
-            // The last words of a session that is over.
+            // A late message from a closed session.
             return;
         };
         let leads = self.leader == Some(from);
@@ -200,7 +190,7 @@ impl Hub {
                     }
                 }
             }
-            // An ack of a former leader proves nothing; streams are the link's.
+            // Acks from a former leader do not count. The link handles streams.
             Message::ReportAck(_) | Message::HeartbeatAck(_) | Message::OpenStream(_) => {}
         }
     }
@@ -219,7 +209,7 @@ impl Hub {
                 tracing::warn!(
                     term,
                     before,
-                    "obeying a lower term that stood unchallenged: a restored cluster"
+                    "following an unchallenged leader with a lower term: the cluster was restored"
                 );
                 self.gate.reset();
                 self.networks_gate.reset();
@@ -232,10 +222,10 @@ impl Hub {
         self.lease.obey_another();
         self.outbox.restart();
         let Some(link) = leader else {
-            tracing::warn!("no leader: guests go on as they are");
+            tracing::warn!("no leader: guests keep running");
             return;
         };
-        tracing::info!(link, term, "obeying a leader");
+        tracing::info!(link, term, "following a leader");
         let Some(waiting) = self.links.get_mut(&link) else {
             return;
         };
@@ -266,7 +256,7 @@ impl Hub {
         for instance in desired.instances {
             match convert::desired_instance(instance) {
                 Ok(desired) => desired_list.push(desired),
-                Err(reason) => tracing::error!(reason, "ignored a wish without a valid id"),
+                Err(reason) => tracing::error!(reason, "ignored an instance without a valid id"),
             }
         }
         self.outputs.push(HubOutput::Obey {
@@ -275,7 +265,7 @@ impl Hub {
         });
     }
 
-    /// Sessions are kept with the controllers that the obeyed leader names.
+    /// Updates the roster from the leader's list of controllers.
     fn follow(&mut self, now_ms: u64) {
         let leader = self.leader.and_then(|link| self.links.get(&link));
         let said = leader.map(|link| link.controllers.as_slice());
@@ -289,14 +279,14 @@ impl Hub {
         }
     }
 
-    /// Proofs of life go to all controllers: any of them may lead next.
+    /// Heartbeats go to all controllers, because any of them may lead next.
     fn beat(&mut self, now_ms: u64) {
         for (link, state) in &mut self.links {
             if now_ms < state.beat_at_ms {
                 continue;
             }
-            // In step with the clock, not with how late this look is; after a
-            // pause there is one beat, not all that were missed.
+            // Keep the schedule even if this tick is late. After a long pause, send one heartbeat
+            // rather than all that were missed.
             let next_ms = state.beat_at_ms.saturating_add(HEARTBEAT_MS);
             state.beat_at_ms = if next_ms > now_ms {
                 next_ms

@@ -1,5 +1,5 @@
-//! One controller: connect, talk, and start over, for as long as the agent
-//! lives. Knows nothing of leaders; passes on what it hears, serves streams.
+//! The connection to one controller: connects, reconnects with backoff, passes messages to the hub
+//! and opens streams. It knows nothing about leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,26 +25,23 @@ use crate::session::renew;
 use crate::session::tls::Tls;
 use crate::stream::Streams;
 
-/// First and longest pause between attempts, each drawn from the upper half:
-/// agents of a whole cell do not come back in step.
+/// Initial and maximum backoff. Each pause is random within the upper half, so that a cluster's
+/// agents do not reconnect in step.
 const BACKOFF_MS_FIRST: u64 = 100;
 const BACKOFF_MS_MAX: u64 = 2_000;
-/// Messages that wait for one controller; beyond, it is stuck.
+/// Messages queued for one controller before it counts as stuck.
 const QUEUE_MAX: usize = 64;
-/// A controller that accepts a connection but does not open the session.
+/// For a controller that accepts the connection but does not open the session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What every link of this agent shares.
 pub struct Shared<D> {
-    /// For certificates.
     pub tls: Tls,
-    /// Who this is and how the host is; without keys and unknown resources.
+    /// The handshake message, without keys and unknown resources.
     pub hello: watch::Receiver<Hello>,
-    /// For the hello: the keys of this host's packets. Absent where guests are simulated.
+    /// This host's WireGuard keys, for the handshake. `None` when guests are simulated.
     pub keys: watch::Receiver<Option<PublicKeys>>,
-    /// For what the hello says of unknown things.
+    /// Source of the unknown resources in the handshake.
     pub view: watch::Receiver<View>,
-    /// To the hub.
     pub events: mpsc::Sender<(LinkId, LinkEvent)>,
     /// Connected controllers, as sources of image files.
     pub controllers: Controllers,
@@ -52,7 +49,6 @@ pub struct Shared<D> {
     pub streams: Arc<Streams<D>>,
 }
 
-/// Why a session ended.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     #[error("cannot connect")]
@@ -94,7 +90,7 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: St
             failures.saturating_add(1)
         };
         let cause = chain(&ended);
-        // The same trouble once: an hour without controllers is one line each.
+        // Log a repeated cause only once.
         if connection || cause != last {
             tracing::warn!(%controller, %cause, "no session; trying again");
         }
@@ -166,7 +162,7 @@ async fn exchange<D: Driver>(
                 shared.streams.clone().open(client, open);
             }
             Some(message) => tell(shared, link, LinkEvent::Said(message)).await?,
-            // A newer controller says more than this agent knows.
+            // A newer controller may send messages that this agent does not know.
             None => tracing::debug!(%controller, "skipped an unknown message"),
         }
     }
@@ -179,7 +175,7 @@ pub fn client(channel: Channel) -> AgentServiceClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Says who this is, as it is now.
+/// Sends the current `Hello`.
 async fn handshake<D>(
     shared: &Shared<D>,
     up: &mpsc::Sender<AgentMessage>,

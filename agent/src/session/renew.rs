@@ -17,7 +17,6 @@ use crate::session::tls::Tls;
 /// An answer needs one read of the cluster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs for the life of the agent.
 pub async fn run(tls: Tls, controllers: Controllers) {
     let jitter: f64 = rand::random();
     let mut failures = 0_u32;
@@ -39,7 +38,7 @@ pub async fn run(tls: Tls, controllers: Controllers) {
     }
 }
 
-/// Called before each session: an expired certificate opens none.
+/// Called before each session, because an expired certificate cannot open one.
 pub async fn if_expired(tls: &Tls, controller: &str) -> Result<(), String> {
     let is_expired = || tls.identity().life().left(unix_now_s()).is_zero();
     if !is_expired() {
@@ -78,7 +77,7 @@ async fn renew(identity: &Arc<Identity>, channel: Channel) -> Result<(), String>
     let answer = answer.map_err(|_| "no answer in time")?;
     let answer = answer.map_err(|status| status.message().escape_debug().to_string())?;
     let (identity, certificate) = (Arc::clone(identity), answer.into_inner().certificate);
-    // Files are synced: not on a thread that serves.
+    // It calls fsync, so keep it off the async workers.
     let replace = move || identity.replace(&certificate, &request.key_pem);
     let replaced = tokio::task::spawn_blocking(replace).await;
     replaced

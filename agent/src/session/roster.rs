@@ -1,6 +1,6 @@
-//! Which controllers this agent talks to: those that the obeyed leader names, as
-//! remembered over restarts. The config file's are the first ones, and the last
-//! resort when nobody known has led for a while.
+//! Chooses the controllers to connect to: those in the leader's list, which is stored across
+//! restarts. The configured ones are used at first, and as a fallback when there has been no leader
+//! for a while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::rules::LinkId;
 use crate::config::is_address;
 use crate::driver::Driver;
 
-/// Above any cell's members; more is nonsense.
+/// More than any cluster has; a longer list is invalid.
 const CONTROLLERS_MAX: usize = 32;
-/// Without a leader for so long, the config's controllers are tried as well: far
-/// above an election, so that a cell at rest is not asked twice.
+/// After this long without a leader, the configured controllers are tried too. Far above an
+/// election's duration, so that a healthy cluster gets no duplicate sessions.
 const LAST_RESORT_MS: u64 = 30_000;
 
-/// Without a leader for so long, what other controllers say counts as well: above an
-/// election. A host that was away may not know the member that leads now.
+/// After this long without a leader, the followers' lists are tried too: a host that was offline
+/// may not know the current leader. Longer than an election.
 const STRAY_MS: u64 = 5_000;
 
-/// Decides whom to talk to. Pure but for the channel that tells [`run`].
+/// Does no I/O, apart from the channel to [`run`].
 pub struct Roster {
     seeds: Vec<String>,
     wanted: watch::Sender<Vec<String>>,
@@ -32,7 +32,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// From the config and from what is remembered; with it, what [`run`] needs.
+    /// `seeds` are configured and `known` were stored. Pass the receiver to [`run`].
     pub fn new(seeds: Vec<String>, known: Vec<String>) -> (Self, watch::Receiver<Vec<String>>) {
         let first = match checked(&known) {
             Some(known) => known,
@@ -47,9 +47,8 @@ impl Roster {
         (roster, receiver)
     }
 
-    /// Looks at what the obeyed leader said; `None` without one. `others`: what the
-    /// controllers say that are connected and do not lead. A new list to remember
-    /// comes back.
+    /// `said` is the leader's list, or `None` without a leader. `others` are the lists of the
+    /// connected controllers. Returns the list if it changed and should be stored.
     pub fn follow(
         &mut self,
         said: Option<&[String]>,
@@ -77,7 +76,7 @@ impl Roster {
         news.then_some(list)
     }
 
-    /// Nobody is given up for it: the next leader's list decides.
+    /// Only adds controllers; the next leader's list removes them.
     fn try_also(&self, more: impl Iterator<Item = String>) {
         self.wanted.send_if_modified(|wanted| {
             let known = wanted.len();
@@ -91,19 +90,16 @@ impl Roster {
     }
 }
 
-/// The list, when it is one: an empty or odd one must not cut this host off.
+/// Validates a list, so that an empty or malformed one cannot cut this host off.
 fn checked(list: &[String]) -> Option<Vec<String>> {
     let fine = (1..=CONTROLLERS_MAX).contains(&list.len()) && list.iter().all(|a| is_address(a));
     if !fine && !list.is_empty() {
-        tracing::error!(
-            count = list.len(),
-            "ignored a list of controllers that is none"
-        );
+        tracing::error!(count = list.len(), "ignored an invalid list of controllers");
     }
     fine.then(|| list.to_vec())
 }
 
-/// Keeps one link for each wanted controller, for as long as the agent lives.
+/// Keeps one link running for each wanted controller.
 pub async fn run<D: Driver>(shared: Arc<Shared<D>>, mut wanted: watch::Receiver<Vec<String>>) {
     let mut tasks = JoinSet::new();
     let mut links: BTreeMap<String, (LinkId, AbortHandle)> = BTreeMap::new();
@@ -117,7 +113,7 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, mut wanted: watch::Receiver<
             .collect();
         for controller in gone {
             if let Some((link, task)) = links.remove(&controller) {
-                tracing::info!(%controller, "no controller any more");
+                tracing::info!(%controller, "controller is no longer listed");
                 task.abort();
                 shared.controllers.remove(link);
                 if shared.events.send((link, LinkEvent::Down)).await.is_err() {
@@ -181,7 +177,7 @@ mod test {
         assert_eq!(*wanted.borrow(), list("b:1"));
         roster.follow(None, &[], 5_000 + LAST_RESORT_MS);
         assert_eq!(*wanted.borrow(), list("b:1 a:1"));
-        // A leader came back and says the same as ever.
+        // A leader is back, with the same list as before.
         assert_eq!(roster.follow(Some(&said), &[], 90_000), Some(said.clone()));
         assert_eq!(*wanted.borrow(), said);
     }

@@ -1,21 +1,20 @@
-//! Whom an agent obeys, and which list counts. Pure.
+//! Rules for which leader an agent follows and which lists it accepts. No I/O.
 //!
-//! Several controllers may claim to lead: a deposed one does not know it yet.
-//! The claim with the highest term counts, and a term below the highest ever
-//! obeyed does not, also across restarts of the agent: otherwise a paused old
-//! leader could bring back an instance that was deleted.
+//! Several controllers may claim to lead, because a deposed one does not know it yet. The highest
+//! term wins. A term below the last one followed is ignored, even after an agent restart; otherwise
+//! a paused old leader could bring back a deleted instance.
 //!
-//! One exception keeps a restored cluster from being ignored for ever: its terms
-//! may start lower. A claim that stood unchallenged for [`STEADY_MS`] is obeyed
-//! whatever its term; a deposed leader steps down within seconds.
+//! There is one exception, because a restored cluster may start with lower terms: a claim that is
+//! unchallenged for [`STEADY_MS`] is accepted whatever its term. A deposed leader steps down within
+//! seconds.
 
 use std::collections::BTreeMap;
 
-/// Far above any election, so that no deposed leader is obeyed; far below an
-/// operator's patience after a restore.
+/// Far longer than an election, so that no deposed leader is followed, but short enough to wait for
+/// after a restore.
 pub const STEADY_MS: u64 = 60_000;
 
-/// Numbers the controllers that this process has talked to; never used again.
+/// Identifies a link within this process. Never reused.
 pub type LinkId = usize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,16 +23,14 @@ struct Claim {
     since_ms: u64,
 }
 
-/// Who claims to lead.
 #[derive(Debug, Default)]
 pub struct Leadership {
     claims: BTreeMap<LinkId, Claim>,
-    /// The term of the newest leader that was obeyed.
+    /// The term of the last leader that was followed.
     obeyed_term: u64,
 }
 
 impl Leadership {
-    /// Continues after a restart.
     #[must_use]
     pub fn new(obeyed_term: u64) -> Self {
         Self {
@@ -42,7 +39,7 @@ impl Leadership {
         }
     }
 
-    /// A controller said what it is.
+    /// Records whether a controller claims to lead.
     pub fn heard(&mut self, link: LinkId, leads: bool, term: u64, now_ms: u64) {
         if !leads {
             self.claims.remove(&link);
@@ -53,12 +50,12 @@ impl Leadership {
         self.claims.insert(link, Claim { term, since_ms });
     }
 
-    /// A session ended: its claim is void.
+    /// Drops the claim of a closed session.
     pub fn closed(&mut self, link: LinkId) {
         self.claims.remove(&link);
     }
 
-    /// Whom to obey now.
+    /// The leader to follow now.
     pub fn leader(&mut self, now_ms: u64) -> Option<LinkId> {
         let (link, claim) = self.claims.iter().max_by_key(|(_, claim)| claim.term)?;
         let steady = now_ms.saturating_sub(claim.since_ms) >= STEADY_MS;
@@ -69,7 +66,6 @@ impl Leadership {
         Some(*link)
     }
 
-    /// The term of the newest leader that was obeyed.
     #[must_use]
     pub fn obeyed_term(&self) -> u64 {
         self.obeyed_term
@@ -90,7 +86,7 @@ impl RevisionGate {
         passes
     }
 
-    /// Another history began: its indexes do not compare with the old ones.
+    /// Call after a restore: the new log's indexes are not comparable with the old ones.
     pub fn reset(&mut self) {
         self.newest = 0;
     }

@@ -1,4 +1,4 @@
-//! The hub as it meets controllers: who is obeyed, what is reported to whom.
+//! Tests of which controller the hub follows and what it reports.
 
 mod lease;
 
@@ -14,10 +14,10 @@ use super::*;
 struct Controller {
     link: LinkId,
     to_hub: mpsc::Sender<(LinkId, LinkEvent)>,
-    /// Reports alone; proofs of life are counted.
+    /// Reports only; heartbeats are counted.
     heard: mpsc::UnboundedReceiver<Report>,
     beats: watch::Receiver<u64>,
-    /// The sequence of the newest.
+    /// The sequence of the latest heartbeat.
     newest: watch::Receiver<u64>,
 }
 
@@ -208,7 +208,7 @@ async fn reports_go_to_the_leader_until_it_has_them() {
     let report = first.report().await;
     assert!(report.full && report.sequence == 1 && report.agent_epoch == 7);
     assert_eq!(first.report().await, report, "repeated without an ack");
-    // The leader dies before it answers; the next hears everything.
+    // The leader dies before it acknowledges; the next one gets a full report.
     rig.to_hub.send((0, LinkEvent::Down)).await.expect("hub");
     rig.show(InstanceState::Stopped);
     second.leads(2).await;
@@ -248,7 +248,7 @@ async fn the_obeyed_leader_says_where_the_controllers_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_controller_hears_that_the_agent_lives() {
+async fn every_controller_receives_heartbeats() {
     let rig = Rig::new(0);
     let leader = Controller::connect(0, &rig.to_hub).await;
     let follower = Controller::connect(1, &rig.to_hub).await;

@@ -1,5 +1,4 @@
-//! How an agent proves itself and whom it believes: mutual TLS with the
-//! cluster's own CA, and one server name for every controller.
+//! Mutual TLS to the controllers, with the cluster's CA and one server name for all of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +16,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A ping waits behind the data that is under way.
 const TRANSFER_PING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Room for image chunks of several fetches and tunnels on one connection.
+/// Enough for several fetches and tunnels on one connection.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// This node's identity and the way to the controllers.
 #[derive(Clone)]
 pub struct Tls {
     identity: Arc<Identity>,
@@ -45,13 +43,12 @@ impl Tls {
         })
     }
 
-    /// The shared cell; a renewed certificate is used from the next connection.
+    /// The shared identity. A renewed certificate is used from the next connection on.
     #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
-    /// Connects to a controller now.
     pub async fn connect(&self, controller: &str) -> Result<Channel, tonic::transport::Error> {
         let endpoint = tuned(Dialer::endpoint(controller)?);
         self.dialer.connect(&endpoint).await

@@ -1,6 +1,5 @@
-//! A copy of a guest's disk for a controller: made, named by its digest, kept on
-//! this host, and sent. Nothing of it stays when the controller leaves. And the way
-//! back: files that an instance is about to begin with are fetched.
+//! Copies a guest's disk into the image cache and streams it to a controller. The copy is discarded
+//! if the controller disconnects early. Also prefetches image files on request.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -24,19 +23,17 @@ use crate::image::CopyStore;
 use crate::reconciler::report::shorten;
 use crate::runtime::DiskCopy;
 
-/// Copies at once: more of them only take the disk from each other and from guests.
+/// Concurrent copies would only compete for the disk with each other and with guests.
 const COPIES_MAX: usize = 1;
 /// A copy that takes longer holds up all that wait behind it.
 const COPYING_MAX: Duration = Duration::from_secs(3600);
 
-/// Makes copies, one after the other.
 pub struct Copies {
     pub(super) copies: Arc<dyn CopyStore>,
     turns: Semaphore,
 }
 
 impl Copies {
-    /// Copies that are kept there.
     pub fn new(copies: Arc<dyn CopyStore>) -> Self {
         let turns = Semaphore::new(COPIES_MAX);
         Self { copies, turns }
@@ -74,7 +71,6 @@ impl Copies {
         last(up, down).await
     }
 
-    /// Brings the files of an image here.
     pub async fn fetch(&self, image: ImageSpec) -> Result<(), String> {
         let fetched = self.copies.fetch(image).await;
         fetched.map_err(|error| error.to_string())
@@ -96,7 +92,7 @@ impl Copies {
     }
 }
 
-/// Does what was asked for and says that it is done, or why it is not.
+/// Runs `work` and reports its success or error.
 pub async fn answer(
     work: impl Future<Output = Result<(), String>>,
     up: mpsc::Sender<StreamUp>,
@@ -113,8 +109,8 @@ pub async fn answer(
     last(up, down).await
 }
 
-/// A copy among the images of this host, where its clones find it. A controller that has no room
-/// for it leaves before all of it was sent, and then it is gone again.
+/// A copy in the image cache, where clones find it. It is discarded on drop unless it was sent
+/// completely; a controller without space for it disconnects early.
 struct Stored {
     copies: Arc<dyn CopyStore>,
     sha256: String,
@@ -139,7 +135,7 @@ fn finish(
     let sha256 = hex::encode(hasher.finalize());
     let is_new = copies.keep(&file, &sha256, copy.format);
     let kept = Stored {
-        // Others may use one that was here before.
+        // A file that was already cached may be in use, so never discard it.
         is_wanted: !is_new.map_err(|e| e.to_string())?,
         sha256: sha256.clone(),
         copies,

@@ -1,4 +1,4 @@
-//! A command in a guest: its input, its outputs and its end, over one stream.
+//! Carries the input, output and exit code of a command in a guest over one stream.
 
 use std::os::fd::OwnedFd;
 
@@ -20,16 +20,16 @@ use crate::runtime::exec::{Failed, Running};
 
 /// A silent command holds two buffers of this size.
 const READ_BYTES: usize = 16 * 1024;
-/// No pipe can hold more: what comes after that was not written by the command, but by
-/// something that it left behind.
+/// The most that a pipe can hold. Anything beyond it was written by a process that the command left
+/// behind.
 const LEFT_BYTES_MAX: usize = 1 << 20;
-/// The key that ends the input of a terminal. The first one may only end a line.
+/// Ctrl-D twice, because the first may only flush a partial line.
 const END_OF_INPUT: &[u8] = b"\x04\x04";
 
-/// What an output becomes on the way up.
+/// Wraps output bytes in the message for stdout or stderr.
 type Wrap = fn(Bytes) -> stream_up::Message;
 
-/// Does what the first message asks for: runs a command, or copies files. It ends when the controller leaves.
+/// Runs the command or file copy in the first message. Aborts it if the controller disconnects.
 pub async fn exec(
     driver: &impl Driver,
     id: InstanceId,
@@ -70,7 +70,7 @@ fn message(message: stream_up::Message) -> StreamUp {
     }
 }
 
-/// Carries everything until the command has ended; its exit code.
+/// Forwards input and output until the command exits. Returns its exit code.
 async fn carry(
     running: Running,
     up: &mpsc::Sender<StreamUp>,
@@ -90,7 +90,7 @@ async fn carry(
                 print(&mut output, up, stream_up::Message::Data),
                 print(&mut errors, up, stream_up::Message::Errors),
             )?;
-            // It may go on without a word.
+            // The command may keep running after closing its outputs.
             std::future::pending::<Result<_, String>>().await
         };
         tokio::select! {
@@ -105,7 +105,7 @@ async fn carry(
     Ok(code)
 }
 
-/// Types in what comes. This returns only when the way down has broken.
+/// Forwards the client's input. Returns only if the stream from the controller fails.
 async fn feed(
     input: pipe::Sender,
     terminal: Option<OwnedFd>,
@@ -118,7 +118,7 @@ async fn feed(
             Err(status) => return status.message().to_owned(),
         };
         if let (Some(size), Some(terminal)) = (&message.terminal_size, &terminal) {
-            // A terminal that has ended needs no size.
+            // Fails only if the terminal is closed.
             let _ = tcsetwinsize(terminal, window(size));
         }
         if let Some(pipe) = &mut input
@@ -148,8 +148,8 @@ fn window(size: &TerminalSize) -> Winsize {
     }
 }
 
-/// Sends what a pipe or a terminal gives, to its end. Its place on the way up comes first:
-/// so nothing is lost that was read when the command ends.
+/// Forwards a pipe or terminal until EOF. Reserves channel capacity before each read, so that
+/// cancellation loses no bytes.
 async fn print(
     from: &mut pipe::Receiver,
     up: &mpsc::Sender<StreamUp>,
@@ -162,14 +162,14 @@ async fn print(
         buffer.reserve(READ_BYTES);
         match from.read_buf(&mut buffer).await {
             Ok(1..) => place.send(message(wrap(buffer.split().freeze()))),
-            // So a terminal ends that nobody has open any more.
+            // A terminal returns an error once its other side is closed.
             Ok(0) | Err(_) => return Ok(()),
         }
     }
 }
 
-/// Sends what the command had said when it ended. Something that it has left behind may
-/// hold the pipe open, and is not waited for.
+/// Sends the output that is buffered when the command exits. Does not wait for background processes
+/// that hold the pipe open.
 async fn drain(
     from: &pipe::Receiver,
     up: &mpsc::Sender<StreamUp>,
@@ -180,8 +180,7 @@ async fn drain(
         let place = up.reserve().await;
         let place = place.map_err(|_| "the controller left".to_owned())?;
         let mut buffer = BytesMut::zeroed(READ_BYTES);
-        // The kernel is asked, and not tokio: what that knows of the pipe may be older
-        // than the last words.
+        // Read directly, because tokio's readiness may be older than the last write.
         let Ok(count @ 1..) = rustix::io::read(from, &mut buffer[..]) else {
             return Ok(());
         };

@@ -1,7 +1,7 @@
 //! Streams of the serial port: a followed log, and the console.
 //!
-//! Nothing is gathered for a slow client: the log and the console read the
-//! serial ring at the client's pace, and skip what the ring has forgotten.
+//! Nothing is buffered for a slow client. Both read the serial ring at the client's pace, and skip
+//! what has been overwritten.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use tonic::Status;
 use super::{CHUNK_BYTES, IDLE_MAX, send};
 use crate::sandbox::console::{Console, ConsoleEnd};
 
-/// For a client that reads slowly to hear why its stream is over.
+/// How long a slow client has to receive the reason why its stream closed.
 const LAST_WORD: Duration = Duration::from_secs(10);
 
-/// The log until the reader leaves or the guest is removed.
+/// Streams the log until the reader disconnects or the guest is removed.
 pub async fn follow(
     mut log: BoxStream<'static, Bytes>,
     up: mpsc::Sender<StreamUp>,
@@ -39,8 +39,8 @@ pub async fn follow(
     last(up, down).await
 }
 
-/// The console until either side ends it. A client that has no more to type may
-/// go on reading.
+/// Serves the console until either side ends it. A client that has closed its input may keep
+/// reading.
 pub async fn console(
     console: Console,
     up: mpsc::Sender<StreamUp>,
@@ -63,8 +63,8 @@ pub async fn console(
             bytes = output.next() => match bytes {
                 Some(bytes) => tokio::select! {
                     sent = send_all(&up, bytes) => sent?,
-                    // A client that reads nothing cannot be told; it is not to
-                    // hold the console either.
+                    // A client that does not read cannot get the reason, and must not keep the
+                    // console.
                     _ = &mut ended => return Err("the console's client does not read".to_owned()),
                 },
                 None => break Cause::Removed,
@@ -88,8 +88,7 @@ async fn typed(
     let Some(keys) = input else {
         return std::future::pending().await;
     };
-    // Room first: what was read from the client must not be lost when another
-    // branch wins.
+    // Reserve capacity first, so that no input is lost if another `select!` branch wins.
     let Ok(place) = keys.reserve().await else {
         return std::future::pending().await;
     };
@@ -125,8 +124,8 @@ async fn close(up: &mpsc::Sender<StreamUp>, cause: Cause) -> Result<(), String> 
     }
 }
 
-/// Leaving now would cancel the call and with it what is still under way: the
-/// reader says when it has everything.
+/// Waits for the reader to close its half. Returning earlier would cancel the call and lose data in
+/// flight.
 pub(super) async fn last(
     up: mpsc::Sender<StreamUp>,
     mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,

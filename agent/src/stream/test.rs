@@ -1,5 +1,4 @@
-//! Splicing over real sockets on the loopback; the controller's side is a
-//! channel and a stream.
+//! Tests of streams over real loopback sockets. Channels replace the controller.
 
 use nube_proto::agent::v1::ExecTarget;
 use tokio::net::TcpListener;
@@ -18,7 +17,7 @@ struct Loopback {
     refusals: std::sync::atomic::AtomicU32,
 }
 
-/// Keeps copies of disks in memory: their digests are what is looked at.
+/// A fake store that records only the digests of copies.
 #[derive(Default)]
 struct Stored(std::sync::Mutex<Vec<String>>);
 
@@ -173,7 +172,7 @@ async fn a_booting_guest_is_tried_until_it_accepts() {
 }
 
 #[tokio::test]
-async fn one_container_s_commands_leave_room_for_those_of_others() {
+async fn one_container_cannot_use_up_the_command_limit() {
     let (_listener, streams) = rig(0).await;
     let command = |instance: &str| OpenStream {
         instance_id: instance.to_owned(),
@@ -293,7 +292,7 @@ async fn a_log_is_sent_in_chunks() {
     assert_eq!(sending.await.expect("no panic"), Ok(()));
 }
 
-/// All that is said of the disk of an instance.
+/// All messages of a disk copy stream.
 async fn disk_of(id: u64) -> Vec<stream_up::Message> {
     let (_listener, streams) = rig(0).await;
     let (up, mut said) = mpsc::channel(CHUNKS_UNDER_WAY);
@@ -344,7 +343,7 @@ async fn a_disk_that_cannot_be_copied_has_a_reason() {
     assert!(reason.contains("not on this host"), "{reason}");
 }
 
-/// What is said when files are asked for.
+/// The reply to a prefetch request.
 async fn files(streams: &Streams<Loopback>, sha256: &str) -> Option<stream_up::Message> {
     let blob = nube_proto::v1::Blob {
         sha256: sha256.to_owned(),

@@ -20,9 +20,9 @@ use crate::host::namespace::Namespace;
 use crate::host::tap;
 use crate::network::port::Networks;
 
-/// Long enough for an answer on a busy machine.
+/// Long enough for a reply on a busy host.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// What is dropped stays silent for this long: a retransmission or two.
+/// How long to wait before treating a packet as dropped: a retransmission or two.
 pub const SILENCE: Duration = Duration::from_millis(700);
 
 pub struct RealGuest {
@@ -70,14 +70,14 @@ impl RealGuest {
         listen(&self.namespace, port).await
     }
 
-    /// A connection that must come to be.
+    /// Panics unless the connection succeeds.
     pub async fn connect(&self, to: IpAddr, port: u16) -> TcpStream {
         dial(&self.namespace, to, port, PATIENCE)
             .await
             .unwrap_or_else(|error| panic!("{} to {to}:{port}: {error}", self.port.address))
     }
 
-    /// Whether a connection comes to be; soon, or not at all.
+    /// Panics if the connection succeeds; returns the error kind.
     pub async fn fails(&self, to: IpAddr, port: u16) -> io::ErrorKind {
         match dial(&self.namespace, to, port, SILENCE).await {
             Ok(_) => panic!("{} reached {to}:{port}", self.port.address),
@@ -101,8 +101,8 @@ impl Drop for RealGuest {
     }
 }
 
-/// Connects from any namespace. A tap carries nothing until the kernel has
-/// noticed that somebody listens: TCP tries again meanwhile.
+/// Connects from any namespace. A tap carries nothing until the kernel notices that it is open; TCP
+/// retransmits meanwhile.
 pub async fn dial(
     from: &Namespace,
     to: IpAddr,
@@ -114,7 +114,6 @@ pub async fn dial(
         .await
 }
 
-/// Connections that were taken, one by one.
 pub struct Listener(TcpListener);
 
 pub async fn listen(of: &Namespace, port: u16) -> Listener {
@@ -124,13 +123,13 @@ pub async fn listen(of: &Namespace, port: u16) -> Listener {
 }
 
 impl Listener {
-    /// The other end of a connection that stands.
+    /// Accepts an established connection.
     pub fn accept(&self) -> (TcpStream, IpAddr) {
         let (stream, from) = self.0.accept().expect("accepted");
         (stream, from.ip().to_canonical())
     }
 
-    /// The next connection from this address; others (health checks) are let go.
+    /// Accepts the next connection from this address, and drops others (health checks).
     pub fn accept_from(&self, wanted: IpAddr) -> TcpStream {
         loop {
             let (stream, from) = self.accept();
@@ -140,7 +139,6 @@ impl Listener {
         }
     }
 
-    /// How many of this address wait.
     pub fn calls_from(&self, wanted: IpAddr) -> usize {
         self.0.set_nonblocking(true).expect("set");
         let mut calls = 0;
@@ -151,7 +149,6 @@ impl Listener {
         calls
     }
 
-    /// Whether somebody waits.
     pub fn is_called(&self) -> bool {
         self.0.set_nonblocking(true).expect("set");
         let called = self.0.accept().is_ok();
@@ -167,7 +164,6 @@ pub fn passes(from: &mut TcpStream, to: &mut TcpStream, within: Duration) -> boo
     to.read(&mut [0; 64]).is_ok_and(|count| count > 0)
 }
 
-/// Whether bytes arrive both ways.
 pub fn exchange(one: &mut TcpStream, other: &mut TcpStream) -> bool {
     passes(one, other, PATIENCE) && passes(other, one, PATIENCE)
 }

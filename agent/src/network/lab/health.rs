@@ -1,4 +1,4 @@
-//! The task by itself: what it tells the leader.
+//! Tests of the network task's reports to the leader.
 
 use nube_proto::agent::v1::agent_message::Message;
 
@@ -32,7 +32,7 @@ async fn verdicts_and_last_totals_reach_the_leader() {
     assert_eq!(verdict(true).await, "");
     drop(listener);
     assert_ne!(verdict(false).await, "");
-    // It leaves: its totals are told at once, not in a minute.
+    // When the guest leaves, its totals are reported at once, not in a minute.
     lab.remove(0, &guest).await;
     let told = &mut lab.hosts[0].told;
     let report = loop {

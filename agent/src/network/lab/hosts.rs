@@ -1,4 +1,4 @@
-//! What hosts take from each other, and that nobody else is one.
+//! Tests of authentication and key rotation between hosts.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -26,7 +26,7 @@ async fn only_a_hosts_own_key_speaks_for_it() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
     let two = lab.guest(3, 1, 12, &[1]).await;
-    // The way stands.
+    // Wait until the tunnel is up.
     let listener = two.listen(7001).await;
     drop(one.connect(two.v4(), 7001).await);
     drop(listener);
@@ -44,8 +44,14 @@ async fn only_a_hosts_own_key_speaks_for_it() {
     );
     let strange = lab.outside_address;
     for (who, from, outer_address, host, dropped_by) in [
-        ("a stranger", &lab.outside, strange, honest, &outer),
-        ("a stranger as a host", &lab.outside, honest, honest, &outer),
+        ("an outsider", &lab.outside, strange, honest, &outer),
+        (
+            "an outsider as a host",
+            &lab.outside,
+            honest,
+            honest,
+            &outer,
+        ),
         (
             "a host in clear",
             &lab.hosts[0].namespace,
@@ -68,7 +74,7 @@ async fn only_a_hosts_own_key_speaks_for_it() {
         assert!(ear.recv(&mut [0; 64]).is_err(), "{who} is heard");
         assert_eq!(dropped().await, before + 1, "{who}");
     }
-    // The same frame under the right key arrives: the test can tell.
+    // Control: the same frame arrives under the right key.
     send(lab.hosts[0].between_hosts(), honest, victim, forged(honest)).await;
     ear.set_read_timeout(Some(PATIENCE)).expect("set");
     assert_eq!(ear.recv(&mut [0; 64]).expect("arrives"), 4);
@@ -92,7 +98,7 @@ async fn keys_change_under_a_connection() {
     }
     let last = lab.hosts[0].keys.borrow().expect("keys");
     assert_eq!((Some(last.current), last.next), (both.next, None));
-    // No controller tells the other host of it. It sees who proved which key.
+    // No controller informs the other host. It detects the new key by its handshake.
     near.write_all(b"proof").expect("written");
     let begun = Instant::now();
     while !passes(&mut near, &mut far, Duration::from_millis(200)) {
@@ -111,12 +117,12 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
     let listener = two.listen(7000).await;
     let mut near = one.connect(two.v4(), 7000).await;
     let (mut far, _) = listener.accept();
-    // Another life of the agent finds the device, and changes nothing.
+    // A restarted agent finds the device and changes nothing.
     lab.restart(0);
     lab.tell().await;
     let changed = lab.hosts[0].task.as_ref().expect("an agent").changed();
     assert!(changed.is_empty(), "{changed:?}");
-    // The end of the process is the end of its device, and the other way round.
+    // The device and `wireguard-go` end together, so this is the same as a crash.
     let device = crate::network::wireguard::device_name(lab._scratch.node_of(0));
     let inside = lab.hosts[0].between_hosts().clone();
     inside
@@ -127,7 +133,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
     assert!(!wireguard.is_up().await.expect("looked"));
     let begun = Instant::now();
     while !wireguard.is_up().await.expect("looked") {
-        assert!(begun.elapsed() < PATIENCE, "it is not made anew");
+        assert!(begun.elapsed() < PATIENCE, "it is not recreated");
         follow(&mut lab.hosts[0]).await;
     }
     assert!(exchange(&mut near, &mut far));
@@ -152,20 +158,20 @@ async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     let after = lab.hosts[newcomer].keys.borrow().expect("keys");
     assert_ne!(before.current, after.current);
     assert!(exchange(&mut near, &mut far), "it has another key");
-    // Agents start anew at both ends of the steady packets.
+    // Restart the agents at both ends of the steady flow.
     for host in 0..newcomer {
         lab.restart(host);
     }
     lab.tell().await;
     assert!(exchange(&mut near, &mut far), "their agents are new");
-    // It goes on as it was told before, and knows all keys of the others.
+    // The removed host keeps its last configuration, with all keys of the others.
     lab.hosts[newcomer].is_removed = true;
     lab.tell().await;
     assert!(!passes(&mut near, &mut far, SILENCE), "it was removed");
     assert_eq!(steady.lost(), 0);
 }
 
-/// Numbered datagrams from one guest to another, all the time.
+/// A continuous flow of numbered datagrams from one guest to another.
 struct Steady {
     stop: Arc<AtomicBool>,
     sent: JoinHandle<u64>,
@@ -175,7 +181,7 @@ struct Steady {
 impl Steady {
     async fn between(from: &RealGuest, to: &RealGuest) -> Self {
         const PORT: u16 = 7100;
-        // The way stands.
+        // Wait until the tunnel is up.
         let listener = to.listen(PORT).await;
         drop(from.connect(to.v4(), PORT).await);
         drop(listener);
@@ -209,7 +215,6 @@ impl Steady {
         Self { stop, sent, heard }
     }
 
-    /// How many did not arrive.
     fn lost(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.sent.join().expect("sent");
@@ -224,14 +229,14 @@ async fn follow(host: &mut LabHost) {
     let _whole = task.follow_hosts().await;
 }
 
-/// A look of the agent, as it comes every minute.
+/// The repair pass that the agent runs every minute.
 async fn repair(host: &mut LabHost, now_s: u64) {
     let task = host.task.as_mut().expect("an agent");
-    // What cannot be made now comes with the next look.
+    // The next pass retries what fails now.
     let _whole = task.repair(now_s).await;
 }
 
-/// Sends a datagram under any address, as whoever is root on the same wire can.
+/// Sends a datagram with a forged source address, as root on the same LAN can.
 async fn send(from: &Namespace, own: Ipv4Addr, to: Ipv4Addr, bytes: Vec<u8>) {
     let work = move || {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;

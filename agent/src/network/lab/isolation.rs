@@ -1,4 +1,4 @@
-//! Networks that never meet, and hosts that speak for nobody else's guests.
+//! Tests that networks are isolated, and that a host cannot send as another host's guest.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -24,12 +24,12 @@ async fn networks_with_equal_ranges_never_meet() {
         drop(one.connect(two.v4(), 7000).await);
         assert_eq!(listener.accept().1, one.v4());
     }
-    // Nobody else heard of it, and no way leads there.
+    // The other network's guest is unreachable.
     let other = guests[3].listen(7001).await;
     guests[0].fails(guests[3].v4(), 7001).await;
     guests[0].fails(guests[3].v6(), 7001).await;
     assert!(!other.is_called());
-    // Nor to the hosts' names, the host itself, or the links in between.
+    // So are transit addresses, the host itself and the uplinks.
     let host = lab.hosts[0].overlay;
     let far = transit_address(lab.hosts[1].overlay);
     for closed in [
@@ -54,7 +54,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
         drop(moved.connect(address, 7000).await);
         let _ = listener.accept();
     }
-    // It runs elsewhere now; its old host has not heard of it.
+    // The guest has moved, and its old host does not know yet.
     let elsewhere = lab.outside_address.to_string();
     lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = elsewhere;
     lab.tell_one(1).await;
@@ -69,7 +69,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     assert!(!listener.is_called());
     drop(stays.connect(peer.v4(), 7000).await);
     let _ = listener.accept();
-    // Back again: the host it is on counts, nothing else.
+    // Move it back: only the current placement counts.
     let host = lab.hosts[0].overlay.to_string();
     lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = host;
     lab.tell().await;

@@ -1,4 +1,4 @@
-//! Who reaches whom inside of the cloud, and what an agent's restart changes.
+//! Tests of reachability inside a network, also across an agent restart.
 
 use super::Lab;
 use super::guest::{SILENCE, exchange, passes};
@@ -67,13 +67,13 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
         assert!(exchange(&mut stream, &mut other));
         client.fails(server.v4(), 81).await;
         client.fails(server.v6(), 81).await;
-        // Another rule than the flow's: it stands.
+        // Changing an unrelated rule keeps the flow.
         web(&mut lab, open(80, 81));
         lab.tell().await;
         assert!(exchange(&mut stream, &mut other), "established flows go on");
         drop(client.connect(server.v4(), 81).await);
         let _ = on_81.accept();
-        // The flow's own: it ends, whoever speaks.
+        // Revoking the flow's own rule cuts both directions.
         web(&mut lab, open(81, 81));
         lab.tell().await;
         assert!(!passes(&mut stream, &mut other, SILENCE), "to the server");
@@ -134,14 +134,14 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
     let mut stream = one.connect(two.v4(), 7000).await;
     let (mut other, _) = listener.accept();
     for host in 0..2 {
-        // No leader speaks: what is kept on disk is all it knows.
+        // Without a leader, the agent has only the stored list.
         lab.restart(host);
         let task = lab.hosts[host].task.as_mut().expect("an agent");
         assert!(task.settle().await);
         assert_eq!(task.changed(), &Changes::new(), "host {host}");
         assert!(exchange(&mut stream, &mut other));
     }
-    // The same word again: nothing to do.
+    // The same list again changes nothing.
     lab.tell().await;
     for host in &lab.hosts {
         let task = host.task.as_ref().expect("an agent");

@@ -1,5 +1,4 @@
-//! What guests can neither use up nor reach: their host's table of connections, and
-//! networks that its operator has closed.
+//! Tests of the per-guest conntrack limit and of ranges that the operator has closed.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -13,19 +12,19 @@ use crate::network::meter::Meter;
 use crate::network::port::Networks;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_has_a_share_of_the_table_of_connections() {
+async fn a_guest_has_a_conntrack_limit() {
     let mut lab = Lab::new(&[3]).await;
     let greedy = lab.guest(3, 0, 11, &[1]).await;
     let neighbour = lab.guest(3, 0, 12, &[1]).await;
     let far = lab.guest(3, 1, 13, &[1]).await;
     let inside = lab.hosts[0].inside(3);
     let to = far.port.address;
-    // Each datagram to a port of its own begins a flow; nobody needs to answer. The
-    // queue between a guest and its host is short: a pause now and then lets it drain.
+    // Each datagram goes to a new port and so creates a flow. The tap's queue is short, so pause
+    // regularly to let it drain.
     let flood = move |pause_ms| {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         for port in 1..u16::MAX {
-            // Refusals of earlier ones are told here.
+            // ICMP errors for earlier datagrams surface here.
             let _ = socket.send_to(b"x", SocketAddr::new(to.into(), port));
             if port.is_multiple_of(200) {
                 std::thread::sleep(Duration::from_millis(pause_ms));
@@ -34,8 +33,7 @@ async fn a_guest_has_a_share_of_the_table_of_connections() {
         std::io::Result::Ok(())
     };
     let mut refused = 0;
-    // On a busy machine most of a round is lost, so the next one is slower. Flows stay for
-    // half a minute.
+    // A busy host drops most of a round, so the next one is slower. Flows stay for half a minute.
     for pause_ms in 1..=20 {
         let sent = greedy.namespace.run(move || flood(pause_ms)).await;
         sent.expect("sent");
@@ -45,7 +43,7 @@ async fn a_guest_has_a_share_of_the_table_of_connections() {
         }
     }
     assert!(refused > 0, "it had as many as it liked");
-    // Whoever shares the host with it does not notice.
+    // Other guests on the host are not affected.
     let listener = far.listen(7000).await;
     drop(neighbour.connect(far.v4(), 7000).await);
     assert_eq!(listener.accept().1, neighbour.v4());

@@ -1,5 +1,5 @@
-//! Frames that a guest may not send: each kind is dropped and counted as what it
-//! is, and what a guest must send passes.
+//! Anti-spoofing tests: each kind of forged frame is dropped and counted under its reason, and
+//! legitimate frames pass.
 
 use std::fs::File;
 use std::io::Write;
@@ -19,7 +19,6 @@ const MAC: [u8; 6] = [2, 0, 0, 0, 3, 11];
 const LINK: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x77);
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// As IP and ICMP have it.
 pub fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|pair| {
         let low = pair.get(1).copied().unwrap_or(0);
@@ -30,7 +29,7 @@ pub fn checksum(bytes: &[u8]) -> u16 {
 }
 
 fn frame(mac: [u8; 6], kind: u16, payload: &[u8]) -> Vec<u8> {
-    // A virtio header stands before each frame: no offloads.
+    // Each frame starts with a virtio header: no offloads.
     let mut bytes = vec![0; 10];
     bytes.extend(GATEWAY_MAC);
     bytes.extend(mac);
@@ -162,7 +161,7 @@ fn honest(own: Ipv6Addr) -> Vec<Vec<u8>> {
         neighbour_of(Ipv6Addr::UNSPECIFIED, 135, own),
         neighbour_of(own, 136, own),
         neighbour_of(LINK, 136, LINK),
-        // Who listens to which multicast: dropped, and nobody's fault.
+        // An MLD report is dropped, but not counted.
         ip6(LINK, ALL_NODES, 58, &[143, 0, 0, 0, 0, 0, 0, 0]),
     ]
 }

@@ -1,5 +1,4 @@
-//! Out into the world and back: translation, elastic addresses, load balancers,
-//! and what all of it costs.
+//! Tests of internet traffic: NAT, elastic addresses, load balancers and metering.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use super::{ELASTIC, Lab, WORLD};
 const PATIENCE: Duration = Duration::from_secs(10);
 const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 200);
 
-/// Everybody may begin flows with members of the default group.
+/// Allows all inbound traffic to the default group.
 fn open(lab: &mut Lab) {
     let network = lab.desired_list.get_mut(&3).expect("network");
     let all = rule(true, "any", (0, 0), range("0.0.0.0/0"));
@@ -74,10 +73,10 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     assert_eq!(server.accept().1, ELASTIC);
     drop(two.connect(WORLD.into(), 7001).await);
     assert_eq!(server.accept().1, lab.hosts[1].overlay);
-    // Its network goes straight to whom it leads to.
+    // Guests of the same network reach the target directly.
     drop(two.connect(ELASTIC.into(), 7000).await);
     assert_eq!(at_one.accept().1, two.v4());
-    // It moves: what stood ends, what comes goes to the other guest.
+    // After a move, old flows end and new ones go to the other guest.
     point(&mut lab, 1, 12);
     lab.tell().await;
     assert!(!passes(&mut stream, &mut other, SILENCE), "inward");
@@ -92,7 +91,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     assert_eq!(server.accept().1, ELASTIC);
     drop(one.connect(WORLD.into(), 7001).await);
     assert_eq!(server.accept().1, lab.hosts[0].overlay);
-    // And goes.
+    // Release the address.
     lab.desired_list
         .get_mut(&3)
         .expect("network")
@@ -110,7 +109,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
 async fn a_balancer_spreads_drains_and_refuses() {
     let mut lab = Lab::new(&[3]).await;
     let client = lab.guest(3, 0, 11, &[1]).await;
-    // Their group has no rule that lets anybody in.
+    // The targets' group has no ingress rule.
     let network = lab.desired_list.get_mut(&3).expect("network");
     network.security_groups.push(wire::group(2, Vec::new()));
     let near = lab.guest(3, 0, 12, &[2]).await;
@@ -126,12 +125,12 @@ async fn a_balancer_spreads_drains_and_refuses() {
     targets(&mut lab, true, true);
     lab.tell().await;
     client.fails(near.v4(), 8080).await;
-    // Whoever asks has the name of the host that translates.
+    // Targets see the transit address of the translating host.
     let asker = transit_address(lab.hosts[0].overlay).into();
     let (mut to_near, mut to_far) = (0, 0);
     for _ in 0..40 {
         let _stream = client.connect(BALANCER.into(), 80).await;
-        // The client is through before its last word has arrived.
+        // `connect` returns before the final ACK reaches the target.
         loop {
             let called = (at_near.calls_from(asker), at_far.calls_from(asker));
             to_near += called.0;
@@ -143,9 +142,9 @@ async fn a_balancer_spreads_drains_and_refuses() {
         }
     }
     assert_eq!(to_near + to_far, 40);
-    // Chance leaves one of two out in 40 draws once in 10^11.
+    // The chance that one of two gets none of 40 connections is below 10^-11.
     assert!(to_near > 0 && to_far > 0, "{to_near} and {to_far}");
-    // Only one takes new flows; what stands at the other goes on.
+    // Only one takes new flows; the other keeps its established ones.
     targets(&mut lab, false, true);
     lab.tell().await;
     let mut stream = client.connect(BALANCER.into(), 80).await;
@@ -175,7 +174,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
         .expect("in");
     let mut other = at_far.accept_from(asker);
     assert!(exchange(&mut world, &mut other));
-    // None is left: who asks is told at once.
+    // Without targets, connections are refused at once.
     targets(&mut lab, false, false);
     lab.tell().await;
     let refused = std::io::ErrorKind::ConnectionRefused;
@@ -227,17 +226,17 @@ async fn every_byte_to_and_from_the_world_is_counted_once() {
     };
     exchange();
     assert_eq!(totals(&lab).await, Some((out, into)));
-    // Guests of the network are not the world.
+    // Traffic inside the network is not counted.
     let listener = near.listen(7000).await;
     drop(guest.connect(near.v4(), 7000).await);
     let _ = listener.accept();
     assert_eq!(totals(&lab).await, Some((out, into)));
-    // Another life of the agent repeats nothing and forgets nothing.
+    // A restarted agent neither repeats nor loses bytes.
     lab.restart(0);
     assert!(lab.hosts[0].task.as_mut().expect("agent").settle().await);
     exchange();
     assert_eq!(totals(&lab).await, Some((2 * out, 2 * into)));
-    // A table that was lost begins at nothing; the total does not.
+    // A recreated table counts from zero; the total carries on.
     let inside = lab.hosts[0].inside(3);
     let lost = crate::host::nft::no_table("inet", crate::network::rules::meter::TABLE);
     inside

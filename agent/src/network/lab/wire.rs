@@ -1,4 +1,4 @@
-//! Wishes of a leader, short enough for tests. All networks use 10.0.0.0/24.
+//! Builders of the leader's messages for tests. All networks use 10.0.0.0/24.
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +13,6 @@ use nube_types::{InstanceId, LoadBalancerId, SecurityGroupId, SecurityRuleId};
 use super::network_id;
 use crate::guest::PortSpec;
 
-/// Who may talk with whom, as a group says.
 pub fn rule(ingress: bool, protocol: &str, ports: (u32, u32), peer: Peer) -> DesiredSecurityRule {
     DesiredSecurityRule {
         rule_id: SecurityRuleId(1).to_string(),

@@ -1,5 +1,4 @@
-//! Tests that speak as a guest: frames go into a tap, and what comes back says
-//! what the host lets through.
+//! Tests that write frames into a tap as a guest would, and check what the host lets through.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -22,9 +21,9 @@ use crate::network::tenant::GATEWAY_MAC;
 
 /// Virtio header before each frame: no offloads.
 const HEADER: [u8; 10] = [0; 10];
-/// Long enough for an answer on a busy machine.
+/// Long enough for a reply on a busy host.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// What is dropped stays silent for this long, twice.
+/// How long to wait for each reply before treating the frame as dropped.
 const SILENCE: Duration = Duration::from_millis(150);
 
 struct FakeGuest {
@@ -51,7 +50,7 @@ impl FakeGuest {
         self.tap.write_all(&frame).expect("sent");
     }
 
-    /// The payload of the first frame of this kind that `wanted` likes.
+    /// The payload of the first frame of this kind that `wanted` accepts.
     fn receive(
         &mut self,
         kind: u16,
@@ -73,8 +72,7 @@ impl FakeGuest {
         None
     }
 
-    /// Tries again: a tap carries nothing to the guest until the kernel has
-    /// noticed, up to a second later, that somebody listens.
+    /// Retries, because the kernel may take a second to notice that a tap is open.
     fn until<T>(within: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
         let began = Instant::now();
         loop {
@@ -85,12 +83,11 @@ impl FakeGuest {
         }
     }
 
-    /// Whose MAC the host says this address has.
+    /// Resolves an address by ARP.
     fn resolve(&mut self, address: Ipv4Addr, within: Duration) -> Option<[u8; 6]> {
         Self::until(within, || self.resolve_once(address))
     }
 
-    /// Whether an echo request is answered.
     fn ping(&mut self, target: Ipv4Addr, within: Duration) -> bool {
         Self::until(within, || self.ping_once(target).then_some(())).is_some()
     }
@@ -206,7 +203,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
     }
 }
 
-/// A machine somewhere behind the host's own gateway.
+/// An external host behind the host's gateway.
 struct World {
     namespace: Namespace,
     link: String,
@@ -300,7 +297,7 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
     // The world, through all the translations.
     assert!(guest.ping(world.address, PATIENCE), "world");
 
-    // Not its host, the machine that carries it, or the links in between.
+    // Not its host, the outer host, or the links in between.
     let host = scratch.host.address;
     let machine = Ipv4Addr::from_bits(host.to_bits() & !0xff | 1);
     let uplink = Ipv4Addr::new(169, 254, 64, 13);
@@ -309,7 +306,7 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
         assert!(!guest.ping(closed, SILENCE), "{closed}");
     }
 
-    // Not as somebody else.
+    // Not with a forged source.
     guest.address = Ipv4Addr::new(10, 0, 0, 99);
     assert!(!guest.ping(gateway, SILENCE), "foreign address");
     assert_eq!(guest.resolve(gateway, SILENCE), None, "foreign ARP");

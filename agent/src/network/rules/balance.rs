@@ -1,5 +1,5 @@
-//! Load balancers: which translated flows are theirs, and that targets take them.
-//! Whoever is a target has agreed to it: its groups need no rule for that.
+//! Rules for load balancers: DNAT to a target, and acceptance of the translated flows. Targets need
+//! no security group rule for them.
 
 use std::net::Ipv4Addr;
 
@@ -28,7 +28,7 @@ pub(super) fn all<'a>(
     })
 }
 
-/// The word of rules.
+/// The protocol's name in nftables.
 pub(super) fn word(listener: &ListenerSpec) -> &'static str {
     match listener.protocol {
         Protocol::Udp => "udp",
@@ -36,7 +36,7 @@ pub(super) fn word(listener: &ListenerSpec) -> &'static str {
     }
 }
 
-/// Targets, also those that take no new flows.
+/// Adds the sets of targets, including draining ones.
 pub(super) fn sets(rules: &mut Rules, policy: &Policy<'_>) {
     let spec = policy.spec;
     let mut flows = Vec::new();
@@ -80,7 +80,7 @@ pub(super) fn first(rules: &mut Rules, mark: &Value) {
     rules.chain(chain);
     let flow = flow("daddr", "dport");
     rules.rule(chain, vec![differs(flow, json!("@balanced")), back()]);
-    // Who asks may only ask whom its own groups let it ask.
+    // The client's egress rules still apply.
     let asks = json!({ "vmap": { "key": meta("iifname"), "data": "@leaving" } });
     rules.rule(chain, vec![from_link(TAP_PATTERN), asks]);
     rules.rule(chain, vec![mark.clone(), accept()]);
@@ -105,7 +105,7 @@ fn flow(target: &str, port: &str) -> Value {
     ])
 }
 
-/// What reaches a balancer's address and was not translated found no target.
+/// Rejects packets to a balancer that were not translated because it has no target.
 pub(super) fn refuse(rules: &mut Rules) {
     let chain = "no_target";
     rules.base_chain(chain, "filter", "prerouting", -90, "accept");
@@ -127,7 +127,7 @@ pub(super) fn refuse(rules: &mut Rules) {
     rules.rule(chain, vec![theirs(), drop()]);
 }
 
-/// New flows go to one of the targets that take them, by chance.
+/// Sends each new flow to a random target that is not draining.
 pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     for (addresses, balancer) in all(policy) {
         let taking = balancer.targets.iter().filter(|(_, takes_new)| **takes_new);
@@ -158,7 +158,7 @@ pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     }
 }
 
-/// Targets answer this host, which knows whom they answer.
+/// SNATs balanced flows, so that replies return through this host's conntrack entry.
 pub(super) fn hide_asker(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let gateway = policy.spec.subnets.first().map(|subnet| subnet.gateway);
     if let Some(own) = policy.transit().or(gateway) {

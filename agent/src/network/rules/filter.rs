@@ -1,9 +1,8 @@
-//! Security groups: who may begin a flow with whom.
+//! Rules for security groups.
 //!
-//! The first packet of a flow passes the chain of its sender's groups (what may
-//! leave) and that of its receiver's (what may enter); packets of the other
-//! direction pass the same rules with source and destination swapped. Chains are
-//! made per set of groups, not per port.
+//! The first packet of a flow passes the egress chain of its sender's groups and the ingress chain
+//! of its receiver's. Replies pass the same rules with source and destination swapped. There is one
+//! chain per set of groups, not per port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,10 +20,10 @@ use crate::host::nft::word::{
     translated,
 };
 
-/// Flows that one guest may have begun: the host's table has room for 262,144 by default.
+/// Conntrack entries per guest. The host's table holds 262,144 by default.
 const FLOWS_PER_GUEST_MAX: u32 = 16_384;
 
-/// Counters of what is dropped, for people.
+/// Adds the drop counters, which are for debugging.
 pub fn counters(rules: &mut Rules) {
     for name in [
         "link_local",
@@ -37,7 +36,7 @@ pub fn counters(rules: &mut Rules) {
     }
 }
 
-/// What of the host answers guests.
+/// Lets guests reach the host's services and nothing else on it.
 pub fn input(rules: &mut Rules) {
     let chain = "to_host";
     rules.base_chain(chain, "filter", "input", 0, "drop");
@@ -50,12 +49,12 @@ pub fn input(rules: &mut Rules) {
     };
     let port = |protocol: &str, number: u16| matches(payload(protocol, "dport"), json!(number));
     let to = |family: &str, address: IpAddr| matches(payload(family, "daddr"), text(address));
-    // People ping their gateway.
+    // Users ping their gateway.
     guests(vec![matches(
         payload("icmp", "type"),
         json!("echo-request"),
     )]);
-    // Echo, and looking for routers and neighbours.
+    // Echo request, router solicitation and neighbour discovery.
     let asked = any_of([128, 133, 135, 136].map(|kind: u8| json!(kind)).to_vec());
     guests(vec![matches(payload("icmpv6", "type"), asked)]);
     guests(vec![port("udp", 67)]);
@@ -91,14 +90,14 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
 
     let chain = "to_forward";
     rules.base_chain(chain, "filter", "forward", 0, "drop");
-    // First, because all but the first packet of a flow ends here.
+    // First, because every packet of a flow but the first matches here.
     let same = matches(marked(), json!(generation));
     rules.rule(chain, vec![same, established(), accept()]);
     for link in ["iifname", "oifname"] {
         let unknown = differs(meta(link), json!("@known"));
         rules.rule(chain, vec![unknown, count("unknown_port"), drop()]);
     }
-    // Metadata and the links to the host lead nowhere else.
+    // Never forward to the metadata or uplink addresses.
     let elsewhere = [
         ("ip", prefix(LINK_LOCAL.address(), LINK_LOCAL.length())),
         ("ip6", prefix("fe80::", 10)),
@@ -109,24 +108,24 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
         rules.rule(chain, vec![to, count("link_local"), drop()]);
     }
     rules.rule(chain, vec![invalid(), drop()]);
-    // Errors about a flow that is judged again wait until it was.
+    // Drop ICMP errors about a flow until it has been evaluated again.
     rules.rule(chain, vec![state(json!("related")), drop()]);
     rules.rule(chain, vec![direction("original"), goto("first")]);
     rules.rule(chain, vec![goto("answer")]);
 }
 
-/// The direction in which the flow began.
+/// Rules for the original direction of a flow.
 fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item = &'a String>) {
     let vmap = |link: &str, map: &str| json!({ "vmap": { "key": meta(link), "data": map } });
     let chain = "first";
     rules.chain(chain);
-    // All guests of the host share one table of connections.
+    // All guests of the host share one conntrack table.
     for tap in taps {
         let over = json!({ "ct count": { "val": FLOWS_PER_GUEST_MAX, "inv": true } });
         rules.rule(chain, vec![from_link(tap), over, count("flows"), drop()]);
     }
     rules.rule(chain, vec![translated(), jump("balanced_first")]);
-    // From the internet only to those that have an address there.
+    // From the internet, accept only traffic to elastic addresses.
     let there = concat(vec![first_destination(), payload("ip", "daddr")]);
     let there = differs(there, json!("@elastic_pairs"));
     rules.rule(chain, vec![from_link(UPLINK), there, drop()]);
@@ -146,7 +145,7 @@ fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item =
             drop(),
         ],
     );
-    // Nobody's way to anywhere else: neither other hosts' nor the internet's.
+    // No transit traffic between other hosts and the internet.
     let outer = || json!({ "set": [OVERLAY, UPLINK] });
     let passing = vec![
         matches(meta("iifname"), outer()),
@@ -154,13 +153,13 @@ fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item =
         drop(),
     ];
     rules.rule(chain, passing);
-    // Hosts are asked by nobody.
+    // Transit addresses accept no new flows.
     let to_hosts = matches(
         payload("ip", "daddr"),
         prefix(TRANSIT.address(), TRANSIT.length()),
     );
     rules.rule(chain, vec![to_hosts, count("link_local"), drop()]);
-    // Other hosts begin flows under their own name for balancers' sake only.
+    // Other hosts use their transit address as source only for load balancing.
     let from_host = matches(
         payload("ip", "saddr"),
         prefix(TRANSIT.address(), TRANSIT.length()),
@@ -228,7 +227,7 @@ fn set_name(group: SecurityGroupId, family: u8) -> String {
     format!("g{:016x}_{family}", group.0)
 }
 
-/// The addresses of those who carry a group, for each group that rules name.
+/// Adds a set of member addresses for each group that a rule refers to.
 fn members(rules: &mut Rules, policy: &Policy<'_>) {
     let spec = policy.spec;
     let peer = |rule: &RuleSpec| match rule.peer {
@@ -255,7 +254,7 @@ fn members(rules: &mut Rules, policy: &Policy<'_>) {
     }
 }
 
-/// A way past the rules: whose, and whether as they are written or mirrored.
+/// One of the four chain kinds: ingress or egress, for the original or the reply direction.
 struct Way {
     map: &'static str,
     chain: &'static str,
@@ -325,9 +324,9 @@ fn group_chains(rules: &mut Rules, policy: &Policy<'_>) -> Vec<(&'static str, Ve
     verdicts
 }
 
-/// A rule as statements that let a packet go on; one per family that it is about.
+/// Renders a rule as statements that return on a match, one list per address family.
 fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
-    // The far side is the source of what enters; mirrored, it is where it goes.
+    // The peer is the source for ingress and the destination for egress; mirroring swaps them.
     let field = if rule.ingress == mirrored {
         "daddr"
     } else {
@@ -372,7 +371,7 @@ fn range_of(address: IpAddr, length: u8, field: &str) -> (u8, Value) {
         IpAddr::V6(_) => (6, "ip6", "ipv6"),
     };
     let peer = match length {
-        // The packet filter has no range of all addresses.
+        // Match /0 by address family.
         0 => matches(meta("nfproto"), json!(word)),
         32 if number == 4 => matches(payload(family, field), text(address)),
         128 => matches(payload(family, field), text(address)),

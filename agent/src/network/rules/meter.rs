@@ -1,5 +1,5 @@
-//! Bytes between guests and the internet, for the bill. The table is made once
-//! and never replaced: elements come and go, and keep their counts meanwhile.
+//! nftables counters of the bytes between guests and the internet, for billing. The table is
+//! created once and never replaced, so elements keep their counts while others come and go.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,20 +18,20 @@ const SETS: [&str; 2] = ["bytes_out", "bytes_in"];
 /// What was counted since the table was made.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reading {
-    /// Names the table's life: other numbers begin with another.
+    /// Id of this instance of the table. Counters restart when it changes.
     pub life: String,
     /// From and to each guest, in bytes.
     pub bytes: BTreeMap<Ipv4Addr, (u64, u64)>,
 }
 
-/// Makes the table; `life` is a number that no other life of it has.
+/// Creates the table. `life` is an id that no earlier instance of the table had.
 #[must_use]
 pub fn create(life: u64) -> Value {
     let mut rules = Rules::replacing("inet", TABLE);
     for name in SETS {
         rules.counting_set(name, "ipv4_addr");
     }
-    // After the filter: what it drops is not sent. Before the source changes.
+    // After the filter, so that dropped packets are not billed, and before SNAT.
     rules.base_chain("to_forward", "filter", "forward", 10, "accept");
     let member = |field, set| matches(payload("ip", field), json!(set));
     rules.rule(
@@ -46,13 +46,13 @@ pub fn create(life: u64) -> Value {
     rules.commands()
 }
 
-/// The question whose answer `read` reads.
+/// The query whose result [`read`] parses.
 #[must_use]
 pub fn question() -> Value {
     json!({ "nftables": [{ "list": { "table": { "family": "inet", "name": TABLE } } }] })
 }
 
-/// The counts out of the answer of the packet filter.
+/// Parses the counters out of nft's JSON output.
 #[must_use]
 pub fn read(answer: &[Value]) -> Reading {
     let mut reading = Reading::default();
@@ -97,7 +97,7 @@ fn change(verb: &str, address: &Ipv4Addr) -> [Value; 2] {
     })
 }
 
-/// Makes the table count for these guests and no others; nothing when it does.
+/// Commands that make the table count exactly these guests; `None` if it already does.
 #[must_use]
 pub fn members(counted: &Reading, wanted: &BTreeSet<Ipv4Addr>) -> Option<Value> {
     let gone = counted.bytes.keys().filter(|a| !wanted.contains(a));

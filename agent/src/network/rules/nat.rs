@@ -1,5 +1,4 @@
-//! Addresses that change on the way: elastic ones, those of load balancers, and
-//! the host's for everybody else.
+//! NAT rules: elastic addresses, load balancers, and masquerading for all other traffic.
 
 use serde_json::{Value, json};
 
@@ -7,12 +6,11 @@ use super::{OVERLAY, Policy, UPLINK, balance};
 use crate::host::nft::Rules;
 use crate::host::nft::word::{differs, masquerade, meta, payload, to_link};
 
-/// Translation in both directions.
 pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
     let chain = "to_prerouting";
     rules.base_chain(chain, "nat", "prerouting", -100, "accept");
     balance::translate(rules, chain, policy);
-    // For guests of the network, too: they meet whom the address leads to.
+    // Also for the network's own guests (hairpin NAT).
     let inward = policy
         .elastic()
         .map(|(public, private, _)| (public, private));

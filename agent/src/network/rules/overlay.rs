@@ -1,5 +1,5 @@
-//! What may come from other hosts: each address from the host that its port is
-//! placed on, and from no other. A host that lost an instance sends as it in vain.
+//! Filters packets from other hosts: each source address is accepted only from the host where its
+//! port is placed. A host that lost an instance can no longer send as it.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ use crate::host::nft::{Rules, Table};
 /// Name of the table, in the family `netdev`.
 pub const TABLE: &str = "nube_overlay";
 
-/// The table; nothing where nothing crosses hosts.
+/// `None` if this host has no overlay address.
 #[must_use]
 pub fn table(policy: &Policy<'_>) -> Option<Table> {
     let own = policy.overlay?;

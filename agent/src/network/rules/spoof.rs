@@ -1,6 +1,6 @@
-//! What may enter from a guest: frames that name its own addresses, and asking
-//! for the way. Each port has a chain of its own, made with the port and replaced
-//! only when the port changes; what it drops is counted by reason.
+//! Anti-spoofing rules: a guest may send only from its own addresses, plus DHCP and neighbour
+//! discovery. Each port has its own chain, which is replaced only when the port changes. Drops are
+//! counted by reason.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -11,7 +11,7 @@ use crate::host::nft::frames::{Frames, Question, carries, holds, not, protocol};
 
 /// The table of all ports of a network, in the family `netdev`.
 pub const TABLE: &str = "nube_ports";
-/// Why frames of guests are dropped: comments of rules.
+/// Drop reasons, as they appear in the rules' comments.
 #[cfg(test)]
 pub const REASONS: [&str; 9] = [
     "mac",
@@ -35,22 +35,19 @@ const LINK_LOCAL: [u8; 8] = [0xfe, 0x80, 0, 0, 0, 0, 0, 0];
 /// All servers and relays of DHCPv6 on the link.
 const DHCP6_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2);
 
-/// A guest's port as far as its rules care.
+/// The only source addresses that a guest may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuardedPort {
-    /// The only source MAC.
     pub mac: [u8; 6],
-    /// The only source address.
     pub address: Ipv4Addr,
-    /// The only source address of IPv6 beside those of its own link.
+    /// Link-local addresses are allowed too.
     pub address_v6: Option<Ipv6Addr>,
 }
 
-/// The rules of a port.
 #[must_use]
 pub fn frames(port: &GuardedPort) -> Frames {
     let mut frames = Frames::default();
-    // The kernel takes the tag off before it looks: its bytes are asked for.
+    // The kernel strips the VLAN tag before it reports the protocol, so match the raw bytes.
     for tag in [[0x81, 0x00], [0x88, 0xa8]] {
         frames.refuse("vlan", [holds(Link, 12, &tag)]);
     }
@@ -77,7 +74,7 @@ fn ip4(frames: &mut Frames, port: &GuardedPort) {
 }
 
 fn arp(frames: &mut Frames, port: &GuardedPort) {
-    // 0.0.0.0 is how a guest asks whether its address is taken.
+    // ARP probes come from 0.0.0.0.
     for address in [port.address, Ipv4Addr::UNSPECIFIED] {
         frames.accept([
             protocol(ARP),
@@ -88,7 +85,7 @@ fn arp(frames: &mut Frames, port: &GuardedPort) {
     frames.refuse("arp", [protocol(ARP)]);
 }
 
-/// For frames that are nothing else any more.
+/// Only IPv6 frames get this far.
 fn ip6(frames: &mut Frames, port: &GuardedPort) {
     let from = |address: &[u8]| holds(Network, 8, address);
     frames.refuse("dhcp", [carries(UDP), holds(Transport, 0, &[0x02, 0x23])]);
@@ -112,7 +109,7 @@ fn ip6(frames: &mut Frames, port: &GuardedPort) {
             holds(Transport, 0, &[0x02, 0x22, 0x02, 0x23]),
         ]);
     }
-    // Who listens to which multicast: every guest says so, nobody wants to know.
+    // Every guest sends MLD messages. Drop them without counting.
     for kind in [130, 131, 132, 143] {
         frames.ignore(message(kind));
     }
@@ -127,7 +124,7 @@ fn neighbours(frames: &mut Frames, port: &GuardedPort) {
     frames.refuse("nd", [from(&GATEWAY_V6.octets())]);
     let gateway = || about(&GATEWAY_V6.octets());
     frames.refuse("nd", message(136).into_iter().chain([gateway()]));
-    // Whether an address is taken may not be asked of the gateway's.
+    // No duplicate address detection for the gateway's address.
     let takes = [from(&anonymous), gateway()];
     frames.refuse("nd", message(135).into_iter().chain(takes));
     let own = port.address_v6.map(|address| address.octets());

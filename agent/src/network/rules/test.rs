@@ -1,4 +1,4 @@
-//! Tables and plans as values: equal ones from equal wishes, and what each names.
+//! Tests that rules and plans are deterministic and contain what the spec asks for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -92,7 +92,7 @@ fn equal_policies_are_equal_tables_and_others_are_not() {
         change(&mut spec);
         assert_ne!(rendered(&spec).0, mark, "change {number}");
     }
-    // A name is for people: no rule knows it, and no flow is judged again for it.
+    // No rule contains a name, so renaming does not cause flows to be evaluated again.
     let mut renamed = spec();
     renamed.name = Name::new("other").expect("a name");
     assert_eq!(rendered(&renamed).0, mark);
@@ -152,7 +152,7 @@ fn a_plan_has_a_way_to_each_port() {
     // Without a policy: the guest is reached by its host, and that is all.
     let bare = plan(None, Some(OWN), &guests, uplink);
     assert_eq!(bare.routes.len(), 1);
-    // It moved away, and its tap is still here: the way leads to where it is.
+    // The guest has moved and its tap is still here: the route leads to its new host.
     let mut moved = spec.clone();
     moved.ports.insert(ONE, port(11, FAR));
     let made = plan(Some(&moved), Some(OWN), &guests, uplink);

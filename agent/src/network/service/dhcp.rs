@@ -1,6 +1,5 @@
-//! DHCP for IPv4, one server per tap. There is nothing to hand out: the port's
-//! address is the guest's, whoever asks first. So there are no leases to keep,
-//! and any agent answers as the one before it did.
+//! DHCPv4 server, one per tap. It always offers the port's address, so it stores no leases and is
+//! unaffected by agent restarts.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,25 +15,22 @@ use crate::guest::{GuestSpec, PortSpec, domain_of};
 
 const SERVER: u16 = 67;
 const CLIENT: u16 = 68;
-/// A guest that renews finds the same address; a day without an agent is
-/// survived.
+/// Long enough for a guest to keep its address through a long agent outage.
 const LEASE_SECONDS: u32 = 86_400;
 /// An Ethernet frame of a guest.
 const DATAGRAM_BYTES_MAX: usize = 1_500;
 
-/// An answer, and where it goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// Encoded message.
     pub bytes: Vec<u8>,
-    /// The guest's address when it has it already, else all on the link.
+    /// The guest's address if it already has it, otherwise broadcast.
     pub to: Ipv4Addr,
 }
 
-/// The answer to one datagram of the guest that has this port; `None`: silence.
+/// The reply to one datagram from `guest`; `None` to ignore it.
 #[must_use]
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Reply> {
-    // The length of the MAC comes first: what reads the rest trusts it.
+    // Check the hardware address length first, because `chaddr()` trusts it.
     if datagram.get(2) != Some(&6) {
         return None;
     }
@@ -47,8 +43,8 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<R
         return None;
     }
     let kind = request.opts().msg_type()?;
-    // An answer to another server's offer is not for us. There is none: hosts
-    // drop what guests say as servers.
+    // Ignore replies to another server's offer. There should be none: the anti-spoofing rules drop
+    // DHCP server traffic from guests.
     let server = option(&request, OptionCode::ServerIdentifier);
     if server.is_some_and(|server| server != port.gateway) {
         return None;
@@ -111,7 +107,7 @@ fn told(request: &Message, kind: MessageType, guest: &GuestSpec, network_name: &
     options.insert(DhcpOption::DomainName(domain_of(network_name)));
     options.insert(DhcpOption::Hostname(guest.hostname.clone()));
     options.insert(DhcpOption::InterfaceMtu(port.mtu));
-    // Who reads these ignores the router above: all routes are here.
+    // Clients that support this option ignore the router option, so it has the default route too.
     options.insert(DhcpOption::ClasslessStaticRoute(vec![
         via(RESOLVER),
         via(METADATA),
@@ -141,14 +137,13 @@ fn encoded(answer: &Message, to: Ipv4Addr) -> Reply {
     Reply { bytes, to }
 }
 
-/// Serves one tap until something is wrong with its sockets.
+/// Serves one tap until a socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     let Some(gateway) = gateway(&context, &tap) else {
         return Ok(());
     };
     let device = tap.name.clone();
-    // Answers come from the gateway, and who renews writes to it; questions of
-    // guests without an address go to everybody.
+    // Replies and renewals use the gateway's address. Guests without an address broadcast.
     let (all, own) = context
         .make(move || {
             let all = SocketAddr::new(IpAddr::V4(socket::ANY_V4), SERVER);
@@ -168,7 +163,7 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
             continue;
         };
         if local.guest.port.gateway != gateway {
-            // Placed in another subnet meanwhile: with sockets of that one.
+            // The guest is in another subnet now. Return, to be restarted with new sockets.
             return Ok(());
         }
         let name = current.site.spec.name.as_str();

@@ -1,5 +1,4 @@
-//! DHCP for IPv6, one server per tap: a guest gets its port's one address, with
-//! nothing else on its link. Stateless as `dhcp` is.
+//! DHCPv6 server, one per tap. It assigns the port's one address and, like `dhcp`, stores nothing.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -30,7 +29,7 @@ fn identifier() -> Vec<u8> {
     bytes
 }
 
-/// The answer to one datagram of the guest that has this port; `None`: silence.
+/// The reply to one datagram from `guest`; `None` to ignore it.
 #[must_use]
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Vec<u8>> {
     use MessageType as Kind;
@@ -49,7 +48,7 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<V
         found => found.is_some(),
     };
     let kind = request.msg_type();
-    // Who must name the server and who must not (RFC 8415, 16).
+    // Which messages must or must not carry a server id (RFC 8415, 16).
     let named_rightly = match kind {
         Kind::Solicit | Kind::Confirm | Kind::Rebind => !server && client.is_some(),
         Kind::Request | Kind::Renew | Kind::Release | Kind::Decline => server && client.is_some(),
@@ -90,8 +89,8 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<V
     answer.to_vec().ok()
 }
 
-/// The datagram with those options alone that are read here, each of the length
-/// it must have: the decoder of others subtracts from lengths that it was told.
+/// Keeps only the options that are used here, with checked lengths. The decoder of other options
+/// subtracts from untrusted lengths.
 fn known_parts(datagram: &[u8]) -> Option<Vec<u8>> {
     const ASSOCIATION_BYTES: usize = 12;
     const ADDRESS_BYTES: usize = 24;
@@ -163,7 +162,7 @@ fn associate(request: &Message, address: Ipv6Addr, options: &mut DhcpOptions) {
         let mut of = DhcpOptions::new();
         if Some(association.id) == chosen {
             of.insert(DhcpOption::IAAddr(leased(address, LEASE_SECONDS)));
-            // What the guest believes to have besides is over.
+            // Expire any other address that the guest lists.
             for other in addresses(association).filter(|other| *other != address) {
                 of.insert(DhcpOption::IAAddr(leased(other, 0)));
             }
@@ -200,7 +199,7 @@ fn status(status: Status) -> DhcpOption {
     DhcpOption::StatusCode(StatusCode { status, msg })
 }
 
-/// Serves one tap until something is wrong with its socket.
+/// Serves one tap until its socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     let (device, index) = (tap.name.clone(), tap.index);
     let make = move || socket::udp_on_group(&device, index, SERVER, ALL_SERVERS);

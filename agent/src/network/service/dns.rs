@@ -1,6 +1,6 @@
-//! Names: `INSTANCE.NETWORK.internal` and back are answered here (`zone`), other
-//! names by the host's resolvers (`upstream`), if the network has an internet
-//! gateway. This file carries.
+//! The DNS server's UDP and TCP loops. `zone` answers `INSTANCE.NETWORK.internal` and reverse
+//! lookups. `upstream` forwards other names to the host's resolvers if the network has an internet
+//! gateway.
 
 pub mod upstream;
 pub mod zone;
@@ -19,21 +19,20 @@ pub use self::upstream::Upstream;
 pub use self::zone::{Verdict, Zone, answer};
 use super::{Context, socket};
 
-/// Questions of one network that wait for the host's resolvers. More are
-/// answered as failed, and asked again by who needs them.
+/// Forwarded queries in flight per network. Further ones get SERVFAIL.
 const IN_FLIGHT_MAX: usize = 64;
 const CONNECTIONS_MAX: usize = 16;
-/// Of one connection.
+/// Queries per TCP connection.
 const QUESTIONS_MAX: usize = 64;
 const CONNECTION: Duration = Duration::from_secs(10);
-/// Questions are short; what is longer is none.
+/// Real queries are shorter than this.
 const QUESTION_BYTES_MAX: usize = 1_232;
 
 fn address() -> SocketAddr {
     SocketAddr::new(RESOLVER.into(), 53)
 }
 
-/// Serves datagrams until something is wrong with the socket.
+/// Serves UDP until the socket fails.
 pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
     let socket = context.make(|| socket::udp(address())).await?;
     let socket = Arc::new(UdpSocket::from_std(socket)?);
@@ -68,13 +67,13 @@ pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
 }
 
 async fn send(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
-    // A guest that is gone asks again.
+    // The guest retries if the reply is lost.
     if let Err(error) = socket.send_to(bytes, peer).await {
         tracing::debug!(%peer, %error, "dns answer");
     }
 }
 
-/// Serves connections until something is wrong with the socket.
+/// Serves TCP until the socket fails.
 pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
     let listener = context.make(|| socket::tcp(address())).await?;
     let listener = TcpListener::from_std(listener)?;

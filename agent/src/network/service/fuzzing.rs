@@ -1,5 +1,4 @@
-//! Doors for fuzzing: bytes of a guest, and what is answered. Used by `tests/fuzz`
-//! alone.
+//! Entry points that feed guest input to the services. For `tests/fuzz` and unit tests.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +42,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
     }
 }
 
-/// One connection to the metadata service: all that comes back.
+/// Sends `bytes` over one connection to the metadata service, and returns the response.
 #[must_use]
 pub fn metadata(bytes: &[u8], guest: &GuestSpec) -> Vec<u8> {
     let network = network(guest, false);
@@ -70,7 +69,7 @@ pub fn metadata(bytes: &[u8], guest: &GuestSpec) -> Vec<u8> {
     crate::host::namespace::block_on(async { Ok(conversation.await) }).unwrap_or_default()
 }
 
-/// One datagram to both servers of addresses.
+/// Sends one datagram to both DHCP servers.
 #[must_use]
 pub fn addresses(bytes: &[u8], guest: &GuestSpec) -> [Option<Vec<u8>>; 2] {
     [
@@ -79,7 +78,7 @@ pub fn addresses(bytes: &[u8], guest: &GuestSpec) -> [Option<Vec<u8>>; 2] {
     ]
 }
 
-/// One question: the answer, if it is given here.
+/// Sends one DNS query. A query that would be forwarded gets SERVFAIL.
 #[must_use]
 pub fn names(bytes: &[u8], guest: &GuestSpec, internet_gateway: bool) -> Option<Vec<u8>> {
     let zone = dns::Zone::of(&network(guest, internet_gateway));

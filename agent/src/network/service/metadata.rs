@@ -1,5 +1,5 @@
-//! The metadata service: EC2's second version (IMDSv2) and cloud-init's NoCloud.
-//! `answer` decides, `token` and `tree` are its parts; here is what carries.
+//! HTTP server of the metadata service, which offers EC2's IMDSv2 and cloud-init's NoCloud.
+//! `answer` builds the responses, using `token` and `tree`.
 
 pub mod answer;
 pub mod token;
@@ -31,26 +31,23 @@ use crate::network::spec::NetworkSpec;
 /// Per address; a connection carries one request.
 const CONNECTIONS_MAX: usize = 128;
 const CONNECTIONS_PER_GUEST_MAX: usize = 8;
-/// From the first byte to the last.
+/// Time limit of a whole connection.
 const CONNECTION: Duration = Duration::from_secs(10);
 const HEADERS_MAX: usize = 32;
 /// The least that hyper takes.
 const HEADER_BYTES_MAX: usize = 8_192;
 
-/// What one guest may know.
+/// The data that one guest may read.
 #[derive(Debug, Clone, Copy)]
 pub struct About<'a> {
-    /// The guest that asks.
     pub guest: &'a GuestSpec,
-    /// Its network.
     pub network: &'a NetworkSpec,
-    /// The host's availability zone.
     pub zone: Option<&'a str>,
-    /// How long its run lasts; unknown when nobody saw it begin.
+    /// Time since the run started; `None` if unknown.
     pub run_age_ms: Option<u64>,
 }
 
-/// Serves one address until something is wrong with its socket.
+/// Serves one address until its socket fails.
 pub(crate) async fn serve(context: Context, address: SocketAddr) -> io::Result<()> {
     let listener = context.make(move || socket::tcp_one_hop(address)).await?;
     let listener = TcpListener::from_std(listener)?;
@@ -58,7 +55,7 @@ pub(crate) async fn serve(context: Context, address: SocketAddr) -> io::Result<(
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
-            // Out of descriptors, mostly: who waits is served later.
+            // Usually out of file descriptors. Waiting clients are served later.
             Err(error) => {
                 tracing::warn!(%error, "metadata: accept");
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -81,7 +78,7 @@ pub(crate) async fn serve(context: Context, address: SocketAddr) -> io::Result<(
     }
 }
 
-/// By what is known when the request is complete.
+/// Uses the state at the time when the request is complete.
 fn respond(context: &Context, peer: SocketAddr, request: &Request<()>) -> Response<Vec<u8>> {
     let current: Arc<Current> = context.now();
     let now_ms = boot_time_ms();

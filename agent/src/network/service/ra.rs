@@ -1,6 +1,5 @@
-//! Router advertisements, one sender per tap: this host is the guest's IPv6
-//! router, and its address comes by DHCP. There is no prefix in it: nothing but
-//! the gateway is on the guest's link.
+//! Sends IPv6 router advertisements on each tap. They name this host as the router and refer the
+//! guest to DHCPv6. They carry no prefix, because only the gateway is on the link.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -20,11 +19,11 @@ const ADVERTISEMENT: u8 = 134;
 const HOP_LIMIT: u8 = 64;
 /// Addresses and all else by DHCP.
 const MANAGED_AND_OTHER: u8 = 0xc0;
-/// The longest that there is: an agent may be away for so long.
+/// The maximum that RFC 4861 allows, so that the route survives an agent outage.
 const LIFETIME_SECONDS: u16 = 9_000;
-/// Unasked.
+/// Interval of unsolicited advertisements.
 const EVERY: Duration = Duration::from_secs(600);
-/// Answers to one guest; a router may take so long for one.
+/// Delay before a solicited advertisement, which also limits their rate.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Body of the message; the kernel fills in the checksum.
@@ -32,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub fn advertisement(mtu: u16) -> Vec<u8> {
     let mut bytes = vec![ADVERTISEMENT, 0, 0, 0, HOP_LIMIT, MANAGED_AND_OTHER];
     bytes.extend(LIFETIME_SECONDS.to_be_bytes());
-    // Reachable time and retransmission: the guest's own.
+    // Reachable time and retransmission timer: unspecified.
     bytes.extend([0; 8]);
     bytes.extend([1, 1]);
     bytes.extend(GATEWAY_MAC);
@@ -48,7 +47,7 @@ pub fn is_solicitation(message: &[u8], from: Ipv6Addr) -> bool {
     message.len() >= 8 && message[..2] == [SOLICITATION, 0] && of_link
 }
 
-/// Serves one tap until something is wrong with its sockets.
+/// Serves one tap until a socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     let (device, index) = (tap.name.clone(), tap.index);
     let (heard, spoken) = context

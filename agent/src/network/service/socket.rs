@@ -1,14 +1,13 @@
-//! Sockets as services need them. Called inside of a network's namespace, where
-//! they stay. Addresses may be bound before the namespace has them.
+//! Socket constructors for the services. Call them inside the network's namespace. Addresses can be
+//! bound before the namespace has them.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, UdpSocket};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that wait to be taken.
 const BACKLOG: i32 = 32;
-/// The guest itself; a container behind it or a router in it is one further.
+/// Reaches the guest, but not a container or router behind it.
 const ONE_HOP: u32 = 1;
 
 fn base(address: SocketAddr, kind: Type) -> io::Result<Socket> {
@@ -25,7 +24,6 @@ fn base(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// A listener.
 pub fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = base(address, Type::STREAM)?;
     socket.bind(&address.into())?;
@@ -45,14 +43,13 @@ pub fn tcp_one_hop(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// A datagram socket.
 pub fn udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = base(address, Type::DGRAM)?;
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
 
-/// A datagram socket that hears and speaks on one device alone.
+/// A UDP socket bound to one device.
 pub fn udp_on(device: &str, address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = base(address, Type::DGRAM)?;
     socket.bind_device(Some(device.as_bytes()))?;
@@ -63,7 +60,7 @@ pub fn udp_on(device: &str, address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// As `udp_on`, for IPv6, and a member of a group there.
+/// Like [`udp_on`], for IPv6, and joins a multicast group.
 pub fn udp_on_group(device: &str, index: u32, port: u16, group: Ipv6Addr) -> io::Result<UdpSocket> {
     let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port);
     let socket = base(any, Type::DGRAM)?;
@@ -73,19 +70,18 @@ pub fn udp_on_group(device: &str, index: u32, port: u16, group: Ipv6Addr) -> io:
     Ok(socket.into())
 }
 
-/// Raw ICMPv6 that one device hears, for a group. To the runtime it is a datagram
-/// socket, which it behaves like.
+/// A raw ICMPv6 socket that receives a multicast group on one device. It is wrapped as a
+/// `UdpSocket`, which it behaves like.
 pub fn icmp6_on(device: &str, index: u32, group: Ipv6Addr) -> io::Result<UdpSocket> {
     let socket = icmp6(device)?;
     socket.join_multicast_v6(&group, index)?;
     Ok(socket.into())
 }
 
-/// Raw ICMPv6 that leaves one device under an address of that link. The kernel
-/// fills in the checksum.
+/// A raw ICMPv6 socket that sends from a link-local address. The kernel fills in the checksum.
 pub fn icmp6_from(device: &str, index: u32, own: Ipv6Addr) -> io::Result<UdpSocket> {
     let socket = icmp6(device)?;
-    // Receivers take nothing that was forwarded.
+    // Neighbour discovery requires a hop limit of 255.
     socket.set_unicast_hops_v6(255)?;
     socket.set_multicast_hops_v6(255)?;
     socket.set_multicast_if_v6(index)?;
@@ -101,7 +97,7 @@ fn icmp6(device: &str) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// On which address a broadcast arrives.
+/// Bind to this to receive broadcasts.
 pub const ANY_V4: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// A link-local address on a device.

@@ -1,6 +1,5 @@
-//! One set of tasks per tap: begun when a port comes, ended when it goes, and
-//! begun anew when its tap is another device under the old name (sockets are
-//! bound to devices, not to names).
+//! Runs the DHCP and router advertisement tasks of each tap. They restart when a tap is recreated
+//! under the same name, because sockets are bound to the device index.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,10 +11,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{Context, dhcp, dhcp6, ra};
 use crate::host::link::Links;
 
-/// Devices are looked at this often even when nothing was told.
+/// Devices are rescanned this often even without an update.
 const POLL: Duration = Duration::from_secs(15);
 
-/// A device that is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tap {
     pub(crate) instance: InstanceId,
@@ -36,7 +34,7 @@ pub(crate) async fn supervise(context: Context) -> io::Result<()> {
                 .entry(instance)
                 .or_insert_with(|| (tap.clone(), begin(&context, &tap)));
         }
-        // Whoever drops the sender ends these tasks as well.
+        // Dropping the sender also cancels these tasks.
         let _ = tokio::time::timeout(POLL, changes.changed()).await;
     }
 }

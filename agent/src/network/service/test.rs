@@ -1,4 +1,4 @@
-//! What a guest sees, over real sockets in real namespaces: needs root.
+//! Tests of the services over real sockets in real namespaces. They need root.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +7,7 @@ use nube_types::{NetworkId, PlacementEpoch};
 use super::*;
 use crate::guest::{DiskFormat, ImageSpec};
 
-/// A guest of the network `net` of `probe`.
+/// A guest of the network `net`.
 pub(super) fn guest(number: u8) -> GuestSpec {
     GuestSpec {
         instance: InstanceId(0x1000 + u64::from(number)),
@@ -50,8 +50,8 @@ pub(super) fn guest(number: u8) -> GuestSpec {
     }
 }
 
-/// A network's namespace with one port, whose other end is a namespace that plays
-/// the guest; and a host whose resolver answers `NXDOMAIN` to everything.
+/// A network's namespace with one port, a namespace that acts as the guest, and a host whose
+/// resolver answers `NXDOMAIN` to everything.
 struct World {
     network: Namespace,
     guest: Namespace,
@@ -163,7 +163,7 @@ async fn resolver() -> io::Result<()> {
     Ok(())
 }
 
-/// In the guest, but known to nobody.
+/// Configured in the guest, but not the address of any port.
 const OUTSIDER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 77);
 
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl Fn() -> F) -> T {
@@ -200,7 +200,7 @@ async fn exchange(world: &World, own: &str, to: &str, bytes: Vec<u8>) -> Option<
     sent.await.ok()
 }
 
-/// One request over a connection of its own; empty when it was closed unheard.
+/// Sends one request on a new connection. Empty if the server closed it without a response.
 async fn http(world: &World, source: Ipv4Addr, request: String) -> io::Result<String> {
     use std::io::{Read, Write};
     let ask = move || {
@@ -367,7 +367,7 @@ async fn a_guest_is_told_everything_over_its_network() {
     assert_eq!(resolve(&world, "guest-6.net.internal").await.0, 3);
     assert_eq!(resolve(&world, "example.org").await.0, 5, "no gateway");
 
-    // A connection outlives what is told anew.
+    // A connection survives an update.
     let connect = || std::net::TcpStream::connect("169.254.169.253:53");
     let stream = world.guest.run(connect).await.expect("connected");
     let mut renamed = guest(5);

@@ -1,4 +1,4 @@
-//! Keys of hosts. A private half is drawn on its host, and only WireGuard is told it.
+//! WireGuard keys of hosts. A private key is generated on its host and passed only to WireGuard.
 
 use std::{fmt, io};
 
@@ -9,51 +9,46 @@ use curve25519_dalek::scalar::clamp_integer;
 use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
 
-/// What a host shows of its key.
 pub type PublicKey = [u8; 32];
 
-/// As WireGuard's tools read and write keys.
+/// Base64, as `wg` reads and writes keys.
 #[must_use]
 pub fn text(key: &PublicKey) -> String {
     BASE64_STANDARD.encode(key)
 }
 
-/// What other hosts know of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublicKeys {
-    /// Its packets come under this one.
+    /// The key in use.
     pub current: PublicKey,
-    /// It may begin to use this one at any moment.
+    /// The host may switch to this key at any time.
     pub next: Option<PublicKey>,
 }
 
-/// The half that stays on its host.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrivateKey([u8; 32]);
 
 impl PrivateKey {
-    /// A new one.
     pub fn draw() -> io::Result<Self> {
         let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
         let random = random.map_err(|_| io::Error::other("the kernel gives no random bytes"))?;
-        // WireGuard says later which key it has, and says it in this form.
+        // Clamp it, so that it compares equal to what `wg show` prints.
         Ok(Self(clamp_integer(random.expose())))
     }
 
-    /// What others may know.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
     }
 
-    /// For WireGuard's tool, through a pipe and never as an argument.
+    /// For `wg`. Pass it through a pipe, never as an argument.
     #[must_use]
     pub fn text(&self) -> String {
         BASE64_STANDARD.encode(self.0)
     }
 }
 
-/// It must not come into a log.
+/// Keeps the key out of logs.
 impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PrivateKey")
@@ -75,8 +70,8 @@ mod test {
 
     #[test]
     fn no_log_shows_it() {
-        let key = PrivateKey::draw().expect("drawn");
-        assert_ne!(key, PrivateKey::draw().expect("drawn"));
+        let key = PrivateKey::draw().expect("generated");
+        assert_ne!(key, PrivateKey::draw().expect("generated"));
         assert_eq!(format!("{key:?}"), "PrivateKey");
     }
 }

@@ -1,6 +1,5 @@
-//! What WireGuard has, and what it lacks. Pure: from the words of `wg show DEVICE dump` to
-//! arguments of `wg set`. Only differences are written, for a peer that is set anew loses
-//! packets.
+//! Computes `wg set` arguments from the output of `wg show DEVICE dump`. No I/O. Only differences
+//! are written, because resetting a peer loses packets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,17 +8,15 @@ use std::net::Ipv4Addr;
 use super::PORT;
 use super::key::{self, PrivateKey, PublicKey, PublicKeys};
 
-/// Hosts that exchange packets prove their keys anew every two minutes, and take none after
-/// three without a proof. Shorter: a host that speaks from a second address of its own would
-/// be set anew while it speaks.
+/// Active peers handshake every two minutes, and a session expires after three. A shorter limit
+/// would reset a peer that is sending from a second address of its own.
 const SILENT_S: u64 = 180;
 
-/// A host speaks to each of the others this often, and at once to a new one. So both have
-/// proven their keys before a guest's packet waits for it: who speaks too early, to a host
-/// that does not know his key yet, tries again only after 5 seconds.
+/// A keepalive also triggers a handshake with a new peer at once, before a guest's packet has to
+/// wait for it. A handshake that comes before the peer has our key is retried only after 5 seconds.
 const KEEPALIVE_S: &str = "25";
 
-/// What a device is set to.
+/// A device's current configuration.
 #[derive(Default)]
 pub struct Found {
     private_key: String,
@@ -28,24 +25,24 @@ pub struct Found {
 }
 
 struct Peer {
-    /// Where packets for it are sent: to whoever proved its key last.
+    /// The source of the peer's last authenticated packet.
     endpoint: String,
-    /// The range that its packets may come from; empty: it may send none.
+    /// Its allowed IPs; empty if it may send nothing.
     range: String,
-    /// When somebody last showed that he has its private half, in seconds since 1970.
+    /// Time of the latest handshake, in Unix seconds.
     proved_at_s: u64,
 }
 
 impl Peer {
-    /// Packets follow a host that moves. So whoever sits on the wire can pass a true packet
-    /// on from his own address, and both hosts answer there. When he is gone nobody does.
+    /// WireGuard endpoints roam. An on-path attacker can relay a genuine packet from its own
+    /// address and redirect both hosts there, which cuts them off once it is gone.
     fn is_astray(&self, endpoint: &str, now_s: u64) -> bool {
         self.endpoint != endpoint && now_s.abs_diff(self.proved_at_s) > SILENT_S
     }
 }
 
 impl Found {
-    /// Reads a dump: the device's line, then one for each peer, with tabs between.
+    /// Parses a dump: one tab-separated line for the device, then one for each peer.
     pub fn parse(dump: &str) -> io::Result<Self> {
         let strange = || io::Error::other("`wg show` prints something else than a device");
         let mut lines = dump
@@ -80,7 +77,7 @@ impl Found {
     pub fn own(&self, key: &PrivateKey) -> Vec<String> {
         let port = PORT.to_string();
         let mut arguments = Vec::new();
-        // Userspace opens its sockets anew whenever it is told a port.
+        // `wireguard-go` reopens its sockets whenever the port is set.
         if self.port != port {
             arguments.extend(["listen-port".to_owned(), port]);
         }
@@ -121,8 +118,8 @@ impl Found {
         changes
     }
 
-    /// The key that a host uses. It proves the next one only when it has begun to use it,
-    /// and that is noticed here also while no controller can tell of it.
+    /// The key that a host currently uses. It handshakes with its next key only after switching, so
+    /// the switch is detected even without a controller.
     fn used(&self, keys: &PublicKeys) -> PublicKey {
         let peer = |key: &PublicKey| self.peers.get(&key::text(key));
         let is_proved = |key: &PublicKey| peer(key).is_some_and(|peer| peer.proved_at_s > 0);
@@ -146,7 +143,7 @@ mod test {
 
     const NOW_S: u64 = 1_000;
 
-    /// A device whose peers are these: key, range, last proof. Key 1 is of the first host.
+    /// A device with these peers: key, range, latest handshake. Key 1 belongs to the first host.
     fn device(own: &str, peers: &[(u8, &str, u64)]) -> Found {
         let mut dump = format!("{own}\tpublic\t{PORT}\toff\n");
         for (key, range, proved) in peers {
@@ -215,7 +212,7 @@ mod test {
 
     #[test]
     fn the_private_key_is_no_argument() {
-        let key = PrivateKey::draw().expect("drawn");
+        let key = PrivateKey::draw().expect("generated");
         let arguments = device("(none)", &[]).own(&key);
         assert_eq!(arguments, ["private-key", "/dev/stdin"]);
         assert!(device(&key.text(), &[]).own(&key).is_empty());

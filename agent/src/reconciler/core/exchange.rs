@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it.
+//! The inputs and outputs of the reconciler's core.
 
 use std::collections::BTreeSet;
 
@@ -10,77 +10,69 @@ use crate::reconciler::lease::Held;
 use crate::reconciler::report::Change;
 use crate::sandbox::watch::GuestEnded;
 
-/// What happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The first input of a life, once.
+    /// The first input, sent once.
     Started,
-    /// The leader's list, complete.
+    /// The leader's complete list of this node's instances.
     Desired {
-        /// One for each instance of this node.
         desired_list: Vec<DesiredInstance>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
-    /// The obeyed leader granted a lease.
+    /// The leader granted a lease.
     Lease(Held),
-    /// The leader has committed that these were found dead.
+    /// The leader has committed that these instances were found dead.
     Told(Vec<InstanceId>),
     /// All VMs that are paused because the host's disk is full.
     Paused(BTreeSet<InstanceId>),
-    /// A machine process is gone.
+    /// A guest's process has exited.
     GuestEnded(GuestEnded),
-    /// A step that was begun has an answer.
+    /// The result of `Begin`.
     VerbFinished {
-        /// Of this instance.
         instance: InstanceId,
         /// As in `Begin`.
         token: u64,
-        /// What it says.
         done: Done,
     },
     /// The answer to `WriteRecord` and `Forget`.
     Recorded {
-        /// Of this instance.
         instance: InstanceId,
-        /// False: it failed, and what was durable before still is.
+        /// False if the write failed; the previous record is then still on disk.
         durable: bool,
     },
     /// The time named by `WakeAt` has come. Harmless at any other time.
     Wake,
 }
 
-/// What is to be done, in this order.
+/// Actions, to be executed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
     /// These files must stay in the cache; all others may go.
     PinImages(BTreeSet<String>),
-    /// Make it durable, then say so with `Recorded`.
+    /// Write it durably, then reply with `Recorded`.
     WriteRecord(Box<Record>),
-    /// Forget the record durably (absent is fine), then say so with `Recorded`.
+    /// Delete the record durably, if it exists, then reply with `Recorded`.
     Forget(InstanceId),
-    /// Leased guests may run until then: tell their fencers. Comes before what
-    /// it allows. A new life learns it with [`super::Core::with_deadline`].
+    /// Give the fencers a later deadline. Comes before any start that depends on it. After a
+    /// restart, pass the deadline to [`super::Core::with_deadline`].
     Prolong {
-        /// On the clock that `now_ms` is of.
+        /// On the same clock as `now_ms`.
         deadline_ms: u64,
     },
-    /// The fetch of this instance is of no use any more.
     AbortFetch(InstanceId),
     /// Do this on the host and answer with `VerbFinished`.
     Begin {
-        /// Of this instance.
         instance: InstanceId,
-        /// Goes back with the answer.
+        /// Returned in `VerbFinished`.
         token: u64,
-        /// The step.
         verb: Verb,
-        /// The wish it serves.
+        /// The desired state that the verb serves.
         desired: Box<DesiredInstance>,
     },
-    /// The leader may be told.
+    /// Publish this change, for reporting to the leader.
     Show(Change),
-    /// Say `Wake` at this time. Always the last output; without one there is
-    /// nothing to wait for. A newer one replaces it.
+    /// Send `Wake` at this time, replacing any earlier request. Always the last output; without it
+    /// there is nothing to wait for.
     WakeAt(u64),
 }

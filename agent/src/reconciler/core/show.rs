@@ -28,7 +28,7 @@ impl Core {
         let mut observed = report::observe(&slot.machine);
         if self.permit(slot) != LeasePermit::Start && slot.waits_for_lease() {
             observed.reason = "it starts when a leader grants this host a lease".to_owned();
-            // Otherwise the leader would believe that the guest switched itself off.
+            // Otherwise the leader would conclude that the guest powered itself off.
             observed.found_dead |= observed.state() == InstanceState::Stopped;
         }
         if self.paused.contains(&id) && observed.state() == InstanceState::Running {

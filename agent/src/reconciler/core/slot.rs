@@ -1,4 +1,4 @@
-//! What the core keeps of one instance.
+//! The core's state for one instance.
 
 use nube_types::InstanceId;
 
@@ -6,40 +6,37 @@ use crate::guest::{GuestSpec, ImageSpec};
 use crate::reconciler::instance::record::{Found, Record};
 use crate::reconciler::instance::{Desire, DesiredInstance, Ending, LocalInstance, Phase, Verb};
 
-/// One instance here and what is wanted of it.
 #[derive(Debug)]
 pub struct Slot {
     pub machine: LocalInstance,
     pub desired: Option<DesiredInstance>,
     /// What is on disk.
     pub durable: Option<Record>,
-    /// It may run only under a lease; so it stays while it runs.
+    /// It may run only under a lease. Stays set for the whole run.
     pub leased: bool,
-    /// Needed even when no wish is known: the overlay of a stopped guest.
+    /// Pinned even without a desired state, because a stopped guest's overlay needs it.
     pub image: Option<ImageSpec>,
-    /// Look again at this time.
     pub wake_at_ms: Option<u64>,
-    /// The token of a fetch that may be overtaken.
+    /// Token of a running fetch, which may be aborted.
     pub fetch: Option<u64>,
-    /// What is on its way to the disk. Until it is there, nothing else happens.
+    /// The record being written. The instance makes no progress until that finishes.
     pub writing: Option<Writing>,
-    /// News came while it was written: look again.
+    /// An input arrived during the write, so plan again.
     pub changed_since: bool,
 }
 
-/// A record on its way to the disk, and what follows it.
+/// A record being written, and what to do afterwards.
 #[derive(Debug)]
 pub struct Writing {
     pub record: Option<Record>,
     pub next: Next,
 }
 
-/// What follows a record.
 #[derive(Debug)]
 pub enum Next {
-    /// Nothing; the state is shown.
+    /// Only publish the state.
     Rest,
-    /// Another look.
+    /// Plan again.
     Look,
     /// The step that the record announces.
     Begin {
@@ -96,14 +93,14 @@ impl Slot {
         matches!(self.machine.phase, Phase::Failed(_))
     }
 
-    /// Whether the end of a lease concerns it.
+    /// Whether an expired lease affects it.
     pub fn may_be_fenced(&self) -> bool {
         let phase = &self.machine.phase;
         let may_run = matches!(phase, Phase::Starting(_) | Phase::Removing { .. });
         self.leased && (self.machine.is_on() || may_run)
     }
 
-    /// For a power cut that nobody wished.
+    /// A synthetic desired state for fencing, which the leader did not request.
     pub fn nobodys_desired(&self) -> DesiredInstance {
         DesiredInstance {
             instance: self.machine.id,
@@ -114,7 +111,7 @@ impl Slot {
         }
     }
 
-    /// Whether it is next and only the lease is missing.
+    /// Whether it would start if the host had a lease.
     pub fn waits_for_lease(&self) -> bool {
         let requested = self.desired.as_ref().map(|desired| &desired.desire);
         let ready = matches!(

@@ -1,21 +1,20 @@
-//! What the host's lease lets its leased guests do. The list says of which fence
-//! a lease must be; the deadline is what fencers were told.
+//! Decides what the host's lease allows leased guests to do. A lease counts only if its fence epoch
+//! matches that of the leader's list.
 
 use crate::reconciler::lease::Held;
 use crate::reconciler::plan::LeasePermit;
 
-/// Lease, list and deadline.
 #[derive(Debug, Default)]
 pub struct Terms {
     /// Of the leader's list, once it has come.
     fence_epoch: Option<u64>,
     lease: Option<Held>,
-    /// When leased guests are cut, here and by their fencers.
+    /// When leased guests are killed, by the agent and by their fencers.
     deadline_ms: u64,
 }
 
 impl Terms {
-    /// As fencers were told in an earlier life of the agent.
+    /// Starts from the deadline that a previous agent process gave the fencers.
     pub fn with_deadline(deadline_ms: u64) -> Self {
         Self {
             deadline_ms,
@@ -23,26 +22,24 @@ impl Terms {
         }
     }
 
-    /// A list has come.
     pub fn listed(&mut self, fence_epoch: u64) {
         self.fence_epoch = Some(fence_epoch);
         if self
             .lease
             .is_some_and(|held| held.fence_epoch != fence_epoch)
         {
-            // A fence stands between the lease and this list: what the lease
-            // let run may run elsewhere by now.
+            // The node was fenced between the lease and this list, so its guests may be running
+            // elsewhere by now.
             self.deadline_ms = 0;
         }
     }
 
-    /// The obeyed leader granted a lease.
     pub fn granted(&mut self, held: Held) {
         self.lease = Some(held);
     }
 
-    /// A later deadline, if the lease gives one. A lease of another fence than
-    /// the list's prolongs nothing.
+    /// Returns a later deadline if the lease gives one. A lease with a different fence epoch than
+    /// the list extends nothing.
     pub fn prolong(&mut self) -> Option<u64> {
         let fits = |held: &Held| Some(held.fence_epoch) == self.fence_epoch;
         let deadline_ms = self.lease.filter(fits)?.stop_at_ms();
@@ -53,8 +50,7 @@ impl Terms {
         Some(deadline_ms)
     }
 
-    /// What a leased guest may do now. A start rests on the lease itself, and
-    /// on fencers that know of it.
+    /// A start needs a valid lease. To keep running, the fencers' deadline is enough.
     pub fn permit(&self, now_ms: u64) -> LeasePermit {
         let may_run = |held: Held| {
             self.fence_epoch
@@ -74,7 +70,7 @@ impl Terms {
         now_ms >= self.deadline_ms
     }
 
-    /// When that will be so.
+    /// The deadline, if it is still ahead.
     pub fn ends_at_ms(&self, now_ms: u64) -> Option<u64> {
         (!self.is_over(now_ms)).then_some(self.deadline_ms)
     }

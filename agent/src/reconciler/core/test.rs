@@ -1,5 +1,5 @@
-//! The laws of the core under random histories: slow and failing disks, steps
-//! that fail, guests that end, lists and leases that come and go.
+//! Property tests of the core's invariants under random histories: slow and failing disks, failing
+//! steps, guest exits, and changing lists and leases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const LEASED: InstanceId = InstanceId(3);
 #[derive(Debug, Clone)]
 enum Move {
     List(Vec<(u64, u8)>, u64),
-    /// A grant of this fence for so long.
+    /// A lease grant: fence epoch and duration in milliseconds.
     Lease(u64, u64),
     /// The oldest record under way is answered.
     Disk(bool),
@@ -32,7 +32,7 @@ enum Move {
     Verb(usize, bool),
     End(u64, bool),
     Told(u64),
-    /// Time goes on; whether the fencer is faster than the agent.
+    /// Milliseconds to advance, and whether the fencer acts before the agent.
     Time(u64, bool),
 }
 
@@ -98,7 +98,7 @@ impl World {
         assert_eq!(core.view(), &self.view);
     }
 
-    /// What must hold at the moment an output comes.
+    /// Invariants that must hold when an output is produced.
     fn check(&self, output: &Output) {
         let waits = |id: &InstanceId| self.writing.iter().any(|(of, _)| of == id);
         match output {
@@ -137,7 +137,7 @@ impl World {
                         if !seen.found_dead
                             && matches!(step, Some(Step::Stopped(Ending::Fenced { .. }))) =>
                     {
-                        panic!("an end by lease is nobody's wish");
+                        panic!("a fenced instance must be reported as found dead");
                     }
                     InstanceState::Stopped => {
                         assert!(matches!(step, Some(Step::Stopped(_))), "{step:?}");
@@ -279,7 +279,7 @@ impl World {
                 let more_ms = at_ms.saturating_sub(self.now_ms);
                 self.take(core, &Move::Time(more_ms, false));
             } else {
-                // The core's last look was at or after the deadline.
+                // The core last ran at or after the deadline.
                 let over = self.now_ms >= self.deadline_ms;
                 assert!(!over || !self.runs.contains_key(&LEASED));
                 return;
@@ -308,8 +308,8 @@ fn simulate(history: &[Move]) -> World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Record before step, record before show (see `World::check`), and in the
-    /// end nothing is left of what was deleted.
+    /// Records precede steps and reports (see `World::check`), and deleted instances leave nothing
+    /// behind.
     #[test]
     fn records_come_first_and_every_history_comes_to_rest(history in moves()) {
         let world = simulate(&history);
@@ -323,7 +323,7 @@ proptest! {
     }
 }
 
-/// The fencer is faster than the agent: seen from here the guest just died.
+/// When the fencer acts first, the agent only sees the guest die.
 #[test]
 fn an_end_after_the_deadline_is_the_fencers_work() {
     for (early_ms, state) in [(0, InstanceState::Stopped), (1, InstanceState::Failed)] {

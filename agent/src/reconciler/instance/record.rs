@@ -1,30 +1,22 @@
-//! What is written down of a machine before each step, and what a machine is
-//! after the agent comes back: record x what the driver found. Pure.
+//! The journal record of an instance, and recovery of its state from that record and what the
+//! driver found. No I/O.
 
 use nube_types::{InstanceId, PlacementEpoch};
 
 use super::{Ending, Failure, Goal, LocalInstance, Phase, Verb, Version};
 use crate::host::process::Run;
 
-/// The durable part of a machine. Holds no secrets: the driver keeps the spec.
+/// The durable part of a [`LocalInstance`]. Holds no secrets: the driver keeps the spec.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    /// Which instance.
     pub instance: InstanceId,
-    /// As in [`LocalInstance::accepted`].
     pub accepted: Version,
-    /// As in [`LocalInstance::applied`].
     pub applied: Version,
-    /// As in [`LocalInstance::epoch`].
     pub epoch: PlacementEpoch,
-    /// As in [`LocalInstance::reboots`].
     pub reboots: Option<u64>,
-    /// As in [`LocalInstance::run`].
     pub run: Option<Run>,
-    /// As in [`LocalInstance::rebooting`].
     pub rebooting: bool,
-    /// As in [`LocalInstance::prepared`].
     pub prepared: bool,
     /// The step that was begun, or the state that was reached.
     pub step: Step,
@@ -36,28 +28,25 @@ pub struct Record {
 pub enum Step {
     /// Disk, seed and port, on the way to a start. Half done: done again.
     Preparing,
-    /// The process. A process that is found fulfils the goal.
+    /// A process that is found after a crash fulfils the goal.
     Starting(Goal),
     /// It ran. Without a process it is found dead.
     Running,
-    /// It was asked to end. Without a process the end was asked for; with one
-    /// it is asked again, unless the wish changed meanwhile.
+    /// Without a process, it stopped as requested. With one, the stop is repeated unless the
+    /// desired state has changed.
     Stopping,
-    /// The host's lease ran out and its power is cut. With a process it is cut
-    /// again, unless a lease is back.
+    /// The host's lease expired and the guest is being killed. If a process is found, that is
+    /// repeated unless the host has a lease again.
     Fencing,
     /// It was off.
     Stopped(Ending),
-    /// Every trace is to go. Done again: the order is still in force or, if the
-    /// leader no longer lists it, nothing happens.
+    /// The removal is repeated if the leader still lists the instance.
     Removing,
-    /// It waits for a newer wish.
+    /// It waits for a newer desired state.
     Failed {
-        /// The verb that failed.
         verb: Option<Verb>,
-        /// For people.
         reason: String,
-        /// The wish that failed.
+        /// The desired state that failed.
         version: Version,
     },
 }
@@ -76,10 +65,8 @@ impl Step {
     }
 }
 
-/// What the driver found of one instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing.
     Absent,
     /// A preparation of this placement, no process.
     Prepared(PlacementEpoch),
@@ -88,14 +75,14 @@ pub enum Found {
 }
 
 impl LocalInstance {
-    /// What must be durable now; none when nothing was done on the host and no
-    /// promise was made, so that a crash loses nothing.
+    /// The record for the current state. `None` if nothing was done on the host or promised, so
+    /// that a crash loses nothing.
     #[must_use]
     pub fn record(&self) -> Option<Record> {
         let step = match &self.phase {
             Phase::Absent | Phase::Removed => return None,
             Phase::Fetching | Phase::Fetched if !self.touched => return None,
-            // An image on its way changes nothing of the disk that is here.
+            // A fetch does not change the existing disk.
             Phase::Fetching | Phase::Fetched | Phase::Preparing | Phase::Prepared { .. } => {
                 Step::Preparing
             }
@@ -129,7 +116,7 @@ impl LocalInstance {
         })
     }
 
-    /// The machine after an agent start.
+    /// Rebuilds the state after an agent start.
     #[must_use]
     pub fn recovered(id: InstanceId, record: Option<Record>, found: Found) -> Self {
         let Some(record) = record else {
@@ -158,8 +145,8 @@ impl LocalInstance {
         machine
     }
 
-    /// The journal was lost. What runs goes on; what does not run may have run,
-    /// so it is called found dead: the careful answer for history and bill.
+    /// The journal was lost. A running guest is adopted. A stopped one may have run, so it is
+    /// reported as found dead, which is the safe choice for history and billing.
     fn without_record(id: InstanceId, found: Found) -> Self {
         let mut machine = Self::new(id);
         let (epoch, run, phase) = match found {
@@ -185,13 +172,13 @@ impl LocalInstance {
 
     fn adopt(&mut self, step: &Step, run: Run) {
         if let Step::Starting(goal) = step {
-            // Killed between the start and the note that it worked.
+            // The agent died between the start and its record.
             self.applied = goal.version;
             self.reboots = Some(goal.reboot_count);
             self.rebooting = false;
         }
-        // A reboot whose old life still runs is begun again by the plan: the
-        // count was not raised. Nothing is lost, nothing done twice.
+        // If the run from before a reboot still exists, the plan repeats the reboot, because the
+        // count was not raised. So it happens exactly once.
         self.rebooting &= *step == Step::Stopping && self.run.as_ref() == Some(&run);
         (self.touched, self.prepared) = (true, true);
         self.run = Some(run);

@@ -1,5 +1,5 @@
-//! How a machine changes: a step begins, a step finishes, a run ends, a report
-//! is acknowledged. Nothing is decided here; that is `plan`.
+//! State transitions of an instance: a step starts or finishes, a run ends, a report is
+//! acknowledged. The decisions are made in `plan`.
 
 use nube_types::limits::STOP_GRACE_MS;
 
@@ -12,8 +12,8 @@ use crate::reconciler::plan::Action;
 use crate::sandbox::watch::GuestExit;
 
 impl LocalInstance {
-    /// Notes that an action is taken for a wish. The caller writes the record
-    /// down before it does anything on the host.
+    /// Notes that an action is being taken. The caller writes the record before it does anything on
+    /// the host.
     pub fn begin(&mut self, action: &Action, desired: &DesiredInstance, token: u64, now_ms: u64) {
         // A stop may serve a newer placement while the old one still runs: the
         // epoch moves on only when something is made for the new one.
@@ -30,7 +30,7 @@ impl LocalInstance {
                     verb: Verb::PowerCut,
                     token,
                 });
-                // A reboot that waits for a lease is none: the stay ends here.
+                // Fencing cancels a reboot in progress; the instance is reported as stopped.
                 self.rebooting = false;
                 self.phase = Phase::Fencing {
                     retry_at_ms: now_ms,
@@ -85,7 +85,7 @@ impl LocalInstance {
         }
     }
 
-    /// The wish is so already.
+    /// Marks a desired state that is already reached as applied.
     fn fulfil(&mut self, desired: &DesiredInstance) {
         self.applied = desired.version;
         self.epoch = desired.version.epoch;
@@ -102,13 +102,13 @@ impl LocalInstance {
         }
     }
 
-    /// A start that was noted does not happen now.
+    /// Cancels a start that was noted but has not run.
     pub fn put_off_start(&mut self, token: u64) {
         self.busy.take_if(|busy| busy.token == token);
         self.phase = Phase::Prepared { fresh: true };
     }
 
-    /// A verb answered. A late answer of an overtaken attempt changes nothing.
+    /// Applies a verb's result. A late result of a superseded attempt is ignored.
     pub fn finished(
         &mut self,
         token: u64,
@@ -141,7 +141,7 @@ impl LocalInstance {
                 self.settle();
                 self.phase = Phase::Removed;
             }
-            // The guest followed the button before the button's answer came.
+            // The guest shut down before the power button's result arrived.
             _ => {}
         }
     }
@@ -182,7 +182,7 @@ impl LocalInstance {
             (Verb::PowerCut, Phase::Fencing { .. }) => {
                 self.phase = Phase::Fencing { retry_at_ms };
             }
-            // No button, no waiting: the cut is next.
+            // The power button failed, so kill the guest without waiting.
             (Verb::PowerButton, Phase::Stopping { .. }) => {
                 self.phase = Phase::Stopping { cut_at_ms: now_ms };
             }
@@ -211,10 +211,10 @@ impl LocalInstance {
         }
     }
 
-    /// A run ended. Ends of earlier lives change nothing.
+    /// Handles the exit of a run. Exits of earlier runs are ignored.
     pub fn ended(&mut self, run: &Run, exit: GuestExit) {
         if let Phase::Starting(_) = self.phase {
-            // Its start has not answered yet, so the life has no name here.
+            // The start has not returned yet, so the run's id is unknown.
             self.early_end = Some((run.clone(), exit));
             return;
         }
@@ -231,10 +231,10 @@ impl LocalInstance {
                 self.phase = Phase::Failed(Failure {
                     verb: None,
                     reason: format!(
-                        "the machine ended by itself: {how}; `cloudctl start` boots it again"
+                        "the guest exited unexpectedly: {how}; `cloudctl start` boots it again"
                     ),
                     retry_at_ms: None,
-                    // The wish it ran for: one that came since still counts.
+                    // The version that it ran for, so that a newer one still starts it.
                     version: self.applied,
                 });
             }
@@ -242,8 +242,8 @@ impl LocalInstance {
         }
     }
 
-    /// A run ended after the host's lease did: its fencer ended it, whatever it
-    /// looks like from here.
+    /// Handles an exit after the host's lease expired. It looks like a crash, but is attributed to
+    /// the fencer.
     pub fn ended_by_fencer(&mut self, run: &Run) {
         let fenced = match self.phase {
             Phase::Running => true,
@@ -260,7 +260,7 @@ impl LocalInstance {
         );
     }
 
-    /// The leader committed an end that it could not see.
+    /// Notes that the leader has committed an exit that it could not observe.
     pub fn told_dead(&mut self) {
         if let Phase::Stopped(Ending::FoundDead { told } | Ending::Fenced { told }) =
             &mut self.phase

@@ -1,5 +1,5 @@
-//! Every desired x observed combination as a table, and random histories that
-//! must come to rest: with agent crashes, failing verbs and repeated steps.
+//! A table of every combination of desired and observed state, and random histories that must
+//! converge despite agent crashes, failing verbs and repeated steps.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn desired(desire: Desire, epoch: u32, generation: u64) -> DesiredInstance {
     }
 }
 
-/// A machine of placement 1 that has fulfilled generation 1.
+/// An instance of placement 1 that has applied generation 1.
 fn machine(phase: Phase) -> LocalInstance {
     let mut machine = LocalInstance::new(ID);
     machine.accepted = version(1, 1);
@@ -270,7 +270,7 @@ fn the_end_of_a_lease_waits_for_no_more_than_the_step_under_way() {
     let fence = |machine: &LocalInstance| plan(None, machine, LeasePermit::Stop, 0).action;
     let mut reboot = machine(Phase::Prepared { fresh: true });
     assert_eq!(fence(&reboot), None, "nothing runs");
-    // It says `running` to the leader; that must end.
+    // A rebooting instance is reported as running, so it must be fenced too.
     reboot.rebooting = true;
     assert_eq!(fence(&reboot), Some(Action::Fence));
     let mut busy = machine(Phase::Running);
@@ -330,7 +330,7 @@ fn older_requests_are_refused() {
     );
 }
 
-/// A host that does what it is told, and counts.
+/// A fake host that performs verbs and counts them.
 #[derive(Debug, Default)]
 struct Host {
     disk: bool,
@@ -372,7 +372,7 @@ impl Host {
     }
 }
 
-/// What may happen between two looks of the plan.
+/// What may happen between two calls of `plan`.
 #[derive(Debug, Clone)]
 enum Event {
     Want(u8),
@@ -544,7 +544,7 @@ impl World {
         }
     }
 
-    /// No more trouble: what is wished must come true.
+    /// Runs without further faults, after which the desired state must be reached.
     fn come_to_rest(&mut self) {
         for _ in 0..60 {
             self.plan();
@@ -608,7 +608,7 @@ proptest! {
     }
 
     #[test]
-    fn a_newer_desired_to_run_always_runs(history in events()) {
+    fn a_newer_request_to_run_always_runs(history in events()) {
         let mut world = World::new();
         history.into_iter().for_each(|event| world.step(event));
         if !world.deleted {

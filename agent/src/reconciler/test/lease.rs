@@ -1,4 +1,4 @@
-//! Guests that may run only while the host holds a lease.
+//! Tests of guests that may run only while the host holds a lease.
 
 use nube_types::limits::{LEASE_MS, LEASE_STOP_MARGIN_MS};
 
@@ -44,7 +44,7 @@ impl Agent {
         self.events.send(event).await.expect("alive");
     }
 
-    /// Waits until the lease was lost, and answers how it is reported.
+    /// Waits until the guest is fenced, and checks how that is reported.
     async fn is_cut(&mut self) {
         let cut = |view: &View| view.instances[&ID].state() == State::Stopped;
         let waited = tokio::time::timeout(Duration::from_secs(600), self.view.wait_for(cut)).await;
@@ -142,7 +142,7 @@ async fn a_guest_that_its_fencer_ended_did_not_crash() {
     tokio::time::sleep(Duration::from_millis(400)).await;
     host.end(ID, GuestExit::Crashed("killed".to_owned()));
     agent.is_cut().await;
-    // One that crashes under a lease did.
+    // A guest that dies during a valid lease has crashed.
     agent.told().await;
     agent.granted(&host, 0).await;
     agent.reports(State::Running, 1).await;
@@ -162,7 +162,7 @@ async fn a_new_agent_keeps_it_until_the_old_lease_is_over() {
     tokio::time::sleep(STOP * 3 / 4).await;
     assert_eq!((host.pid(), host.count("cut")), (Some(1), 0), "prolonged");
     agent.kill().await;
-    // Nobody speaks to this one: the lease ends all the same.
+    // The lease expires even though this agent receives no list.
     let mut agent = Agent::start(&host, dir.path()).await;
     agent.is_cut().await;
     assert_eq!(host.pid(), None);

@@ -1,4 +1,4 @@
-//! Whose grants count, and from when.
+//! Tests of which lease grants count, and from when.
 
 use nube_proto::agent::v1::{HeartbeatAck, LeaseGrant};
 use nube_types::limits::LEASE_MS;
@@ -49,7 +49,7 @@ async fn only_the_obeyed_leader_grants_and_only_what_it_was_asked() {
     leader.leads(3).await;
     seconds(2).await;
     follower.grants(0).await;
-    // Proves life only.
+    // An ack without a grant.
     let sequence = leader.newest_beat();
     let lease = None;
     leader
@@ -82,7 +82,7 @@ async fn the_answer_of_a_deposed_leader_comes_too_late() {
     new.leads(4).await;
     old.grants(0).await;
     new.answers(sequence, 0).await;
-    // Sent before it was obeyed.
+    // This heartbeat was sent before `new` became the leader.
     new.grants(0).await;
     assert!(rig.events.try_recv().is_err());
     seconds(2).await;

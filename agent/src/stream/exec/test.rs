@@ -1,5 +1,4 @@
-//! The agent's end of a command; the command is this test, and the controller's side is a
-//! channel and a stream.
+//! Tests of the exec stream. The test acts as the command, and channels replace the controller.
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -90,7 +89,7 @@ async fn a_megabyte_goes_in_and_comes_out() {
 }
 
 #[tokio::test]
-async fn last_words_are_heard_and_what_is_left_behind_is_not_waited_for() {
+async fn final_output_is_sent_without_waiting_for_background_processes() {
     let mut rig = rig();
     rig.stdout.write_all(b"last words").await.expect("said");
     rig.end.send(0).expect("somebody waits");

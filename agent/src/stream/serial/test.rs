@@ -1,5 +1,4 @@
-//! The agent's end of console and followed log; the controller's side is a
-//! channel and a stream.
+//! Tests of the console and log streams. Channels replace the controller.
 
 use futures::StreamExt as _;
 use tokio::sync::oneshot;

@@ -1,4 +1,4 @@
-//! Messages of clients, and what each is answered.
+//! Tests of the DHCPv4 replies to each kind of client message.
 
 use dhcproto::v4::{Flags, UnknownOption};
 

@@ -1,4 +1,4 @@
-//! Messages of clients, and what each is answered.
+//! Tests of the DHCPv6 replies to each kind of client message.
 
 use super::*;
 use crate::network::service::test::guest;

@@ -1,6 +1,5 @@
-//! Names of the world: asked in the host's namespace, of the host's resolvers. A
-//! question is made anew, with a random id and a random port: no byte of a
-//! guest's message leaves but the name and its type.
+//! Forwards queries to the host's resolvers, from the host's namespace. Each query is rebuilt with
+//! a random id and source port; only its question and flags are copied from the guest's message.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdUdpSocket};
@@ -16,15 +15,14 @@ use tokio::net::{TcpSocket, UdpSocket};
 use super::zone::Question;
 use crate::host::namespace::Namespace;
 
-/// Of one resolver; guests ask again after five seconds.
+/// Timeout per resolver. Guests retry after five seconds.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 /// As many as the C library takes.
 const RESOLVERS_MAX: usize = 3;
-/// Of all networks of the host, each with its share.
+/// For all networks of the host together, with a limit per network.
 const IN_FLIGHT_MAX: usize = 1_024;
 const RESOLV_CONF_BYTES_MAX: usize = 64 * 1024;
 
-/// The host's resolvers.
 #[derive(Debug)]
 pub struct Upstream {
     host: Namespace,
@@ -74,12 +72,12 @@ impl Upstream {
             .collect()
     }
 
-    /// The answer for the guest, or that there is none.
+    /// Forwards a query over UDP. Returns the response, or SERVFAIL.
     pub async fn ask_udp(&self, of: NetworkId, question: &Question) -> Vec<u8> {
         self.ask(of, question, false).await
     }
 
-    /// The same, without the limits of datagrams.
+    /// The same over TCP.
     pub async fn ask_tcp(&self, of: NetworkId, question: &Question) -> Vec<u8> {
         self.ask(of, question, true).await
     }
@@ -115,7 +113,7 @@ impl Upstream {
             Ok(socket)
         };
         let socket = UdpSocket::from_std(self.host.run(make).await?)?;
-        // Connected: the kernel drops what others send.
+        // On a connected socket, the kernel drops datagrams from other sources.
         socket.connect(resolver).await?;
         let id = rand::random();
         socket.send(&asked(question, id)?).await?;
@@ -146,7 +144,7 @@ impl Upstream {
     }
 }
 
-/// The message that is sent.
+/// Encodes the upstream query.
 fn asked(question: &Question, id: u16) -> io::Result<Vec<u8>> {
     let mut message = Message::new(id, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = question.metadata.recursion_desired;
@@ -160,7 +158,7 @@ fn asked(question: &Question, id: u16) -> io::Result<Vec<u8>> {
     message.to_vec().map_err(io::Error::other)
 }
 
-/// What the guest gets of an answer: its own id, if it is the answer at all.
+/// Restores the guest's id in a response. `None` if it does not match the query.
 fn returned(bytes: &[u8], question: &Question, id: u16) -> Option<Vec<u8>> {
     let message = Message::from_vec(bytes).ok()?;
     let fits = message.metadata.id == id
@@ -174,7 +172,7 @@ fn returned(bytes: &[u8], question: &Question, id: u16) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// With its length before it, as over TCP.
+/// Adds the length prefix of DNS over TCP.
 #[must_use]
 pub fn framed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);

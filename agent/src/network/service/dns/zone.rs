@@ -1,5 +1,5 @@
-//! One question, one verdict: pure. `.internal` is ours to the root of it, and so
-//! are the names of private addresses: neither is anybody's business outside.
+//! Answers DNS queries for a network's zone. No I/O. Queries for `.internal` and reverse lookups of
+//! private addresses are never forwarded.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,14 +11,13 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use crate::guest::domain_of;
 use crate::network::spec::NetworkSpec;
 
-/// Addresses stay for an instance's life; names come and go with instances.
+/// Short, because names come and go with instances.
 const TTL_SECONDS: u32 = 30;
 const ABSENT_SECONDS: u32 = 5;
 /// What passes any path unfragmented.
 pub const PAYLOAD_BYTES: u16 = 1_232;
 const HEADER_BYTES: usize = 12;
 
-/// Names of one network.
 #[derive(Debug)]
 pub struct Zone {
     internal: Name,
@@ -31,27 +30,24 @@ pub struct Zone {
 /// What becomes of a question.
 #[derive(Debug)]
 pub enum Verdict {
-    /// Encoded answer.
     Answer(Vec<u8>),
-    /// The host's resolvers are to answer.
+    /// Forward to the host's resolvers.
     Forward(Box<Question>),
-    /// Not a question, or from nobody who waits.
+    /// Not a query: send no reply.
     Silent,
 }
 
-/// A question that is passed on: what is sent is made anew of these.
+/// The parts from which a forwarded query is rebuilt.
 #[derive(Debug)]
 pub struct Question {
-    /// As the guest sent it.
     pub metadata: Metadata,
-    /// The one question.
     pub query: Query,
-    /// Largest datagram, and whether signatures are wanted, if it said so.
+    /// EDNS payload size and DNSSEC OK bit.
     pub edns: Option<(u16, bool)>,
 }
 
 impl Question {
-    /// To tell the guest that nobody answered.
+    /// The SERVFAIL response.
     #[must_use]
     pub fn failed(&self) -> Vec<u8> {
         let mut message = response(&self.metadata, &self.query, true);
@@ -61,8 +57,7 @@ impl Question {
 }
 
 fn name(text: &str) -> Name {
-    // Labels of ours are checked names; whatever else would come makes the root,
-    // which nobody has.
+    // Our labels are validated. Anything else becomes the root name, which matches no host.
     let mut name = Name::from_ascii(text).unwrap_or_else(|_| Name::root());
     name.set_fqdn(true);
     name
@@ -94,7 +89,7 @@ impl Zone {
     fn soa(&self) -> Record {
         let primary = name("ns.internal.");
         let contact = name("hostmaster.internal.");
-        // Nobody keeps copies of this zone: its serial says nothing.
+        // The zone has no secondaries, so the serial is constant.
         let soa = SOA::new(primary, contact, 1, 3_600, 600, 86_400, ABSENT_SECONDS);
         Record::from_rdata(self.internal.clone(), ABSENT_SECONDS, RData::SOA(soa))
     }
@@ -126,7 +121,7 @@ impl Zone {
         (*query.name() == self.domain).then_some(records)
     }
 
-    /// Records of a name of an address.
+    /// Records of a reverse name.
     fn pointer_records(&self, query: &Query, address: IpAddr) -> Option<Vec<Record>> {
         let host = self.pointers.get(&address)?;
         let wanted = matches!(query.query_type(), RecordType::PTR | RecordType::ANY);
@@ -136,10 +131,10 @@ impl Zone {
     }
 }
 
-/// The verdict about one message of a guest.
+/// Decides how to handle one message from a guest.
 #[must_use]
 pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
-    // An answer to an answer would never end.
+    // Replying to a response could cause a loop.
     let is_answer = bytes.get(2).is_none_or(|flags| flags & 0x80 != 0);
     if bytes.len() < HEADER_BYTES || is_answer {
         return Verdict::Silent;
@@ -204,7 +199,7 @@ fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
     if !is_private(range.addr()) {
         return None;
     }
-    // A part of an address is no guest, but may have guests below it.
+    // A partial reverse name exists only if a guest's address lies below it.
     if range.prefix_len() < range.max_prefix_len() {
         let below = zone.pointers.keys().any(|address| range.contains(address));
         return Some(below.then(Vec::new));
@@ -212,7 +207,7 @@ fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
     Some(zone.pointer_records(query, range.addr()))
 }
 
-/// Nobody outside could know names of these (RFC 6303).
+/// Addresses whose reverse zones are served locally (RFC 6303).
 fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {

@@ -1,10 +1,9 @@
-//! One request of a guest, one response: no socket, no clock, no state. Who asks
-//! is known already, by the address that the host pins to its port.
+//! Turns a metadata request into a response, without I/O or state. The caller has identified the
+//! guest by its source address.
 //!
-//! A program in the guest that fetches what a stranger names (a proxy, a web
-//! hook) must not fetch secrets here: reading takes a token, a token takes a
-//! `PUT` with a header, what came through a proxy is refused, and so is a name
-//! in `Host` (a stranger's name may point at this address).
+//! These rules keep a guest program that fetches untrusted URLs from leaking secrets (SSRF):
+//! reading needs a token, a token needs a `PUT` with a header, proxied requests are refused, and so
+//! is a name in `Host` (DNS rebinding).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +24,7 @@ const PROXIED: [&str; 5] = [
     "x-forwarded-host",
     "x-real-ip",
 ];
-/// The same tree under each; `latest` for people, dates for cloud-init.
+/// All versions serve the same tree. cloud-init uses the dated ones.
 const VERSIONS: [&str; 4] = ["2009-04-04", "2018-09-24", "2021-03-23", "latest"];
 const PATH_BYTES_MAX: usize = 512;
 
@@ -45,7 +44,6 @@ fn text(body: impl Into<String>) -> Found {
     }
 }
 
-/// The response to one request.
 #[must_use]
 pub fn answer(
     request: &Request<()>,
@@ -99,7 +97,7 @@ fn decide(request: &Request<()>, about: &About<'_>, tokens: &Tokens, now_ms: u64
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
     }
-    // cloud-init's NoCloud knows no tokens: only images that can do no better read here.
+    // cloud-init's NoCloud cannot send tokens, so it is served only to images that need it.
     if let Some(name) = path.strip_prefix("nocloud/") {
         return match about.guest.without_token {
             true => nocloud(about, name),
@@ -114,14 +112,14 @@ fn decide(request: &Request<()>, about: &About<'_>, tokens: &Tokens, now_ms: u64
     read(about, path)
 }
 
-/// Exactly one, and it names this service by address.
+/// Requires exactly one `Host` header, with this service's address.
 fn check_host(request: &Request<()>) -> Result<(), StatusCode> {
     // A target with a host in it is meant for a proxy.
     if request.uri().authority().is_some() {
         return Err(StatusCode::BAD_REQUEST);
     }
     let Some(host) = single(request.headers(), header::HOST.as_str())? else {
-        // The first version of HTTP has no such header.
+        // HTTP/1.0 does not require the header.
         let old = matches!(request.version(), Version::HTTP_10 | Version::HTTP_09);
         return if old {
             Ok(())
@@ -180,7 +178,7 @@ fn read(about: &About<'_>, path: &str) -> Answer {
     }
     let user_data = &about.guest.user_data;
     let rest = match rest {
-        // A directory by both of its names.
+        // Directories may be named without the trailing slash.
         "meta-data" => "meta-data/",
         "dynamic" => "dynamic/",
         rest => rest,
@@ -204,7 +202,7 @@ fn read(about: &About<'_>, path: &str) -> Answer {
     }
 }
 
-/// What is known here of what EC2 says; not signed.
+/// A subset of EC2's instance identity document, unsigned.
 fn identity(about: &About<'_>) -> Found {
     let guest = about.guest;
     let mut document = serde_json::json!({
@@ -222,8 +220,8 @@ fn identity(about: &About<'_>) -> Found {
     }
 }
 
-/// cloud-init's NoCloud over HTTP. The host key is in the vendor data, for as long
-/// as it may be had at all.
+/// cloud-init's NoCloud over HTTP. The vendor data includes the host key while [`tree::host_key`]
+/// serves it.
 fn nocloud(about: &About<'_>, name: &str) -> Answer {
     let guest = about.guest;
     match name {
@@ -242,7 +240,6 @@ fn nocloud(about: &About<'_>, name: &str) -> Answer {
     }
 }
 
-/// Where it is served.
 #[must_use]
 pub fn addresses() -> [SocketAddr; 2] {
     [

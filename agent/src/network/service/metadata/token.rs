@@ -1,7 +1,6 @@
-//! Session tokens (IMDSv2): who could `PUT` once may read for a while. A token is
-//! a signature over the guest, its placement and the moment it ends; nothing is
-//! kept. The key is this agent's own and lives as long as the agent: afterwards
-//! guests ask for a new one, as they do when a token ends.
+//! IMDSv2 session tokens. A token is an HMAC over the instance, its placement and the expiry time,
+//! so nothing is stored. The key is generated at each agent start; guests then request a new token,
+//! as they do on expiry.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,14 +14,12 @@ const SIGNATURE_BYTES: usize = 32;
 /// Longer texts are not even decoded.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// Makes and checks tokens.
 #[derive(Debug)]
 pub struct Tokens {
     key: hmac::Key,
 }
 
 impl Tokens {
-    /// Tokens of one agent, signed with a secret.
     #[must_use]
     pub fn new(secret: &[u8; SIGNATURE_BYTES]) -> Self {
         Self {
@@ -30,7 +27,6 @@ impl Tokens {
         }
     }
 
-    /// For one guest, until then.
     #[must_use]
     pub fn issue(
         &self,
@@ -46,7 +42,7 @@ impl Tokens {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Whether it is this guest's and still in force.
+    /// Whether the token belongs to this placement and has not expired.
     #[must_use]
     pub fn is_valid(
         &self,

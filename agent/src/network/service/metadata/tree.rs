@@ -1,9 +1,7 @@
-//! What a guest may read below `meta-data/`, as paths with values: the part of
-//! EC2's tree that means something here.
+//! The paths and values below `meta-data/`: the applicable part of EC2's tree.
 //!
-//! The private host key has a path of its own that no listing shows. cloud-init
-//! walks through every listing and keeps what it finds in a file that every user
-//! of the guest may read.
+//! No listing shows the path of the private host key, because cloud-init walks every listing and
+//! stores the result in a world-readable file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +12,9 @@ use crate::guest::seed;
 use crate::network::service::subnet_of;
 use crate::network::spec::{ElasticTarget, NetworkSpec};
 
-/// How long a run's host key can be had. It is there for the first program of a
-/// boot; later any process of the guest could ask for it, and need not.
+/// How long after boot the host key is served. Only early boot needs it, and any process in the
+/// guest could request it.
 pub const HOST_KEY_SHOWN_MS: u64 = 10 * 60 * 1_000;
-/// Below `meta-data/`.
 const HOST_KEY: &str = "nube/ssh-host-key";
 
 /// The value or the listing at a path below `meta-data/`.
@@ -49,7 +46,7 @@ pub fn get(about: &About<'_>, path: &str) -> Option<String> {
     (!children.is_empty()).then(|| Vec::from_iter(children).join("\n"))
 }
 
-/// Only while its run is young; unknown age is old age.
+/// The host key is served for ten minutes after boot. It is withheld if the boot time is unknown.
 #[must_use]
 pub fn host_key(about: &About<'_>) -> Option<String> {
     let key = &about.guest.ssh_host_private_key;
@@ -105,7 +102,7 @@ fn leaves(about: &About<'_>) -> BTreeMap<String, String> {
     leaves
 }
 
-/// Which image it runs, in EC2's form: the beginning of its disk's digest.
+/// An AMI id made from the start of the disk's digest.
 fn image_id(disk_sha256: &str) -> String {
     format!("ami-{}", disk_sha256.get(..16).unwrap_or("unknown"))
 }

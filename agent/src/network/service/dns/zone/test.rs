@@ -1,4 +1,4 @@
-//! Questions, and what becomes of each.
+//! Tests of which DNS queries are answered, forwarded or refused.
 
 use super::*;
 use crate::network::service::fuzzing;
@@ -128,7 +128,7 @@ fn names_and_addresses_of_the_network_are_answered() {
             .map(|r| r.data.to_string())
             .collect();
         assert_eq!(found, data, "{text} {kind}");
-        // Who hears of nothing hears for how long.
+        // Negative responses carry the SOA, for their TTL.
         let soa = response.authorities.first().map(Record::record_type);
         assert_eq!(soa, data.is_empty().then_some(Type::SOA), "{text}");
     }
@@ -185,7 +185,7 @@ fn what_is_no_plain_question_is_refused_or_ignored() {
     edns.set_version(1);
     newer.set_edns(edns);
     let refused = answered(&newer, &zone);
-    // Two of its names stand for one number.
+    // BADVERS and BADSIG share this number.
     assert_eq!(u16::from(refused.metadata.response_code), 16);
 
     let mut answer_itself = good.clone();

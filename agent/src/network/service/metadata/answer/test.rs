@@ -1,4 +1,4 @@
-//! Requests, and what each is answered: who is refused, and what is found where.
+//! Tests of the metadata service's access rules and paths.
 
 use std::net::Ipv4Addr;
 
@@ -218,7 +218,7 @@ fn what_is_not_there_is_not_found() {
 }
 
 #[test]
-fn the_host_key_is_for_young_runs_and_in_no_listing() {
+fn the_host_key_is_served_only_after_boot_and_never_listed() {
     let mut bench = Bench::new();
     bench.guest.without_token = true;
     let table = [
@@ -239,7 +239,7 @@ fn the_host_key_is_for_young_runs_and_in_no_listing() {
     }
 }
 
-/// Finding 16: a program in the guest that fetches what a stranger names reads nothing.
+/// A guest program that fetches untrusted URLs (SSRF) must not be able to read anything.
 #[test]
 fn nothing_is_read_without_a_token_unless_the_image_says_so() {
     let mut bench = Bench::new();
