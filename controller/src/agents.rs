@@ -1,6 +1,5 @@
-//! Hosts: the sessions of agents with this controller, what they are told and
-//! what they say. Every agent has a session with every controller; only the
-//! leader speaks of wishes and listens to reports.
+//! Agent sessions. Every agent has a session with every controller, but only the leader sends
+//! desired state and accepts reports.
 
 pub mod attach;
 pub mod desired;
@@ -31,42 +30,39 @@ use crate::reconcile::Silence;
 use attach::{Attached, Waiting};
 use lease::Leases;
 
-/// Messages that may wait for one agent; a session that is further behind is
-/// broken and ends.
+/// Messages queued for one agent. A session that falls further behind is closed.
 pub const SESSION_QUEUE: usize = 64;
 
-/// What an agent is sent in its session.
 pub type Down = Result<ControllerMessage, Status>;
 
-/// What an agent reports beside its node's facts. Every controller hears it from the agent
-/// itself, so it needs no log entry.
+/// Host problems and capabilities. The agent sends them to every controller, so they need no log
+/// entry.
 #[derive(Debug, Clone, Default)]
 pub struct HostHealth {
     pub problems: Vec<nube_proto::v1::HostProblem>,
     pub capabilities: Vec<String>,
 }
 
-/// One live session.
 struct Session {
-    /// Tells a newer session of the same node from an older one.
+    /// Distinguishes a newer session of the same node from an older one.
     number: u64,
-    /// Requests for streams have a queue of their own. Tenants fill it, and whoever finds
-    /// it full waits; in the session's own queue they would end the session.
+    /// Stream requests have their own queue, and senders wait while it is full. Otherwise tenants
+    /// could overflow the session queue and close the session.
     streams: mpsc::Sender<Down>,
     /// Absent before the agent's first message.
     health: Option<HostHealth>,
 }
 
 struct Registry {
-    /// Zero of the clock that leases count by.
+    /// Origin of the lease clock.
     begun: Instant,
     leases: Leases,
     sessions: BTreeMap<NodeId, Session>,
-    /// Those of `sessions` whose host has a problem or lacks a capability.
+    /// Connected nodes that have a problem or lack a capability.
     impaired: BTreeSet<NodeId>,
-    /// Outlives the session: an agent that restarts is not silent yet. By the
-    /// monotonic clock: a jump of the wall clock silences nobody. With it, whether the
-    /// state knew the agent that spoke.
+    /// Time of the last message, and whether the state knew the agent that sent it. It outlives the
+    /// session, so a restarting agent is not yet silent. The clock is monotonic, so a wall clock
+    /// jump has no effect.
     heard: BTreeMap<NodeId, (Instant, bool)>,
     opened: u64,
 }
@@ -84,7 +80,7 @@ impl Default for Registry {
     }
 }
 
-/// The sessions with this controller; cheap to clone.
+/// The agent sessions of this controller. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Agents {
     registry: Arc<Mutex<Registry>>,
@@ -96,7 +92,7 @@ impl Agents {
         look(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A new session takes the place of an older one of the same node.
+    /// Registers a session, replacing an older one of the same node.
     fn enter(&self, node: NodeId, streams: mpsc::Sender<Down>) -> u64 {
         self.with(|registry| {
             registry.opened += 1;
@@ -160,8 +156,8 @@ impl Agents {
         health.unwrap_or_default()
     }
 
-    /// The hosts that get such an instance only if no other fits: those that cannot start
-    /// it, and those whose agent is too old to protect it.
+    /// Hosts to use only if no other fits: they cannot start such an instance, or their agent is
+    /// too old to protect it.
     #[must_use]
     pub fn to_avoid(&self, request: &Request) -> Vec<NodeId> {
         let is_container = request.driver == Driver::Container;
@@ -180,7 +176,7 @@ impl Agents {
         })
     }
 
-    /// The leases, and what time it is for them. Keep it short: all sessions wait.
+    /// Calls `work` with the leases and the lease clock. It must be quick: it blocks all sessions.
     pub(crate) fn leases<T>(&self, work: impl FnOnce(&mut Leases, u64) -> T) -> T {
         self.with(|registry| {
             let now_ms = u64::try_from(registry.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -188,13 +184,12 @@ impl Agents {
         })
     }
 
-    /// How many agents have a session with this controller.
     #[must_use]
     pub fn connected(&self) -> usize {
         self.with(|registry| registry.sessions.len())
     }
 
-    /// For how long each node that ever spoke has been silent.
+    /// Time since the last message of each node that has ever sent one.
     #[must_use]
     pub fn silence(&self) -> BTreeMap<NodeId, Silence> {
         let silence = |(at, is_known): &(Instant, bool)| Silence {
@@ -231,7 +226,6 @@ impl Agents {
         ticket.attached(wait + attach::GRACE).await
     }
 
-    /// Where agents attach.
     #[must_use]
     pub fn waiting(&self) -> &Waiting {
         &self.waiting

@@ -1,7 +1,6 @@
-//! What tenants and operators call: one file per noun. Reads look at a linearizable
-//! view. Changes go through `mutate`: a handler checks fields, says which command the
-//! message means on a given state, and shows the result. It decides nothing that
-//! `apply` would not check again.
+//! The public gRPC API, with one module per resource. Reads use a linearizable view. Changes go
+//! through `mutate`: a handler validates fields, builds the command for a given state and converts
+//! the result. `apply` checks every decision of a handler again.
 
 pub mod access_key;
 pub mod address;
@@ -45,7 +44,7 @@ use tonic::service::Routes;
 
 use crate::context::SharedContext;
 
-/// Services with messages of a usual size.
+/// Registers services with the default message size limit.
 macro_rules! services {
     ($context:ident, $($module:ident: $generated:ident::$server:ident,)*) => {
         Routes::default()$(.add_service(
@@ -55,7 +54,6 @@ macro_rules! services {
     };
 }
 
-/// One service for each noun.
 #[must_use]
 pub fn routes(context: &SharedContext) -> Routes {
     services! {

@@ -1,7 +1,6 @@
-//! The one place that says who may call what. Every call passes here before any
-//! service sees it: who is it (certificate or access key, never the message),
-//! which project, which role; then the rule of its method decides. What has no
-//! rule is refused.
+//! Authentication and authorization. Every call passes through here before it reaches a service.
+//! The certificate or access key determines the caller and its roles, and the method's rule
+//! decides. A method without a rule is rejected.
 
 pub mod identity;
 mod layer;
@@ -30,55 +29,49 @@ pub use rules::Rule;
 
 /// Metadata that names the project of a call.
 pub const PROJECT_METADATA: &str = "x-nube-project";
-/// Before the id and the secret in a token.
+/// Precedes the id and the secret in a token.
 pub const TOKEN_PREFIX: &str = "nube1.";
 
-/// Who calls, and what about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// As in the audit: `user/alice`, `operator/admin`.
+    /// As in the audit log: `user/alice`, `operator/admin`.
     pub actor: String,
-    /// Address that the call came from.
+    /// The caller's IP address.
     pub source: Option<String>,
-    /// The key it came with; absent for certificates.
+    /// `None` for a certificate.
     pub access_key: Option<AccessKeyId>,
-    /// The number of the operator certificate it came with.
+    /// The number of the operator certificate, if one was used.
     pub certificate: Option<u64>,
-    /// Whose key.
     pub principal: Option<PrincipalId>,
-    /// Role in the cell.
     pub cell_role: Option<AccessRole>,
-    /// The project that the call is about.
+    /// The project that the call applies to.
     pub project: ProjectId,
-    /// Role there.
+    /// The role in `project`.
     pub project_role: Option<AccessRole>,
 }
 
 impl Caller {
-    /// Hosts have names and numbers for those who run them; tenants see that
-    /// there are some.
+    /// Only cluster roles may see the names and details of hosts.
     #[must_use]
     pub fn sees_hosts(&self) -> bool {
         self.cell_role.is_some()
     }
 
-    /// An admin of the cell.
     #[must_use]
     pub fn is_cluster_admin(&self) -> bool {
         self.cell_role == Some(AccessRole::Admin)
     }
 }
 
-/// What a call brought to prove who it is.
+/// The credentials presented with a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// Nothing.
     None,
     /// A certificate of this cluster.
     Certificate(Identity),
-    /// An access key, and the hash of the secret that came with it.
+    /// An access key id and the hash of the presented secret.
     Token(AccessKeyId, [u8; 32]),
-    /// Something that no key looks like.
+    /// An `authorization` header that is not a valid token.
     Malformed,
 }
 
@@ -96,22 +89,22 @@ impl Credentials {
     }
 }
 
-/// What is kept of a secret.
+/// The stored form of a secret.
 #[must_use]
 pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
 
-/// Why not.
+/// Why a call was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denied {
-    /// Nobody, or not who one says: one text for all cases.
+    /// Missing or invalid credentials. Unknown, expired and deleted keys share one text.
     Unauthenticated(&'static str),
-    /// Known, and not allowed: what would be needed.
+    /// Authenticated but not allowed. The text names the required role.
     Forbidden(String),
-    /// The named project is absent, or another's.
+    /// The named project does not exist or is not the caller's.
     NoProject(String),
-    /// No such method here.
+    /// The method has no rule.
     NoMethod,
     /// The cluster has no first entry yet.
     NotReady,
@@ -130,14 +123,14 @@ impl Denied {
 }
 
 const BAD_KEY: &str = "this access key is unknown, expired or deleted";
-/// For an operator certificate.
+/// The error text for a revoked operator certificate.
 pub const REVOKED: &str = "this operator certificate was revoked; `cloud-controller \
                            certify-operator` on a controller's host issues a new one";
-/// Said only to who has the secret.
+/// Returned only to a caller that has the correct secret.
 const ASLEEP: &str = "this access key came with the backup that this cloud was restored from: an \
-                      admin of the cell has to confirm it (cloudctl access-key confirm)";
+                      admin of the cluster has to confirm it (cloudctl access-key confirm)";
 
-/// Decides about one call on one view.
+/// Authenticates and authorizes one call on a view.
 pub fn check(
     state: &State,
     rule: Rule,
@@ -190,7 +183,7 @@ pub fn check(
     Ok(caller)
 }
 
-/// Fills in who holds the key; the answer is the project it is bound to.
+/// Verifies the key and fills in `caller`. Returns the project that the key is bound to.
 fn key_holder(
     state: &State,
     id: AccessKeyId,
@@ -243,7 +236,7 @@ fn choose_project<'a>(
     }
 }
 
-/// By name or id, for those who may see it.
+/// Finds a project by name or id, without an access check.
 #[must_use]
 pub fn find_project<'a>(state: &'a State, reference: &str) -> Option<&'a Project> {
     match reference.parse::<ProjectId>() {
@@ -266,8 +259,8 @@ pub fn take<T>(request: Request<T>) -> Result<(Caller, T), Status> {
     Ok((caller, request.into_inner()))
 }
 
-/// Ends work within two seconds after its caller lost the right to it. For calls that work
-/// long before they answer: what is read or written on the way ends by itself.
+/// Ends `stream` within two seconds after the caller loses its permission. For calls that work long
+/// before they respond. `revocation` covers request and response bodies.
 pub fn guarded<T: Send + 'static>(
     context: SharedContext,
     caller: Caller,

@@ -1,5 +1,4 @@
-//! `controller.toml`. Unknown keys are refused: a typing error must not turn
-//! into a default.
+//! Parses `controller.toml`. Unknown keys are rejected, so a typo cannot select a default.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::images::blob::bucket::Bucket;
 
-/// A few seconds of a busy cell.
+/// A few seconds of a busy cluster.
 pub const SNAPSHOT_EVERY_ENTRIES_DEFAULT: u64 = 20_000;
 /// A day.
 pub const CERTIFICATE_MINUTES_DEFAULT: u32 = 24 * 60;
@@ -22,14 +21,14 @@ const CERTIFICATE_MINUTES_MAX: u32 = 397 * 24 * 60;
 pub struct Config {
     /// This member's number; never reused in a cluster.
     pub id: u64,
-    /// 32 hexadecimal digits, drawn at bootstrap.
+    /// 32 hexadecimal digits, generated at bootstrap.
     pub cluster_id: String,
-    /// Log, snapshots and store live here.
+    /// Directory of the Raft log, snapshots and store.
     pub data_dir: PathBuf,
     /// Addresses to listen on, `host:port`, for clients, agents and peers alike.
     pub listen: Vec<String>,
-    /// Directory of image files. Controllers copy them to each other; several on one
-    /// machine may share one directory.
+    /// Directory of image blobs, which controllers replicate to each other. Controllers on the same
+    /// host may share it.
     pub image_dir: PathBuf,
     /// The cluster's CA certificate (PEM).
     pub ca: PathBuf,
@@ -39,30 +38,28 @@ pub struct Config {
     pub key: PathBuf,
     /// The CA's key (PEM, mode 0600): every controller renews certificates.
     pub ca_key: PathBuf,
-    /// Life of the certificates of agents and controllers, 1 to 571680 (397
-    /// days). A stolen one is good for so long; an agent that is off for longer
-    /// has to join again.
+    /// Lifetime of agent and controller certificates, 1 to 571680 (397 days). A stolen certificate
+    /// is valid for this long.
     #[serde(default = "certificate_minutes_default")]
     pub certificate_minutes: u32,
-    /// Log entries between two snapshots, 100 to 1000000. Fewer: more is written,
-    /// and who was away gets a whole snapshot sooner. More: a start replays more.
+    /// Log entries between snapshots, 100 to 1000000. A lower value writes more and sends lagging
+    /// members a full snapshot sooner. A higher value replays more at startup.
     #[serde(default = "snapshot_every_entries_default")]
     pub snapshot_every_entries: u64,
-    /// 32 bytes in hexadecimal (mode 0600), the same on every controller: host
-    /// keys are derived from it and user-data is sealed with it.
+    /// File with 32 bytes in hexadecimal (mode 0600), the same on every controller. It is used to
+    /// derive SSH host keys and to encrypt user-data.
     pub cluster_secret: PathBuf,
-    /// Address for `GET /metrics` and `GET /healthz`, plain HTTP; absent: none. It
-    /// has no password: keep it on a loopback or management address.
+    /// Optional address for `GET /metrics` and `GET /healthz`. It serves plain HTTP without
+    /// authentication, so use a loopback or management address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics_listen: Option<SocketAddr>,
-    /// `http://HOST:PORT` of an OTLP collector (gRPC) for traces; absent: none.
+    /// Optional `http://HOST:PORT` of an OTLP collector (gRPC) for traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub otlp_endpoint: Option<String>,
     /// A bucket for the image files of all controllers, instead of `image_dir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_bucket: Option<Bucket>,
-    /// The members to begin with, this one included. Once the cluster has told
-    /// who its members are, these are not looked at any more.
+    /// The initial members, including this one. Ignored once the members table is populated.
     pub members: Vec<Member>,
 }
 
@@ -70,23 +67,21 @@ pub struct Config {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Its number.
     pub id: u64,
     /// `host:port` where peers and clients reach it.
     pub address: String,
-    /// `host:port` where agents reach it, when it is another.
+    /// `host:port` where agents reach it, if different.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_address: Option<String>,
 }
 
 impl Config {
-    /// Reads and checks a file.
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let text = nube_types::text::decode(&std::fs::read(path)?)?;
         Self::parse(&text, path.parent().unwrap_or(Path::new(".")))
     }
 
-    /// Checks a file's text; paths in it are relative to `base`.
+    /// Parses and validates `text`. Paths in it are relative to `base`.
     pub fn parse(text: &str, base: &Path) -> anyhow::Result<Self> {
         let mut config: Self = toml::from_str(text)?;
         for file in [
@@ -129,13 +124,11 @@ impl Config {
         Ok(config)
     }
 
-    /// Life of the certificates of agents and controllers.
     #[must_use]
     pub fn certificate_life(&self) -> Duration {
         Duration::from_secs(u64::from(self.certificate_minutes) * 60)
     }
 
-    /// The cluster id as bytes.
     pub fn cluster_id_bytes(&self) -> anyhow::Result<[u8; 16]> {
         let mut bytes = [0; 16];
         hex::decode_to_slice(&self.cluster_id, &mut bytes)
@@ -229,7 +222,7 @@ mod test {
         }
     }
 
-    /// The keys that serde knows, out of its own words about an unknown one.
+    /// Extracts the valid keys from serde's error about an unknown one.
     fn keys_of(error: &str) -> Vec<String> {
         let (_, list) = error
             .split_once("expected")

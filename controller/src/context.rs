@@ -27,7 +27,6 @@ use crate::replica::view::{View, Views};
 use crate::replica::watch::History;
 use crate::wire::status;
 
-/// The parts of this controller.
 pub struct Context {
     pub config: Config,
     /// This controller's member of the Raft group.
@@ -38,35 +37,35 @@ pub struct Context {
     pub proposer: Proposer,
     /// Connections to the other controllers.
     pub peers: Arc<Peers>,
-    /// The time that the controllers agree on, with which log entries are stamped.
+    /// The cluster clock, which timestamps log entries.
     pub clock: Arc<Clock>,
     /// Sessions of agents with this controller.
     pub agents: Agents,
-    /// The image files that are here.
+    /// The local image blobs.
     pub blobs: Blobs,
-    /// Copies of image files that are on their way from other controllers.
+    /// Blobs being fetched from other controllers.
     pub copying: Copying,
     /// Derives keys from the cluster's secret, and encrypts user-data.
     pub secret: Secret,
-    /// The latest changes, for clients that watch.
+    /// Recent changes, for watch streams.
     pub history: History,
     /// The scheduler's index of hosts.
     pub hosts: Hosts,
-    /// Which programs the controllers run.
+    /// The versions of the controllers.
     pub versions: crate::replica::peer::versions::Versions,
     /// Limits the watch streams of each caller.
     pub watchers: Shares<String>,
     /// Limits the requests per second of each caller.
     pub rates: Rates,
-    /// Replays of the log, with which callers verify their bills.
+    /// Log replays for bill verification.
     pub proofs: Proofs,
-    /// Makes certificates with the cluster's CA.
+    /// Issues certificates with the cluster's CA.
     pub issuer: Issuer,
 }
 
-/// How handlers and loops hold the [`Context`]. It is a trait object to save compile time: with
-/// `Arc<Cell>` the compiler would prove for each of about a hundred handlers anew that
-/// every field of every record may move between threads.
+/// A shared [`Context`]. It is a trait object to save compile time: with `Arc<Context>`, the
+/// compiler would prove `Send` and `Sync` for every record type in each of about a hundred
+/// handlers.
 pub type SharedContext = Arc<dyn Deref<Target = Context> + Send + Sync>;
 
 impl Context {

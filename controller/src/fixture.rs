@@ -1,5 +1,4 @@
-//! A town for tests of networks: two hosts, an image, and instances that came
-//! about by commands, as in a real cell.
+//! A test fixture with two hosts and an image. Its state is built by applying commands.
 
 use std::net::Ipv4Addr;
 
@@ -28,7 +27,7 @@ pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// As `agents::facts` would make them of a hello.
+/// Facts as `agents::facts` would derive them from a `Hello`.
 pub fn facts(id: NodeId) -> NodeFacts {
     NodeFacts {
         id,
@@ -55,7 +54,7 @@ pub fn facts(id: NodeId) -> NodeFacts {
     }
 }
 
-/// Where other hosts send packets to.
+/// The node's overlay address.
 pub fn overlay(node: NodeId) -> Ipv4Addr {
     Ipv4Addr::from_bits(0x0a_d5_00_00 + u32::try_from(node.0).expect("small"))
 }
@@ -178,7 +177,7 @@ impl Town {
         id
     }
 
-    /// Its host says so.
+    /// Applies a host's report of the instance's state.
     pub fn seen(&mut self, id: InstanceId, state: InstanceState) {
         let instance = self.instance(id).clone();
         let sequence = self.draw();
@@ -217,7 +216,7 @@ impl Town {
         id
     }
 
-    /// Lets TCP in.
+    /// Adds a TCP ingress rule.
     pub fn allow(&mut self, group: SecurityGroupId, ports: (u16, u16), peer: Peer) {
         let id = SecurityRuleId(self.draw());
         self.done(Command::AddSecurityRule(AddSecurityRule {

@@ -1,11 +1,9 @@
-//! The shell of a controller: everything with a clock, a socket or a disk. It
-//! decides nothing about instances: it checks, asks the pure rooms, proposes,
-//! and shows what was committed.
+//! The controller's I/O layer: clocks, sockets and disks. It validates requests, consults the pure
+//! crates, proposes commands and returns what was committed.
 //!
-//! Reading order: `server` (what is put together), `authorise` (who may call
-//! what), `api` (tenants), `propose`
-//! (the one way in), `machine` (what an entry meets), `view` (what reads see),
-//! `agents` (hosts), `reconcile` (the leader's loops), `peer` (other replicas).
+//! Reading order: `server` (startup), `auth` (access control), `api` (public services),
+//! `replica::propose` (writes), `replica::state_machine` (apply), `replica::view` (reads), `agents`
+//! (hosts), `reconcile` (the leader's loops), `replica::peer` (other replicas).
 
 pub mod agents;
 pub mod api;

@@ -16,13 +16,13 @@ use nube_telemetry::trace::Exporter;
 struct Args {
     #[command(subcommand)]
     command: Command,
-    /// Form of the log lines on standard error.
+    /// Format of the log lines on standard error.
     #[arg(long, global = true, value_enum, default_value = "text")]
     log_format: log::Format,
 }
 
-/// What is said without `NUBE_LOG`. Each attempt to reach a bucket would be a line: who
-/// made it says what came of all of them.
+/// The default log filter. `object_store` would log every retry, and its callers already report the
+/// final result.
 const FILTER: log::Filter = log::Filter {
     variable: "NUBE_LOG",
     default: "info,raft=warn,object_store=warn",
@@ -36,20 +36,20 @@ enum Command {
         #[arg(long)]
         config: PathBuf,
     },
-    /// Makes a new cluster's CA, certificates, secrets and config files.
+    /// Creates the CA, certificates, secrets and configuration files of a new cluster.
     Bootstrap(bootstrap::Args),
-    /// Gives nodes of a bootstrapped cluster new certificates, if theirs have
-    /// expired. A running agent renews its own.
+    /// Issues new certificates for nodes of a bootstrapped cluster whose certificates have expired.
+    /// A running agent renews its own.
     Certify(certify::Args),
-    /// Issues an operator certificate from the CA's key: when the last one has expired, or
-    /// was lost or revoked.
+    /// Issues an operator certificate with the CA's key. Use it if the last one has expired, or was
+    /// lost or revoked.
     CertifyOperator(certify::OperatorArgs),
-    /// Makes a new cluster that begins with a backup.
+    /// Creates a new cluster from a backup.
     Restore(restore::Args),
-    /// Makes a backup file from the data of a stopped controller, for the case
-    /// that no majority is left to make one.
+    /// Creates a backup file from the data of a stopped controller. Use it if the cluster has lost
+    /// its quorum.
     BackupOffline(backup::OfflineArgs),
-    /// Checks a backup file and shows what it holds, as JSON.
+    /// Verifies a backup file and prints a summary of its contents as JSON.
     BackupShow {
         /// The backup file.
         file: PathBuf,
@@ -61,8 +61,7 @@ enum Command {
 fn main() -> ExitCode {
     match execute(Args::parse()) {
         Ok(()) => ExitCode::SUCCESS,
-        // Not returned from `main`, which would add a column of stack frames
-        // wherever RUST_BACKTRACE is set.
+        // Returning the error from `main` would print a backtrace if RUST_BACKTRACE is set.
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
@@ -71,9 +70,9 @@ fn main() -> ExitCode {
 }
 
 fn execute(args: Args) -> anyhow::Result<()> {
-    // Log, store, images and configuration hold what no other user of the machine may read.
+    // Other users of the host must not read the log, store, images or configuration.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    // Before any TLS: with a choice of providers rustls panics instead of guessing.
+    // Must precede any TLS use: rustls panics if it has to choose between providers.
     if rustls::crypto::ring::default_provider()
         .install_default()
         .is_err()
@@ -81,7 +80,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
         anyhow::bail!("another TLS provider is installed already");
     }
     if !matches!(args.command, Command::Run { .. }) {
-        // Nothing to send: these have no collector.
+        // These commands export no traces.
         drop(log::start(args.log_format, FILTER, None));
     }
     match args.command {
@@ -98,7 +97,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .enable_all()
                 .build()?;
-            // Outlives the server and ends before the runtime: it sends the rest.
+            // Dropped after the server and before the runtime, to flush the remaining spans.
             let _exporter = {
                 let _entered = runtime.enter();
                 log::start(args.log_format, FILTER, exporter(&config)?)

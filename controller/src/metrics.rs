@@ -1,7 +1,6 @@
-//! What is counted as it happens; `figures` adds what is looked up at a scrape.
+//! Metrics that are updated as events happen. `collector` adds those computed at scrape time.
 //!
-//! One process is one controller, so the counters belong to the process, like
-//! its log: whoever has something to count needs no handle for it.
+//! A process runs one controller, so the counters are global and need no handle.
 
 pub mod collector;
 
@@ -15,31 +14,30 @@ use nube_telemetry::prometheus_client::metrics::gauge::Gauge;
 use nube_telemetry::prometheus_client::metrics::histogram::Histogram;
 use nube_telemetry::prometheus_client::registry::Registry;
 
-/// Values of one label. All of them are words of this program.
+/// One label. Its values are constants, which bounds the cardinality.
 pub type Label = [(&'static str, &'static str); 1];
 /// Method and code.
 pub type MethodCode = [(&'static str, &'static str); 2];
 type Histograms = Family<Label, Histogram, fn() -> Histogram>;
 
-/// From a local read to a deadline.
+/// Latency buckets, from a local read to a request deadline.
 const SECONDS: [f64; 16] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0,
 ];
-/// Entries of one batch: powers of four up to more than a queue holds.
+/// Batch size buckets: powers of four, up to more than a queue holds.
 const ENTRIES: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 
 fn seconds() -> Histogram {
     Histogram::new(SECONDS)
 }
 
-/// The counters of this process.
 pub struct Events {
-    /// Ended calls.
+    /// Completed calls.
     pub rpcs: Family<MethodCode, Counter>,
-    /// How long calls took; a stream's life counts whole.
+    /// Call duration, including the whole life of a stream.
     pub rpc_seconds: Histograms,
-    /// Calls that have not ended.
+    /// Calls in progress.
     pub rpcs_in_flight: Gauge,
     /// Entries proposed on this controller.
     pub proposals: Family<Label, Counter>,
@@ -55,18 +53,17 @@ pub struct Events {
     pub apply_seconds: Histogram,
     /// Changes of leader or term seen here.
     pub leader_changes: Counter,
-    /// Heartbeats of hosts that were answered with a lease.
+    /// Heartbeats that were acknowledged with a lease.
     pub leases_granted: Counter,
-    /// Hosts that this leader took for lost.
+    /// Hosts that this leader fenced.
     pub fences: Counter,
-    /// Instances that this leader began anew on another host.
+    /// Instances that this leader recreated on another host.
     pub replacements: Counter,
     /// Tunnels, consoles, serial logs and commands that are attached.
     pub streams: Gauge,
     stored_index: AtomicU64,
 }
 
-/// The one set.
 pub fn events() -> &'static Events {
     static EVENTS: LazyLock<Events> = LazyLock::new(Events::new);
     &EVENTS
@@ -75,7 +72,7 @@ pub fn events() -> &'static Events {
 impl Events {
     fn new() -> Self {
         let proposals = Family::<Label, Counter>::default();
-        // A rate over a series that begins with its first event misses it.
+        // Create each series at zero, or `rate()` misses its first event.
         for result in ["committed", "refused", "failed"] {
             drop(proposals.get_or_create(&[("result", result)]));
         }
@@ -98,7 +95,7 @@ impl Events {
         }
     }
 
-    /// An entry's end: `committed`, `refused` or `failed`.
+    /// Records a proposal's result: `committed`, `refused` or `failed`.
     pub fn proposed(&self, result: &'static str, took: Duration) {
         self.proposals.get_or_create(&[("result", result)]).inc();
         self.proposal_seconds.observe(took.as_secs_f64());
@@ -109,7 +106,6 @@ impl Events {
         self.stored_index.store(index, Ordering::Relaxed);
     }
 
-    /// How far the store is.
     #[must_use]
     pub fn stored_index(&self) -> u64 {
         self.stored_index.load(Ordering::Relaxed)
@@ -185,14 +181,10 @@ impl Events {
                 "Heartbeats of hosts answered with a lease by this leader",
                 &self.leases_granted,
             ),
-            (
-                "nube_fences",
-                "Hosts that this leader took for lost",
-                &self.fences,
-            ),
+            ("nube_fences", "Hosts that this leader fenced", &self.fences),
             (
                 "nube_replacements",
-                "Instances that this leader began anew on another host",
+                "Instances that this leader recreated on another host",
                 &self.replacements,
             ),
         ] {
@@ -201,12 +193,11 @@ impl Events {
     }
 }
 
-/// One of something that is counted while it lives.
+/// Increments a gauge until it is dropped.
 #[derive(Debug)]
 pub struct Held(Gauge);
 
 impl Held {
-    /// One more, until this is dropped.
     #[must_use]
     pub fn one(gauge: &Gauge) -> Self {
         gauge.inc();

@@ -1,5 +1,5 @@
-//! Placement as people see it: hosts for the scheduler, its answer for the log,
-//! and the same answer for owners, with or without the names of hosts.
+//! Converts between the state and the scheduler, and presents placement explanations with or
+//! without host names.
 
 pub mod fleet;
 
@@ -20,7 +20,7 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
         .drivers
         .iter()
         .filter_map(|driver| match driver.as_str() {
-            // Stands in for qemu in scale and fault tests, and says so itself.
+            // The simulated driver stands in for QEMU in scale and fault tests.
             "qemu" | "simulated" => Some(Driver::Qemu),
             "container" => Some(Driver::Container),
             _ => None,
@@ -30,7 +30,7 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
         id: facts.id,
         name: facts.name.clone(),
         zone: facts.zone.clone(),
-        // What left it must be cleared away first.
+        // A host must clean up its evicted instances first.
         ready: node.reachable && used.evictions == 0,
         drained: node.drained,
         vcpus_total: facts.vcpus,
@@ -51,7 +51,7 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
     }
 }
 
-/// As the scheduler names it.
+/// Converts to the scheduler's type.
 pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
     match isolation {
         nube_state::Isolation::None => Isolation::None,
@@ -60,8 +60,7 @@ pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
     }
 }
 
-/// What runs an image. Nothing else decides it, so nobody who launches a machine's
-/// image gets a container.
+/// The image alone selects the driver, so a VM image never runs as a container.
 pub fn driver(image: Option<&Image>) -> Driver {
     match image.is_some_and(Image::is_for_containers) {
         true => Driver::Container,
@@ -69,7 +68,7 @@ pub fn driver(image: Option<&Image>) -> Driver {
     }
 }
 
-/// What of a request is kept with the instance: the rest is its size.
+/// The placement constraints that are stored with the instance, apart from its size.
 pub fn needs(request: &Request) -> HostNeeds {
     HostNeeds {
         zone: request.zone.clone(),
@@ -88,7 +87,7 @@ pub fn needs(request: &Request) -> HostNeeds {
     }
 }
 
-/// The request that an instance was launched with, to ask it again.
+/// Reconstructs an instance's scheduling request.
 pub fn asked(state: &State, instance: &Instance) -> Request {
     let (needs, kept) = (&instance.needs, instance.reserved());
     Request {
@@ -109,8 +108,8 @@ pub fn asked(state: &State, instance: &Instance) -> Request {
     }
 }
 
-/// The best host and why, among those to `avoid` only if no other fits. Without
-/// `in_full` only the winner is explained.
+/// The best host, with an explanation. Hosts in `avoid` are used only if no other fits. Without
+/// `in_full`, only the chosen host is explained.
 pub fn choose(
     state: &State,
     fleet: &mut Fleet,
@@ -128,8 +127,7 @@ pub fn choose(
     fleet.without(avoid, best).or_else(|| best(fleet))
 }
 
-/// The scheduler's answer as it is kept: the winner, the next best, and some of
-/// those that did not fit.
+/// The scheduler's decision: the chosen host, the next best, and some that did not fit.
 pub fn explanation(state: &State, request: &Request, decision: &Decision) -> Explanation {
     let verdict = |verdict: Verdict<'_>| HostVerdict {
         node: verdict.host,
@@ -151,7 +149,7 @@ pub fn explanation(state: &State, request: &Request, decision: &Decision) -> Exp
     }
 }
 
-/// The winner alone, when judging everybody for everyone would take too long.
+/// Explains only the chosen host, when a full explanation would take too long.
 pub fn winner(state: &State, request: &Request, node: NodeId, score: i64) -> Explanation {
     Explanation {
         revision: state.placement_revision,
@@ -167,7 +165,7 @@ pub fn winner(state: &State, request: &Request, node: NodeId, score: i64) -> Exp
     }
 }
 
-/// What of it is worth keeping with the instance: the best, and why others lost.
+/// Trims an explanation for storage, keeping both the best hosts and some rejected ones.
 pub fn kept(mut explanation: Explanation) -> Explanation {
     let half = VERDICTS_KEPT_MAX / 2;
     let (fitting, refused): (Vec<_>, Vec<_>) = explanation
@@ -184,8 +182,8 @@ pub fn kept(mut explanation: Explanation) -> Explanation {
     explanation
 }
 
-/// For owners. Tenants see hosts by number: which one it was, and that others
-/// lost, but nothing that tells of other tenants.
+/// Converts an explanation for the API. Tenants see numbered hosts and no scores or usage, which
+/// would reveal other tenants' activity.
 pub fn shown(
     state: &State,
     explanation: &Explanation,
@@ -241,7 +239,7 @@ pub fn shown(
     }
 }
 
-/// By id, so that the order of scores tells nothing.
+/// Numbers hosts by id, so that the number does not reveal the score.
 fn numbers(explanation: &Explanation) -> BTreeMap<NodeId, usize> {
     let mut ids: Vec<NodeId> = explanation.hosts.iter().map(|host| host.node).collect();
     ids.sort_unstable();

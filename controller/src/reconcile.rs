@@ -1,6 +1,5 @@
-//! The leader's loops. They take no input and keep no state: they look at a
-//! view, make a plan, and propose. A lost leadership or a failed proposal needs
-//! no care: the next round is the retry.
+//! The leader's control loops. Each round reads a view, plans and proposes. The loops keep no
+//! state, so the next round retries after a failed proposal or a change of leader.
 
 pub mod cluster;
 pub mod member;
@@ -21,42 +20,38 @@ use crate::context::{Context, SharedContext};
 use crate::metrics;
 use crate::placement::fleet::Hosts;
 
-/// Between two looks at a clock that is not set yet: the beginning of a cell waits.
+/// Poll interval while a new cluster waits for its clock to be set.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
 
-/// How long an agent has been silent, and whether its last word proves guests alive.
+/// The time since an agent's last message.
 #[derive(Debug, Clone, Copy)]
 pub struct Silence {
-    /// For how long it has been silent.
     pub lasts: Duration,
-    /// The state knew that very agent then. Otherwise it proves its host alive, but no
-    /// guest that ran before it: whoever is billed until the last proof of life would
-    /// pay for a host that was down.
+    /// The agent was registered when it sent the message. A new agent proves that its host is
+    /// alive, but not that earlier guests are. Counting it would bill them for the host's downtime.
     pub is_known: bool,
 }
 
-/// What the leader goes by in one round.
+/// The inputs of one round.
 pub struct LeaderView<'a> {
-    /// The newest view.
     pub state: &'a State,
-    /// For how long each node that ever spoke to this member has been silent.
+    /// For each node that has ever sent a message to this member.
     pub silence: &'a BTreeMap<NodeId, Silence>,
-    /// What proposals will be stamped with, about.
+    /// Approximately the timestamp that the proposals will get.
     pub now: TimestampMs,
-    /// For how long this member has led without a break.
+    /// Duration of the current uninterrupted leadership.
     pub leading_ms: u64,
-    /// Proof of life is due for committing.
+    /// Heartbeat times are due to be committed.
     pub with_seen: bool,
-    /// For new places.
+    /// For placing replacements.
     pub hosts: &'a Hosts,
     pub avoid: replace::Avoid<'a>,
     /// The highest cluster version that every controller is known to support.
     pub version: u32,
 }
 
-/// All that the leader decides in one round, in the order in which it is to be
-/// proposed, in the term it was decided in. `fence`: as [`replace::fences`] asks;
-/// `draw`: a first entry with fresh ids.
+/// Plans one round. The commands must be proposed in order, and in the term in which they were
+/// planned. See [`replace::fences`] for `fence`. `draw` generates a first entry with new ids.
 pub fn round(
     leader: &LeaderView<'_>,
     fence: &mut dyn FnMut(NodeId, u64) -> Option<u64>,
@@ -122,7 +117,7 @@ pub async fn run(context: SharedContext) {
     }
 }
 
-/// Proposes; notes what became of fences and replacements.
+/// Proposes a command, and records the result of a fence or replacement.
 async fn carry_out(context: &Context, term: u64, command: Command) {
     let fenced = match &command {
         Command::FenceNode(fence) => Some(fence.node),
@@ -142,7 +137,7 @@ async fn carry_out(context: &Context, term: u64, command: Command) {
         tracing::warn!(%node, "fenced: nothing that may be replaced runs there");
         metrics::events().fences.inc();
     }
-    // Lost on the way it may still take effect, but not in this term.
+    // With an unknown outcome the fence may still commit, so it stays pending for this term.
     if !matches!(outcome, Err(ProposeError::UnknownOutcome)) {
         let state = context.views.now();
         let fence_epoch = state.nodes.get(&node).map_or(0, |node| node.fence_epoch);
@@ -151,8 +146,8 @@ async fn carry_out(context: &Context, term: u64, command: Command) {
     }
 }
 
-/// The first entry waits until a majority's clocks agree: its time is the beginning
-/// of the cell's, and a wrong one could never be taken back.
+/// The first entry waits until a majority of the clocks agrees. Its timestamp starts the cluster's
+/// time, which can never go back.
 async fn clock_is_set(context: &Context) -> bool {
     let begun = Instant::now();
     while !context.clock.is_set() && begun.elapsed() < Duration::from_millis(TICK_MS) {

@@ -1,5 +1,5 @@
-//! The composition root: recovers the state, starts consensus, and serves
-//! clients, agents and peers on the same ports, each behind its gate.
+//! Starts a controller: recovers the state, starts consensus, and serves clients, agents and peers
+//! on the same ports, behind the authorization layer.
 
 pub mod listener;
 pub mod observe;
@@ -40,32 +40,31 @@ use crate::replica::state_machine::Machine;
 use crate::replica::{clock, peer, store, view, watch};
 use crate::{agents, api, metrics, reconcile};
 
-/// Lies beside `data_dir` until the log exists: only then may a controller form
-/// a cluster. Without both it has lost its disk, and an empty log under an old
-/// id could vote committed entries away (B4).
+/// A marker file beside `data_dir` that allows creating the log, and is removed afterwards. A
+/// controller with neither has lost its disk, and its votes with an empty log could discard
+/// committed entries (B4).
 pub const FIRST_START: &str = "first-start";
 /// What [`FIRST_START`] holds for a controller that joins an existing cluster.
 pub const JOINED: &str = "joined";
-/// Lies beside `data_dir` of a controller that was removed: it never starts again.
+/// A marker file beside `data_dir` that keeps a removed controller from starting.
 pub const REMOVED: &str = "removed";
 
-/// Lies beside `data_dir` of a controller whose state differed from the leader's, with
-/// the reason in it: what it has stored is not to be trusted.
+/// A marker file beside `data_dir`, with the reason why this replica's state differed from the
+/// leader's. The stored data must not be trusted.
 pub const DIVERGED: &str = "diverged";
 
-/// Streams of one connection; a client with more opens another.
+/// A client that needs more streams opens another connection.
 const STREAMS_PER_CONNECTION: u32 = 1_024;
-/// What a connection may have in flight towards us, in all and per stream: its
-/// share of memory, and the throughput over a long wire.
+/// The HTTP/2 connection and stream window. It bounds memory, and throughput on a slow path.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// Metadata of one request; ours have a few hundred bytes.
+/// Limit on a request's metadata, which is normally a few hundred bytes.
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The smallest that HTTP/2 allows.
 const FRAME_BYTES_MAX: u32 = 16 << 10;
-/// Streams that a client opened and reset before we looked, or broke so that we
-/// reset them: an honest client has next to none, a rapid reset thousands.
+/// Limit on streams that the client resets before they are accepted, or that the server resets for
+/// a client error. Normal clients cause almost none, and a rapid reset attack thousands.
 const RESETS_MAX: usize = 64;
-/// hyper's graceful shutdown may wait for ever on an idle client.
+/// hyper's graceful shutdown may wait forever for an idle client.
 const SHUTDOWN: Duration = Duration::from_secs(3);
 const TRANSFER: Duration = Duration::from_secs(2);
 
@@ -75,7 +74,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let listeners = listen(&config).await?;
     let (tls, issuer, secret) = own_files(&config)?;
     let context = start(config, &tls, issuer, secret).await?;
-    // From here on a panic anywhere must not leave half a controller running.
+    // From here on, a panic must not leave a partly working controller.
     abort_on_panic();
     let mut loops = JoinSet::new();
     loops.spawn(clock::sample::run(Arc::clone(&context)));
@@ -105,8 +104,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Hands leadership over first: that costs a round trip where a silent stop
-/// costs everyone an election timeout.
+/// Transfers leadership first, which costs a round trip instead of an election timeout.
 async fn stop(context: &Context) {
     if context.raft.status().is_leader() {
         let transfer = tokio::time::timeout(TRANSFER, context.raft.transfer_leader(None)).await;
@@ -122,14 +120,13 @@ async fn stop(context: &Context) {
     }
 }
 
-/// The end of a controller that was removed: what it holds must never vote again,
-/// so it says so beside its data before it ends.
+/// Stops a removed controller. It writes the marker first, so that its log never votes again.
 async fn leave(context: &Context) -> anyhow::Result<()> {
     let id = context.config.id;
     let mark = context.config.data_dir.with_file_name(REMOVED);
     std::fs::write(&mark, format!("member {id}\n"))
         .with_context(|| format!("writing {}", mark.display()))?;
-    // Those who still wait for an answer go on to another controller.
+    // Clients with pending calls fail over to another controller.
     let _ = tokio::time::timeout(SHUTDOWN, context.raft.shutdown()).await;
     anyhow::bail!(
         "this controller (member {id}) was removed from its cluster; {} may be deleted",
@@ -154,10 +151,10 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<TcpListener>> {
     Ok(listeners)
 }
 
-/// What the config names beside the data: identity, CA, secret; each checked, for a
-/// flipped bit in one of them would be served to others for years.
+/// Loads and verifies the TLS identity, the CA and the cluster secret. A flipped bit in one of them
+/// could otherwise be served for years.
 pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
-    // A library's error does not know the file, and one file may not fit another.
+    // Library errors do not name the file, and the cause may be a mismatch between two files.
     let (ca, key) = (config.ca.display(), config.ca_key.display());
     let issuer = Issuer::load(&config.ca, &config.ca_key)
         .with_context(|| format!("reading the CA from {ca} and {key}"))?
@@ -169,9 +166,9 @@ pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
     Ok((tls, issuer, Secret::load(&config.cluster_secret)?))
 }
 
-/// The own certificate is put in order before anybody sees it.
+/// Renews a damaged or due certificate before it is used.
 fn put_in_order(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<()> {
-    // One that the CA never signed was damaged on this disk.
+    // A certificate that the CA did not sign was corrupted on this disk.
     let vouched = issuer.vouches_for(&config.certificate)?;
     if !vouched || renew::is_due(tls.identity(), issuer, 0.0) {
         let name = config.id.to_string();
@@ -183,11 +180,11 @@ fn put_in_order(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<(
     Ok(())
 }
 
-/// Whether this start may use, or make, the data directory.
+/// Checks whether this start may use or create the data directory.
 pub fn check_memory(config: &Config) -> anyhow::Result<()> {
     anyhow::ensure!(
         !config.data_dir.with_file_name(REMOVED).exists(),
-        "member {} was removed from its cluster and its number is void; join under a new one \
+        "member {} was removed from its cluster and its id is revoked; join with a new one \
          in another directory (cloudctl cluster add)",
         config.id
     );
@@ -226,9 +223,9 @@ async fn start(
         config.data_dir.join("raft"),
     );
     raft.snapshot_every_entries = config.snapshot_every_entries;
-    // Less is kept than lies between two: or what is kept grows.
+    // Keep fewer entries than a snapshot interval, or the retained log grows.
     raft.keep_entries = raft.keep_entries.min(config.snapshot_every_entries / 2);
-    // One that joined has no voters to begin with: the leader adds it.
+    // A joining controller starts without voters, and the leader adds it.
     if first_start.exists() && std::fs::read_to_string(&first_start)?.trim() != JOINED {
         raft.initial_voters = config.members.iter().map(|member| member.id).collect();
     }
@@ -276,7 +273,6 @@ async fn start(
     Ok(context.share())
 }
 
-/// A service with bounded messages.
 macro_rules! bounded {
     ($context:ident, $server:ident, $service:path) => {
         bounded!($context, $server, $service, MESSAGE_BYTES_MAX)
@@ -288,8 +284,7 @@ macro_rules! bounded {
 
 type Serving = futures::future::BoxFuture<'static, Result<(), tonic::transport::Error>>;
 
-/// TLS is done before: `listener`. Pings end what does not answer; a stream may
-/// live as long as its connection.
+/// `listener` terminates TLS. HTTP/2 pings close dead connections, and streams have no deadline.
 fn builder() -> Server {
     let keepalive = Some(Duration::from_secs(5));
     Server::builder()

@@ -1,4 +1,4 @@
-//! Work on a data directory while no controller runs in it, and backups.
+//! Offline operations on a data directory, and backups.
 
 pub mod backup;
 pub mod bootstrap;

@@ -1,6 +1,5 @@
-//! Byte streams that agents open on request: the meeting place between a client
-//! that waits and an agent that attaches. An id is drawn here, used once, and
-//! belongs to one node.
+//! Pairs a waiting client with the byte stream that an agent opens on request. Each stream id is
+//! generated here, is used once and is valid for one node.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,34 +19,31 @@ use tonic::{Status, Streaming};
 use crate::metrics::{Held, events};
 use crate::wire::status;
 
-/// An agent gets this long on top of what the client wants to wait.
+/// Added to the client's timeout while waiting for the agent.
 pub const GRACE: Duration = Duration::from_secs(10);
-/// Chunks that may wait for the guest: bounds memory of a fast client.
+/// Chunks queued for the guest. Bounds the memory that a fast client can use.
 const DOWN_QUEUE: usize = 8;
 
-/// What comes from the guest's side.
+/// A message from the agent's end of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FromGuest {
-    /// Bytes.
     Data(Bytes),
-    /// The agent's reason for the end that follows.
+    /// Why the agent is about to close the stream.
     Closed(Cause),
     /// The disk was copied; its bytes follow.
     Copied(DiskCopied),
-    /// What was asked for is done.
     Done,
-    /// The disk could not be copied, or the files not be fetched: why not.
+    /// Why copying the disk or fetching the files failed.
     Failed(String),
     /// Standard error of a command; its standard output is `Data`.
     Errors(Bytes),
-    /// The command has ended.
     Exit(ExecExit),
 }
 
-/// The guest's side; an error means that its host was lost.
+/// The stream from the guest. An error means that the connection to its host was lost.
 pub type Up = Pin<Box<dyn Stream<Item = Result<FromGuest, Status>> + Send>>;
 
-/// Bytes to the guest's side; dropping it ends that half.
+/// The stream to the guest. Dropping it closes this direction.
 pub struct Down {
     sender: mpsc::Sender<Result<StreamDown, Status>>,
     _counted: Held,
@@ -63,24 +59,21 @@ impl Down {
         .await
     }
 
-    /// The same of a message that holds more than bytes.
+    /// Sends a full message. Returns false when the agent is gone.
     pub async fn tell(&self, message: StreamDown) -> bool {
         self.sender.send(Ok(message)).await.is_ok()
     }
 }
 
-/// A stream that both sides hold.
 pub struct Attached {
-    /// From the guest.
     pub up: Up,
-    /// To the guest.
     pub down: Down,
 }
 
 type Result_<T> = Result<T, Status>;
 type Entry = (NodeId, oneshot::Sender<Result_<Attached>>);
 
-/// Streams that were asked for and not attached yet: a guest may take minutes to answer.
+/// Streams that were requested but are not attached yet. A guest may take minutes to respond.
 #[derive(Clone)]
 pub struct Waiting {
     entries: Arc<Mutex<BTreeMap<String, Entry>>>,
@@ -96,7 +89,7 @@ impl Default for Waiting {
     }
 }
 
-/// One stream that was asked for; dropping it forgets it.
+/// A pending stream request. Dropping it cancels the request.
 pub struct Ticket {
     id: String,
     waiting: Waiting,
@@ -109,7 +102,7 @@ impl Waiting {
         look(&mut self.entries.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Draws an id for a stream with a node, for one of a project's guests.
+    /// Generates an id for a stream to `node`, counted against the project's limit.
     pub fn register(&self, node: NodeId, project: ProjectId) -> Result_<Ticket> {
         let place = self.places.take(project);
         let place = place.ok_or_else(|| status::too_many("streams that wait for their guests"))?;
@@ -124,8 +117,7 @@ impl Waiting {
         })
     }
 
-    /// An agent attaches: hands both halves to who waits, and gives the agent
-    /// its half.
+    /// Passes an agent's stream to the waiting client, and returns the messages for the agent.
     pub async fn attach(
         &self,
         node: NodeId,
@@ -141,7 +133,8 @@ impl Waiting {
             Some((owner, _)) if *owner == node => entries.remove(&opened.stream_id),
             _ => None,
         });
-        let (_, waiter) = entry.ok_or_else(|| Status::not_found("nobody waits for this stream"))?;
+        let (_, waiter) =
+            entry.ok_or_else(|| Status::not_found("no client is waiting for this stream"))?;
         let (sender, receiver) = mpsc::channel(DOWN_QUEUE);
         let result = if opened.error.is_empty() {
             Ok(Attached {
@@ -154,7 +147,7 @@ impl Waiting {
         } else {
             Err(Status::unavailable(opened.error))
         };
-        // Who waited may be gone: then the agent sees its half end.
+        // If the client is gone, the agent sees the stream close.
         let _ = waiter.send(result);
         Ok(receiver)
     }
@@ -162,7 +155,7 @@ impl Waiting {
 
 fn data_of(mut up: Streaming<StreamUp>) -> Up {
     Box::pin(async_stream::try_stream! {
-        // Whatever broke: for the client it is the way to the host that is gone.
+        // The client sees every transport error as a lost host.
         while let Some(message) = up.message().await.map_err(|cause| {
             tracing::debug!(%cause, "a stream broke");
             Status::unavailable("the instance's host was lost; try again")
@@ -184,13 +177,11 @@ fn data_of(mut up: Streaming<StreamUp>) -> Up {
 }
 
 impl Ticket {
-    /// What the agent must name.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Waits until the agent attached.
     pub async fn attached(mut self, wait: Duration) -> Result_<Attached> {
         let gone = || Status::unavailable("the instance's host did not open the stream in time");
         let answer = self.answer.take().ok_or_else(gone)?;

@@ -1,5 +1,5 @@
-//! What one node should have, from a view. Secrets are put in here and nowhere
-//! else: only the host that runs a guest gets its host key and user-data.
+//! Builds the desired state of a node. Secrets are added only here, so a guest's SSH host key and
+//! user-data reach only the host that runs it.
 
 use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, Port};
 use nube_state::{DesiredState, Eviction, Instance, Snapshot, State};
@@ -9,11 +9,10 @@ use crate::auth::secret;
 use crate::auth::secret::Secret;
 use crate::wire::convert;
 
-/// Of guests' interfaces, in bytes. Between hosts, WireGuard needs 80 of the usual 1500
-/// and VXLAN 50. Larger: packets between hosts travel in two pieces each.
+/// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
+/// would fragment packets between hosts.
 pub const MTU: u32 = 1370;
 
-/// Everything this node should have.
 #[must_use]
 pub fn of_node(state: &State, secret: &Secret, node: NodeId) -> Desired {
     let instances = state.instances_on(node).map(|i| instance(state, secret, i));
@@ -27,7 +26,7 @@ pub fn of_node(state: &State, secret: &Secret, node: NodeId) -> Desired {
     }
 }
 
-/// What left this node has to go, disk and all.
+/// An instance that was moved off this node must be deleted there, including its disk.
 fn eviction(eviction: &Eviction) -> DesiredInstance {
     DesiredInstance {
         instance_id: eviction.instance.to_string(),
@@ -83,7 +82,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             mtu: MTU,
             ipv6_address: net::address_v6(network.id, instance.address.into()).to_string(),
             network_name: network.name().to_owned(),
-            // Guests of older images, and those resumed from a boot snapshot, keep their name.
+            // Guests of older images, and those resumed from a boot snapshot, keep their interface
+            // name.
             is_eth0: image.spec.hints.is_some() && image.spec.kernel.is_none(),
         }),
         authorized_keys: instance.authorized_keys.clone(),
@@ -94,7 +94,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
     })
 }
 
-/// True when an instance on this node needs a file, or may go back to it.
+/// Whether the image or a snapshot of an instance on this node uses the blob.
 #[must_use]
 pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
     let snapshots = state.snapshots.iter().filter(|snapshot| {

@@ -1,5 +1,5 @@
-//! What an agent says, checked: greetings to facts, reports to commands. The
-//! node is the certificate's; every text and list is bounded.
+//! Validates agent messages and converts them to node facts and commands. The node id comes from
+//! the certificate. Every string and list is bounded.
 
 use std::net::Ipv4Addr;
 
@@ -15,14 +15,14 @@ use tonic::Status;
 
 use super::HostHealth;
 
-/// Problems, their commands and capabilities of one host.
+/// Limit on a host's problems, the commands of each problem, and its capabilities.
 const LISTED_MAX: usize = 16;
 const DRIVERS_MAX: usize = 8;
-/// Verdicts of one host: an instance may be the target of several load balancers.
+/// Health check results per host. An instance may be a target of several load balancers.
 const VERDICTS_MAX: usize = 10_000;
 const VERDICT_REASON_BYTES_MAX: usize = 100;
 const UNKNOWN_MAX: usize = 20;
-/// One host with more is not a host; sums over a cell stay far from overflow.
+/// Above any real host, and low enough that sums over a cluster cannot overflow.
 const VCPUS_MAX: u32 = 1 << 16;
 const OVERCOMMIT_PERCENT_MAX: u32 = 100_000;
 const MIB_MAX: u64 = 1 << 40;
@@ -47,7 +47,7 @@ fn cut(text: &str, bytes_max: usize) -> String {
     clean[..end].to_owned()
 }
 
-/// Facts of a node, from its agent's greeting.
+/// Validates the agent's `Hello`.
 pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
     let short = |field, text: &str| bounded(field, text, LABEL_VALUE_BYTES_MAX);
     if hello.node_id.parse() != Ok(node) {
@@ -98,7 +98,6 @@ pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
     })
 }
 
-/// A public key, or none.
 fn key(field: &str, bytes: &[u8]) -> Result<Option<[u8; 32]>, Status> {
     match (bytes.is_empty(), bytes.try_into()) {
         (true, _) => Ok(None),
@@ -107,7 +106,7 @@ fn key(field: &str, bytes: &[u8]) -> Result<Option<[u8; 32]>, Status> {
     }
 }
 
-/// Others send packets there: a unicast address of IPv4, or none.
+/// Other hosts send packets to this address, so it must be unicast IPv4, or empty.
 fn overlay_address(text: &str) -> Result<Option<u32>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -119,7 +118,7 @@ fn overlay_address(text: &str) -> Result<Option<u32>, Status> {
         .ok_or_else(|| Status::invalid_argument("overlay_address: not a unicast IPv4 address"))
 }
 
-/// What a host reports about itself beside its facts, cut to size.
+/// The problems and capabilities in a `Hello`, truncated to their limits.
 #[must_use]
 pub fn health_of_host(hello: &Hello) -> HostHealth {
     let text = |text: &String| cut(text, REASON_BYTES_MAX);
@@ -146,7 +145,7 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
     }
 }
 
-/// A report as a command for a cluster of this version.
+/// Converts a report to a command that is valid at cluster version `version`.
 pub fn report(node: NodeId, report: &Report, version: u32) -> Result<ReportInstances, Status> {
     if report.instances.len() > INSTANCES_MAX {
         return Err(Status::invalid_argument("instances: too many"));
@@ -184,7 +183,6 @@ fn observed(seen: &ObservedInstance, version: u32) -> Result<Observed, Status> {
     })
 }
 
-/// Totals as a command.
 pub fn traffic(node: NodeId, report: &TrafficReport) -> Result<ReportTraffic, Status> {
     if report.instances.len() > INSTANCES_MAX {
         return Err(Status::invalid_argument("traffic: too many instances"));
@@ -204,7 +202,6 @@ pub fn traffic(node: NodeId, report: &TrafficReport) -> Result<ReportTraffic, St
     })
 }
 
-/// Verdicts as a command.
 pub fn health(node: NodeId, report: &HealthReport) -> Result<ReportTargetHealth, Status> {
     if report.targets.len() > VERDICTS_MAX {
         return Err(Status::invalid_argument("health: too many targets"));

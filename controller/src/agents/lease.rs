@@ -1,49 +1,48 @@
-//! Leases: what this leader has allowed hosts to run, and when that is surely
-//! over. Pure: the time is the caller's monotonic clock.
+//! Tracks the leases that this leader has granted and when they have certainly expired. No I/O: the
+//! caller supplies monotonic time.
 //!
-//! A lease is counted by the agent from the sending of its heartbeat; the leader
-//! waits longer than that, from its last grant on and from the moment it became
-//! ready to lead. Two rules make the wait enough:
-//! - a grant needs proof that this member still led *after* the heartbeat had
-//!   arrived (see `AgentSession`), so no lease of an older leader begins after a newer one
-//!   became ready;
-//! - from the decision to fence a host on, it gets no grant until the fence is
-//!   committed or refused, and none for an older fence ever after.
+//! The agent counts a lease from the time it sent the heartbeat. The leader waits longer than that,
+//! counted from its last grant or from becoming ready to lead, whichever is later. Two rules make
+//! this wait sufficient:
+//! - A grant requires confirmation that this member was still the leader *after* the heartbeat
+//!   arrived (see `AgentSession`). So no lease of an older leader starts after a newer leader
+//!   became ready.
+//! - Once the leader decides to fence a host, it grants nothing to that host until the fence is
+//!   committed or rejected, and never again for an older fence epoch.
 
 use std::collections::BTreeMap;
 
 use nube_types::NodeId;
 use nube_types::limits::LEASE_WAIT_MS;
 
-/// Permission for one host, to ride in the answer to its heartbeat.
+/// A lease for one host, sent in the heartbeat acknowledgment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Grant {
-    /// The host's fence when it was given.
+    /// The host's fence epoch at the time of the grant.
     pub fence_epoch: u64,
 }
 
-/// The leases of one controller. Forgets everything at each change of term: what
-/// was granted before is over when a whole wait has passed since.
+/// The leases of one controller. Reset at each term change: earlier grants have expired once
+/// `LEASE_WAIT_MS` has passed.
 #[derive(Debug, Clone, Default)]
 pub struct Leases {
-    /// The term this member leads in, and since when.
+    /// The term in which this member leads, and since when.
     leading: Option<(u64, u64)>,
     granted_ms: BTreeMap<NodeId, u64>,
     fences: BTreeMap<NodeId, Fence>,
 }
 
-/// What this leader did about a host's fence.
+/// Fence epochs of one host.
 #[derive(Debug, Clone, Default)]
 struct Fence {
-    /// The newest that it knows to be committed: who grants for an older one
-    /// looks at an old view.
+    /// The newest epoch known to be committed. A grant for an older one comes from a stale view.
     committed: u64,
-    /// Decided on; nobody can tell yet what became of it.
+    /// Decided, with the outcome still unknown.
     pending: Option<u64>,
 }
 
 impl Leases {
-    /// What this member is by now: `Some(term)` while it is ready to lead.
+    /// Updates the leadership: `Some(term)` while this member is ready to lead.
     pub fn lead(&mut self, term: Option<u64>, now_ms: u64) {
         if self.leading.map(|(term, _)| term) == term {
             return;
@@ -54,15 +53,14 @@ impl Leases {
         };
     }
 
-    /// Since when it leads without a break.
+    /// Start of the current uninterrupted leadership.
     #[must_use]
     pub fn leading_since_ms(&self) -> Option<u64> {
         self.leading.map(|(_, since_ms)| since_ms)
     }
 
-    /// A grant for a host whose committed fence is `fence_epoch`. Call it after
-    /// leadership in `term` was confirmed, with the state as of then, and before
-    /// the answer leaves.
+    /// Grants a lease to a host whose committed fence is `fence_epoch`. Call it after confirming
+    /// leadership in `term`, with the state as of then, and before sending the acknowledgment.
     pub fn grant(
         &mut self,
         node: NodeId,
@@ -70,7 +68,7 @@ impl Leases {
         fence_epoch: u64,
         now_ms: u64,
     ) -> Option<Grant> {
-        // A look at the status that was overtaken by a newer one.
+        // The caller's term is stale.
         if self.leading.is_some_and(|(known, _)| known > term) {
             return None;
         }
@@ -89,7 +87,7 @@ impl Leases {
         Some(Grant { fence_epoch })
     }
 
-    /// No lease of this host is in force any more, whoever granted it.
+    /// Whether all leases of this host have expired, including those of earlier leaders.
     #[must_use]
     pub fn is_over(&self, node: NodeId, now_ms: u64) -> bool {
         let Some((_, ready_ms)) = self.leading else {
@@ -99,8 +97,8 @@ impl Leases {
         now_ms.saturating_sub(ready_ms.max(granted_ms)) >= LEASE_WAIT_MS
     }
 
-    /// Decides to fence: from here on the host gets no grant. The fence's epoch;
-    /// `None` while a lease may be in force.
+    /// Stops grants to the host and returns the new fence epoch. Returns `None` while a lease may
+    /// still be valid.
     pub fn begin_fence(
         &mut self,
         node: NodeId,
@@ -117,9 +115,9 @@ impl Leases {
         Some(next)
     }
 
-    /// The fence that [`Leases::begin_fence`] decided on was committed, refused, or
-    /// never proposed: the host's fence is this one now. Not to be called while
-    /// nobody can tell: it stays pending then, as long as the term.
+    /// Records the host's epoch after the fence from [`Leases::begin_fence`] was committed,
+    /// rejected or never proposed. Do not call it if the outcome is unknown: the fence then stays
+    /// pending for the rest of the term.
     pub fn fence_settled(&mut self, node: NodeId, fence_epoch: u64) {
         if let Some(fence) = self.fences.get_mut(&node) {
             fence.committed = fence.committed.max(fence_epoch);
@@ -153,7 +151,7 @@ mod test {
         let mut leases = leading(1_000);
         assert!(!leases.is_over(NODE, 1_000 + LEASE_WAIT_MS - 1));
         assert!(leases.is_over(NODE, 1_000 + LEASE_WAIT_MS));
-        // The same term again is no new beginning, another one is.
+        // Only a new term restarts the wait.
         leases.lead(Some(3), 5_000);
         assert_eq!(leases.leading_since_ms(), Some(1_000));
         leases.lead(Some(4), 5_000);
@@ -195,7 +193,7 @@ mod test {
     }
 
     #[test]
-    fn nobody_is_granted_anything_on_a_view_from_before_the_fence() {
+    fn no_lease_is_granted_on_a_view_from_before_the_fence() {
         let mut leases = leading(0);
         assert_eq!(leases.begin_fence(NODE, 3, 4, LEASE_WAIT_MS), Some(5));
         leases.fence_settled(NODE, 5);

@@ -1,5 +1,5 @@
-//! What one node must know of the networks that its guests are in, from a view:
-//! complete each time, and nothing of networks that have no port there.
+//! Builds the network configuration of a node. It is complete each time and covers only the
+//! networks that have a port on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,7 +19,6 @@ use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
 use super::desired::MTU;
 use crate::wire::convert;
 
-/// Everything that this node must know.
 #[must_use]
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
     let placed: BTreeSet<NetworkId> = state.instances_on(node).map(|i| i.network).collect();
@@ -33,7 +32,7 @@ pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
     }
 }
 
-/// How other hosts exchange packets with this one; nothing if they cannot.
+/// The overlay endpoint of a host, or `None` if it lacks an address or key.
 fn host(state: &State, node: NodeId) -> Option<OverlayHost> {
     let facts = &state.nodes.get(&node)?.facts;
     let bytes = |key: [u8; 32]| key.to_vec().into();
@@ -99,7 +98,7 @@ fn port(
     }
 }
 
-/// Those that are carried, and those that their rules name, and so on.
+/// The attached security groups and, transitively, those that their rules refer to.
 fn groups(
     state: &State,
     project: ProjectId,
@@ -142,7 +141,7 @@ fn rule(rule: &SecurityRule) -> DesiredSecurityRule {
     }
 }
 
-/// Those that point into the network, and whether this node answers for them.
+/// The elastic addresses associated with this network, and whether this node announces each.
 fn addresses(state: &State, network: &Network, node: NodeId) -> Vec<ElasticAddress> {
     address::of_project(state, network.project)
         .filter_map(|held| elastic(state, network, node, held))
@@ -171,7 +170,7 @@ fn elastic(
             (balancer.network, load_balancer::announcer(state, balancer))
         }
     };
-    // Without a gateway nothing comes in: nobody answers for it.
+    // An isolated network accepts no inbound traffic, so no host announces the address.
     message.announced = host == Some(node) && !network.isolated;
     (place == network.id).then_some(message)
 }

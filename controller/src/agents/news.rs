@@ -1,5 +1,5 @@
-//! What of a host's totals and verdicts a view does not know yet. Agents say both
-//! again and again; only what is new becomes a log entry.
+//! Filters traffic totals and health check results against the state. Agents resend both
+//! periodically, and only changes become log entries.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use nube_state::command::{InstanceTraffic, ReportTargetHealth, ReportTraffic, Ta
 use nube_state::{DesiredState, State, load_balancer};
 use nube_types::{InstanceId, LoadBalancerId, NodeId};
 
-/// This placement is on the node, or left it and is not cleared away yet.
+/// Whether this placement is on the node, or was evicted from it and is not cleaned up yet.
 fn had_placement(state: &State, node: NodeId, said: &InstanceTraffic) -> bool {
     let found = state.instances.get(&said.instance);
     let left = state.evictions.get(&(said.instance, node));
@@ -15,7 +15,7 @@ fn had_placement(state: &State, node: NodeId, said: &InstanceTraffic) -> bool {
         || left.is_some_and(|left| left.epoch == said.epoch)
 }
 
-/// The instance, if this placement of it is on the node.
+/// Whether this placement is on the node and is not being deleted.
 fn placed(state: &State, node: NodeId, said: &TargetVerdict) -> bool {
     let found = state.instances.get(&said.instance);
     found.is_some_and(|found| {
@@ -24,7 +24,7 @@ fn placed(state: &State, node: NodeId, said: &TargetVerdict) -> bool {
     })
 }
 
-/// The totals that are larger than the known ones.
+/// Keeps only the totals that have grown.
 pub fn of_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic {
     let node = report.node;
     report.instances.retain(|said: &InstanceTraffic| {
@@ -40,8 +40,8 @@ pub fn of_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic {
     report
 }
 
-/// Whether the verdicts differ from the known ones; those not listed are known no
-/// more.
+/// Whether the results differ from the stored ones. A stored result that is no longer listed counts
+/// as a change.
 pub fn of_health(state: &State, report: &ReportTargetHealth) -> bool {
     let counts = |said: &&TargetVerdict| {
         let known = state.load_balancers.get(&said.load_balancer).is_some();

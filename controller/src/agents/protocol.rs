@@ -1,12 +1,12 @@
-//! What a controller says in one agent's session, and what it makes of what the
-//! agent says. Sans-I/O: `session` runs it on a gRPC stream, the simulator in one
-//! thread.
+//! The controller side of the agent protocol, as a sans-I/O state machine. `session` runs it on a
+//! gRPC stream, and the simulator runs it in a single thread.
 //!
 //! ```text
-//!  Up, Look, Proposed, Confirmed ──► Talk ──► Down, Heard, Propose, Confirm, End
+//!  Up, LeaderView,      ──► AgentSession ──► Down, Heard, Propose,
+//!  Proposed, Confirmed                       Confirm, End
 //! ```
-//! At most one proposal and one confirmation are under way. What comes meanwhile
-//! waits, and only the newest of it: agents repeat what was not acknowledged.
+//! At most one proposal and one confirmation are in flight. Of the messages that arrive meanwhile,
+//! only the newest of each kind is kept: agents resend what was not acknowledged.
 
 use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
@@ -23,108 +23,98 @@ use super::lease::{Grant, Leases};
 use super::{desired, facts, networks, news};
 use crate::auth::secret::Secret;
 
-/// What is so at this moment.
+/// The controller's current state and Raft status.
 #[derive(Clone, Copy)]
 pub struct ControllerView<'a> {
-    /// The newest view.
     pub state: &'a State,
-    /// This member is ready to lead, as consensus says.
+    /// Raft reports this member as ready to lead.
     pub leader_ready: bool,
-    /// Consensus' term.
     pub term: u64,
 }
 
 impl ControllerView<'_> {
-    /// A new cluster's first entry comes before anything an agent says.
+    /// A new cluster must apply its first entry before it handles agent messages.
     fn leads(&self) -> bool {
         self.leader_ready && self.state.cluster.is_some()
     }
 }
 
-/// What became of a proposal.
+/// The result of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposed {
-    /// Committed and applied here; it may be a refusal.
+    /// Committed and applied locally. The outcome may be a refusal.
     Applied(Outcome),
-    /// Nobody can tell; it may still take effect.
+    /// The result is unknown. The command may still take effect.
     Lost,
 }
 
-/// What happens to the session.
 pub enum Input<'a> {
-    /// View, term or leadership may have changed. Also the first input.
+    /// The state, term or leadership may have changed. Also the first input.
     LeaderView,
-    /// The agent said something.
     Up(Box<AgentMessage>),
-    /// The proposal under way ended.
     Proposed(Proposed),
-    /// The confirmation under way ended. `true`: a ReadIndex that began when it
-    /// was asked for came back, and the view shows all that it promises.
+    /// The confirmation in flight has finished.
     Confirmed {
-        /// Whether it came back well.
+        /// A ReadIndex that started after the request succeeded, and the view has reached its
+        /// index.
         confirmed: bool,
-        /// Those of this controller.
         leases: &'a mut Leases,
         /// By the controller's monotonic clock.
         now_ms: u64,
     },
 }
 
-/// What to do, in this order.
+/// An action for the caller. Perform them in order.
 #[derive(Debug)]
 pub enum Output {
-    /// To the agent.
     Down(Down),
     /// The agent is alive.
     Heard {
-        /// The state knows this very agent. A new one proves nothing of guests that ran
-        /// before it: they may have ended with their host.
+        /// This agent epoch is registered. A new agent does not prove that earlier guests still
+        /// run: the host may have restarted.
         is_known: bool,
     },
-    /// Begin this proposal; answer with [`Input::Proposed`].
+    /// Start this proposal and respond with [`Input::Proposed`].
     Propose(Box<Command>),
-    /// Begin a ReadIndex; answer with [`Input::Confirmed`].
+    /// Start a ReadIndex and respond with [`Input::Confirmed`].
     Confirm,
-    /// The session is over.
+    /// Close the session.
     End(Status),
 }
 
-/// One session.
 pub struct AgentSession {
     node: NodeId,
     member_id: u64,
     secret: Secret,
     /// From the newest hello.
     facts: Option<NodeFacts>,
-    /// Leader, term, and the digest of the members table it was said under.
+    /// Leader flag, term and members table digest of the last `Leadership` message.
     told_leadership: Option<(bool, u64, [u64; 4])>,
-    /// Term and log index of the wish.
+    /// Term and log index of the last desired state sent.
     sent_revision: Option<(u64, u64)>,
-    /// Term and log index of what it must know of networks.
+    /// Term and log index of the last network configuration sent.
     told_networks: Option<(u64, u64)>,
     under_way: Option<UnderWay>,
     waiting: Option<Report>,
     traffic: Option<TrafficReport>,
     health: Option<HealthReport>,
-    /// The heartbeat whose confirmation is under way, and in which term it began.
+    /// Sequence number of the heartbeat being confirmed, and the term in which that started.
     confirming: Option<(u64, u64)>,
-    /// A newer heartbeat, for the next one.
+    /// A newer heartbeat that waits for the next confirmation.
     beat: Option<u64>,
 }
 
-/// The proposal under way.
 enum UnderWay {
     Registration,
     Report {
         agent_epoch: u64,
         sequence: u64,
     },
-    /// Of networks: nobody waits for an answer.
+    /// Traffic totals or health check results, which are not acknowledged.
     News,
 }
 
 impl AgentSession {
-    /// A session of `node` with member `member_id`.
     #[must_use]
     pub fn new(node: NodeId, member_id: u64, secret: Secret) -> Self {
         Self {
@@ -144,7 +134,6 @@ impl AgentSession {
         }
     }
 
-    /// Takes what happened; answers with what is to be done.
     pub fn handle(&mut self, controller_view: ControllerView<'_>, input: Input<'_>) -> Vec<Output> {
         let mut out = Vec::new();
         let done = self.take(controller_view, input, &mut out);
@@ -166,7 +155,7 @@ impl AgentSession {
             Input::Proposed(Proposed::Applied(outcome)) => self.applied(outcome, out)?,
             Input::Proposed(Proposed::Lost) => {
                 self.under_way = None;
-                // Not again at once: what is so will show at the next look.
+                // Do not retry at once. The next input reevaluates the state.
                 return Ok(());
             }
             Input::Confirmed {
@@ -174,8 +163,7 @@ impl AgentSession {
                 leases,
                 now_ms,
             } => {
-                // First the list that the lease belongs to: what it grants was
-                // decided on this view.
+                // Send the desired state before the lease, which is granted on the same view.
                 self.look(controller_view, out)?;
                 self.confirmed(controller_view, confirmed, leases, now_ms, out);
                 return Ok(());
@@ -193,7 +181,7 @@ impl AgentSession {
         if controller_view.leads() {
             self.go_on(controller_view, out)?;
         } else {
-            // The agent keeps its reports for the leader, and tells the rest again.
+            // The agent keeps its reports for the leader and resends the rest.
             self.waiting = None;
             self.traffic = None;
             self.health = None;
@@ -221,8 +209,8 @@ impl AgentSession {
                 return Err(Status::invalid_argument("the first message must be hello"));
             }
         }
-        // Not before: a stream that says nothing proves no host alive, nor does an agent
-        // whose place another one has taken.
+        // Only a valid message from the current agent proves that the host is alive. An idle stream
+        // or a superseded agent does not.
         self.check_epoch(controller_view.state)?;
         let known = controller_view.state.nodes.get(&self.node);
         let known = known.map(|node| node.facts.agent_epoch);
@@ -261,12 +249,13 @@ impl AgentSession {
         let Some((sequence, term)) = self.confirming.take() else {
             return;
         };
-        // A ReadIndex is answered on followers, too, by another leader: it speaks
-        // of this one's leadership only if that stands in the same term.
+        // ReadIndex also succeeds on a follower, through another leader. It confirms this member's
+        // leadership only if the term is unchanged.
         let led = confirmed && controller_view.leads() && controller_view.term == term;
         let told = self.sent_revision == Some(self.desired_now(controller_view));
-        // A host that is committed silent may be fenced or replaced at any entry:
-        // it is heard first. A view on which it answers is one after its return.
+        // A host that is committed as unreachable may be fenced, or have its instances replaced, by
+        // any later entry. It must register again first, so that the grant uses a view from after
+        // its return.
         let node = controller_view.state.nodes.get(&self.node);
         let node = node.filter(|node| led && told && node.reachable);
         let grant = node.and_then(|node| leases.grant(self.node, term, node.fence_epoch, now_ms));
@@ -310,8 +299,7 @@ impl AgentSession {
         })));
     }
 
-    /// The leader's part: first the host is known as it is, then it hears what it
-    /// should have, then its reports count.
+    /// The leader's work, in order: register the host, send its desired state, propose its reports.
     fn go_on(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -346,8 +334,8 @@ impl AgentSession {
         Ok(())
     }
 
-    /// What the agent says of networks, if it is new: verdicts first, connections
-    /// wait for them.
+    /// The command for changed health check results or traffic totals. Health comes first, because
+    /// connections depend on it.
     fn news(&mut self, state: &State) -> Result<Option<Command>, Status> {
         if let Some(report) = self.health.take() {
             let report = facts::health(self.node, &report)?;
@@ -364,7 +352,7 @@ impl AgentSession {
         Ok(None)
     }
 
-    /// The state knows the host otherwise than its agent described it.
+    /// Whether the stored facts differ from those that the agent sent.
     fn owes_registration(&self, state: &State) -> Result<bool, Status> {
         let Some(facts) = &self.facts else {
             return Ok(false);
@@ -373,7 +361,7 @@ impl AgentSession {
             return Ok(true);
         };
         self.check_epoch(state)?;
-        // What is unknown on the host comes with full reports as well.
+        // Full reports also update `unknown`, so it is not compared.
         let unknown = known.facts.unknown.clone();
         let facts = trust::believed(state, Some(known), facts.clone());
         Ok(known.facts != NodeFacts { unknown, ..facts })
@@ -393,8 +381,8 @@ impl AgentSession {
         }
     }
 
-    /// The state takes it for silent. Only what it says now proves otherwise: a
-    /// session that merely stands does not.
+    /// Whether the node is committed as unreachable. Only a new message changes that, and an open
+    /// session does not.
     fn is_silent_in(&self, state: &State) -> bool {
         let known = state.nodes.get(&self.node);
         self.facts.is_some() && known.is_some_and(|node| !node.reachable)
@@ -419,8 +407,7 @@ impl AgentSession {
         (controller_view.term, desired.unwrap_or_default())
     }
 
-    /// Before the wish that needs them: a guest's port is let through only when its
-    /// rules are known.
+    /// Sent before the desired state: a guest's port passes traffic only once its rules are known.
     fn tell_networks(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let changed = controller_view
             .state
@@ -437,8 +424,7 @@ impl AgentSession {
         out.push(Output::Down(Down::Networks(networks)));
     }
 
-    /// Sends the whole wish when it changed, or when this controller has just
-    /// begun to lead.
+    /// Sends the full desired state after a change or at the start of a term.
     fn tell_desired(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let now = self.desired_now(controller_view);
         if self.sent_revision == Some(now) {

@@ -1,5 +1,4 @@
-//! The service that agents call. The node is the certificate's, never the
-//! message's.
+//! The gRPC service for agents. The node id always comes from the certificate.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,12 +22,11 @@ use crate::images::replication;
 use crate::wire::field;
 use crate::wire::status::blob_status;
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Which host calls, and which installation of it.
+/// The caller's node id and installation number.
 fn node_of<T>(request: &Request<T>) -> Result<(NodeId, u64), Status> {
     let identity = identity::of(request)?;
     let node = identity.name.parse();
@@ -36,12 +34,12 @@ fn node_of<T>(request: &Request<T>) -> Result<(NodeId, u64), Status> {
     Ok((node, identity.installation))
 }
 
-/// Refuses a host that was removed, and an installation that was replaced.
+/// Rejects a removed host or a replaced installation.
 pub(super) fn check_current(state: &State, node: NodeId, installation: u64) -> Result<(), Status> {
     match trust::is_current(state, node, installation) {
         true => Ok(()),
         false => Err(Status::permission_denied(
-            "this host was removed or installed anew; join with a new token (cloudctl node add)",
+            "this host was removed or reinstalled; join with a new token (cloudctl node add)",
         )),
     }
 }
@@ -96,7 +94,7 @@ impl AgentService for Service {
         let message = request.into_inner();
         let sha256 = field::sha256("sha256", &message.sha256)?;
         let absent = || Status::not_found("no instance on this node needs this file");
-        // A follower may be a moment behind the wish that named the file.
+        // A follower may lag behind the desired state that named the blob.
         if !desired::needs_blob(&self.0.views.now(), node, &sha256) {
             let state = self.0.read().await?;
             if !desired::needs_blob(&state, node, &sha256) {
@@ -104,7 +102,7 @@ impl AgentService for Service {
             }
         }
         let bytes = replication::read(&self.0, &sha256, message.offset_bytes).await;
-        // Its text reaches the instance's owner.
+        // The instance's owner sees this error text.
         let bytes = bytes.map_err(|error| blob_status("image", &error))?;
         let chunks = bytes.map(|chunk| chunk.map(|data| BlobChunk { data }));
         Ok(Response::new(Box::pin(chunks)))

@@ -1,4 +1,4 @@
-//! One agent's session on its stream: carries out what [`AgentSession`] decides.
+//! Runs an [`AgentSession`] on a gRPC stream and performs its outputs.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -17,31 +17,26 @@ use super::service::check_current;
 use crate::context::SharedContext;
 use crate::metrics;
 
-/// One session, from its first message to its end.
 pub struct Session {
-    /// The controller.
     pub context: SharedContext,
-    /// From the agent's certificate.
+    /// From the agent's certificate, as is `installation`.
     pub node: NodeId,
-    /// From the same.
     pub installation: u64,
-    /// To the agent.
     pub down: mpsc::Sender<Down>,
-    /// To the agent as well: requests for streams to its guests.
+    /// Requests to the agent to open streams to its guests.
     pub streams: mpsc::Sender<Down>,
 }
 
 type Work<T> = Option<Pin<Box<dyn Future<Output = T> + Send>>>;
 
-/// What was begun and has not ended. Both stay polled until then: nothing that
-/// the agent says waits for them.
+/// Operations in flight. They are polled alongside the stream, so they never block the agent's
+/// messages.
 #[derive(Default)]
 struct UnderWay {
     proposal: Work<Proposed>,
     confirmation: Work<bool>,
 }
 
-/// What wakes a session.
 enum Event {
     LeaderView,
     Said(Box<AgentMessage>),
@@ -50,7 +45,6 @@ enum Event {
     Over,
 }
 
-/// Waits for the work, if there is any.
 async fn ended<T>(work: &mut Work<T>) -> T {
     let answer = match work {
         Some(work) => work.await,
@@ -159,7 +153,7 @@ impl Session {
                 under_way.proposal = Some(Box::pin(proposal));
             }
             Output::Confirm => {
-                // Consensus gathers the reads of all sessions into few rounds.
+                // Consensus batches the reads of all sessions.
                 let raft = self.context.raft.clone();
                 let confirmation = async move { raft.read_index().await.is_ok() };
                 under_way.confirmation = Some(Box::pin(confirmation));
@@ -173,7 +167,7 @@ impl Session {
         let message = ControllerMessage {
             message: Some(message),
         };
-        // A full queue means that the agent does not read: let it reconnect.
+        // A full queue means that the agent is not reading. Make it reconnect.
         self.down
             .try_send(Ok(message))
             .map_err(|_| Status::resource_exhausted("agent too slow"))

@@ -1,4 +1,4 @@
-//! Access keys: made once, shown once, ended at will.
+//! The access key service. A key's secret is returned only at creation.
 
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_server::AccessKeyService;
@@ -15,7 +15,6 @@ use crate::auth::{Caller, KeyPermissions, Permit, TOKEN_PREFIX};
 use crate::context::SharedContext;
 use crate::wire::{convert, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
@@ -24,13 +23,13 @@ fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
         ACCESS_KEY_TTL_SECONDS_MIN..=ACCESS_KEY_TTL_SECONDS_MAX => Ok(Some(seconds * 1000)),
         _ => {
             let (min, max) = (ACCESS_KEY_TTL_SECONDS_MIN, ACCESS_KEY_TTL_SECONDS_MAX);
-            let rule = format!("{min} to {max}, or 0 for no end");
+            let rule = format!("{min} to {max}, or 0 for no expiry");
             Err(status::invalid("ttl_seconds", rule))
         }
     }
 }
 
-/// A key as it was asked for, by somebody who may have it.
+/// An authorized request for a key.
 struct Permitted {
     permit: Permit,
     principal: PrincipalId,
@@ -39,7 +38,7 @@ struct Permitted {
     ttl_ms: Option<u64>,
 }
 
-/// Who may have which key.
+/// Validates the request and checks that the caller may create this key.
 fn may_make(
     state: &State,
     caller: &Caller,
@@ -50,7 +49,7 @@ fn may_make(
     let ttl_ms = ttl_ms(message.ttl_seconds)?;
     let principal = match message.principal.as_str() {
         "" => caller.principal.ok_or_else(|| {
-            status::invalid("principal", "required: a certificate is nobody's principal")
+            status::invalid("principal", "required when you call with a certificate")
         })?,
         text => resolve::principal(state, text)?.id,
     };
@@ -65,7 +64,7 @@ fn may_make(
         && state.time.0.saturating_add(ttl_ms) > end.0
     {
         let left = end.0.saturating_sub(state.time.0) / 1000;
-        let rule = format!("at most {left}: the key that you call with ends then");
+        let rule = format!("at most {left}: the key that you call with expires then");
         return Err(status::invalid("ttl_seconds", rule));
     }
     Ok(Permitted {
@@ -77,7 +76,7 @@ fn may_make(
     })
 }
 
-/// The key of that id, if the caller sees it.
+/// The key with this id, if it is visible to the caller.
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Option<&'a AccessKey> {
     let id = reference.parse::<AccessKeyId>().ok()?;
     let key = state.access_keys.get(&id)?;
@@ -152,7 +151,7 @@ impl AccessKeyService for Service {
             |state: &State| KeyPermissions::of(&caller).ends(find(state, &caller, reference));
         let permit = mutate::look(&self.0, may_end).await?;
         let delete = |state: &State| {
-            // Here as well: a key that was not known above may be by now.
+            // Check again: the key may have appeared since the check above.
             KeyPermissions::of(&caller).ends(find(state, &caller, reference))?;
             let key = find(state, &caller, reference);
             let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, reference))?;

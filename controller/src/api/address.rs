@@ -1,4 +1,4 @@
-//! Elastic addresses: held, pointed, given back; and the ranges they come from.
+//! The service for elastic addresses and address pools.
 
 use nube_proto::v1;
 use nube_proto::v1::address_service_server::AddressService;
@@ -14,7 +14,6 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 const FIELD: &str = "address";

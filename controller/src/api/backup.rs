@@ -1,4 +1,4 @@
-//! `BackupCluster`: a linearizable view as a header and chunks.
+//! `BackupCluster`: streams a linearizable view as a header followed by chunks.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,13 +11,12 @@ use crate::context::Context;
 use crate::setup::backup;
 use crate::wire::status;
 
-/// Each holds the whole state's bytes until its client has read them.
+/// Each backup keeps the whole encoded state in memory until the client has read it.
 static UNDER_WAY: Semaphore = Semaphore::const_new(2);
 
-/// The chunks of one backup.
 pub type Chunks = futures::stream::BoxStream<'static, Result<BackupChunk, Status>>;
 
-/// Takes a view that holds everything acknowledged before the call.
+/// The backup includes everything that was acknowledged before the call.
 pub async fn stream(context: &Context) -> Result<Chunks, Status> {
     let permit = UNDER_WAY
         .try_acquire()

@@ -1,5 +1,5 @@
-//! The bill: rated lines, how each came about, and the proof that they follow
-//! from the committed history.
+//! The billing service: bills, explanations of their lines, and verification against the committed
+//! history.
 
 use nube_billing::{LineId, RatedLine, Subject, Unit, UsageInterval, UtcDay};
 use nube_proto::v1;
@@ -17,17 +17,16 @@ mod traffic;
 
 use crate::replica::replay::Proof;
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// Findings listed in one answer; one is as bad as a thousand.
+/// Limit on the findings in one response.
 const FINDINGS_MAX: usize = 100;
 
 fn nanos(amount: u64) -> i64 {
     i64::try_from(amount).unwrap_or(i64::MAX)
 }
 
-/// The name of what a line is about; gone things have none.
+/// The subject's name, or an empty string if it no longer exists.
 fn name(state: &State, subject: Subject) -> String {
     let name = match subject {
         Subject::Instance(id) | Subject::Disk(id) => {
@@ -102,7 +101,7 @@ fn line(state: &State, line: &RatedLine) -> v1::BillLine {
     }
 }
 
-/// Of what has one.
+/// Zero unless the subject is billed by size.
 fn size_mib(subject: Subject, size: u64) -> u64 {
     match subject.unit() {
         Unit::MibSecond => size,
@@ -141,7 +140,7 @@ fn interval(state: &State, interval: &UsageInterval) -> v1::UsageInterval {
     }
 }
 
-/// From the first to the last wanted day; the month so far by default.
+/// The requested range of days. The default is the month to date.
 fn range(
     state: &State,
     request: &v1::GetBillRequest,
@@ -211,7 +210,7 @@ impl BillingService for Service {
         request: Request<v1::VerifyBillRequest>,
     ) -> Result<Response<v1::BillVerification>, Status> {
         let caller = auth::caller(&request)?;
-        // The proof is about the whole ledger; its numbers are the caller's.
+        // The replay covers the whole ledger, but a tenant sees only its own numbers.
         let only = (!caller.sees_hosts()).then_some(caller.project);
         let proof = crate::replica::replay::prove(&self.0).await?;
         let verified = tokio::task::spawn_blocking(move || verify(&proof, only)).await;
@@ -242,7 +241,7 @@ impl BillingService for Service {
     }
 }
 
-/// Deleted instances keep their bill: an id is enough, known or not.
+/// Deleted instances are still billed, so an id is accepted even if it is unknown.
 fn wanted_instance(
     state: &State,
     project: ProjectId,
@@ -282,11 +281,11 @@ fn explanation(state: &State, rated: &RatedLine) -> Result<v1::BillLineExplanati
     })
 }
 
-/// Three answers to one question: the live ledger, the ledger rebuilt from disk
-/// (snapshot and log), and the integral of the committed transitions.
+/// Compares the live ledger, the ledger rebuilt from the snapshot and log on disk, and the usage
+/// recomputed from the committed transitions.
 fn verify(proof: &Proof, only: Option<ProjectId>) -> v1::BillVerification {
     let state = &proof.state;
-    // A tenant's proof is about its own lines; the hash is about everything.
+    // A tenant verifies its own lines. The hash covers the whole state.
     let mine = |project: ProjectId| only.is_none_or(|only| only == project);
     let transitions: Vec<_> = state
         .transitions

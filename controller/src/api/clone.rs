@@ -1,9 +1,8 @@
-//! Clones: the disk of an instance becomes an image, and instances are launched
-//! from it. The disk of each clone lies on that one image and holds only what differs.
+//! Clones an instance by turning its disk into an image and launching from that. Each clone's disk
+//! is a copy-on-write layer over the image.
 //!
-//! The image is deleted with its last clone. An image that got no clones (their launch was
-//! refused, or the controller died in between) is deleted here or, some minutes later, by
-//! the state machine.
+//! The image is deleted with its last clone. If it gets no clones (the launch was rejected or the
+//! controller crashed), it is deleted here or, some minutes later, by the state machine.
 
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
@@ -19,20 +18,19 @@ use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
 use crate::wire::{convert, field, status};
 
-/// Copies the disk, and launches the clones from the copy.
 pub async fn clone(
     context: &SharedContext,
     permit: &Permit,
     change: &Change<v1::CloneInstanceRequest>,
 ) -> Result<Done, Status> {
-    // Before a disk is copied in vain.
+    // Do not copy the disk for a retried request.
     if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
     let (state, project) = (context.views.now(), permit.project);
     let source = stream::find(context, project, &change.instance).await?;
     let request = request(context, &state, &source, change)?;
-    // No right to the image is asked for: what is copied is the project's own disk.
+    // No permission on the image is needed, because the project's own disk is copied.
     let image = state.images.get(&source.image);
     let image = image.ok_or_else(|| status::fault("cloning", &"the instance's image is gone"))?;
     let validated = launch::check_all(context, &state, permit, &request, image)?;
@@ -69,7 +67,7 @@ pub async fn clone(
     launched
 }
 
-/// What the source was launched with, as far as it is still there.
+/// A launch request with the source's settings, without SSH keys that have since been deleted.
 fn request(
     context: &Context,
     state: &State,
@@ -82,8 +80,8 @@ fn request(
         HostFailurePolicy::Keep => v1::HostFailurePolicy::Keep,
         HostFailurePolicy::Replace => v1::HostFailurePolicy::Replace,
     };
-    // An application finds its settings in its user-data, and needs them at each start. A
-    // system has run its user-data when it started for the first time.
+    // An application reads its settings from user-data at every start. A full system has already
+    // run its user-data at first boot.
     let image = state.images.get(&source.image);
     let is_application = |image: &Image| image.spec.disk_format == DiskFormat::Application;
     let user_data = match image.is_some_and(is_application) {

@@ -1,5 +1,5 @@
-//! The control plane itself: members, leader, and the state hash by which
-//! replicas can be compared.
+//! The cluster service: membership, leadership, join tokens, backups, and the state hash for
+//! comparing replicas.
 
 use std::time::Duration;
 
@@ -23,15 +23,13 @@ use crate::context::SharedContext;
 use crate::replica::propose::MEMBER_SILENT_MS;
 use crate::wire::{field, status};
 
-/// How long a removal or a promotion is waited for before the answer says that it
-/// is still under way.
+/// How long a request waits for a removal or promotion to take effect.
 const CHANGE: Duration = Duration::from_secs(5);
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// Members as the table knows them, with what consensus says of each. In a cell's
-/// first moments the table is empty, and the members are those it begins with.
+/// The members table combined with each member's Raft status. While a new cluster's table is still
+/// empty, the members come from the configuration.
 fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec<v1::Member> {
     let me = config.id;
     if state.members.is_empty() {
@@ -46,7 +44,7 @@ fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec
         let rows = config.members.iter().map(first);
         return rows.map(|row| convert(&row, raft, me)).collect();
     }
-    // Removed ones are shown until consensus has let them go.
+    // Removed members are listed until they have left the Raft configuration.
     let shown = |row: &&Member| row.removed_at.is_none() || raft.is_member(row.id);
     let rows = state.members.iter().filter(shown);
     rows.map(|row| convert(row, raft, me)).collect()
@@ -85,14 +83,14 @@ fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
 }
 
 impl Service {
-    /// Waits until this controller sees the change in consensus, for a while.
+    /// Waits up to `CHANGE` for this controller's Raft status to satisfy `done`.
     async fn wait(&self, done: impl FnMut(&nube_consensus::Status) -> bool) -> bool {
         let mut raft = self.0.raft.watch_status();
         let seen = tokio::time::timeout(CHANGE, raft.wait_for(done)).await;
         matches!(seen, Ok(Ok(_)))
     }
 
-    /// What a learner lacks, in numbers; only the leader knows.
+    /// Explains why a learner cannot be promoted yet. Only the leader has this data.
     fn lack(raft: &nube_consensus::Status, id: u64) -> String {
         let silent = |m: &&nube_consensus::Member| {
             m.voter && m.last_contact_ms.is_none_or(|ms| ms >= MEMBER_SILENT_MS)
@@ -112,7 +110,7 @@ impl Service {
     }
 }
 
-/// What an operator said of a new host; nothing is bounded by its first greeting.
+/// The operator's limits for a new host. The host's first handshake sets the omitted ones.
 fn ceiling(given: Option<&v1::NodeCeiling>) -> Result<Ceiling, Status> {
     let Some(given) = given else {
         return Ok(Ceiling::default());
@@ -216,7 +214,7 @@ impl ClusterService for Service {
                 },
             ));
         }
-        // The leader's loop tries at every look; the answer is only waited for.
+        // The leader's reconciler promotes learners. This call only waits for it.
         let done = self.wait(votes).await;
         let raft = self.0.raft.status();
         if !done {
@@ -232,7 +230,7 @@ impl ClusterService for Service {
         let (permit, change) = mutate::take(request)?;
         let id = change.member_id;
         let remove = |_: &State| {
-            // The leader fills in who votes and who is silent.
+            // The leader fills in `voters` and `silent`.
             Ok(Command::RemoveMember(RemoveMember {
                 id,
                 voters: Vec::new(),
@@ -240,8 +238,8 @@ impl ClusterService for Service {
             }))
         };
         mutate(&self.0, &change, &permit, remove).await?;
-        // It is decided; consensus follows within moments. The removed one does
-        // not see it happen to itself: it is about to end.
+        // The removal is committed, and the Raft configuration follows shortly. The removed member
+        // does not observe that, because it is about to exit.
         if id != self.0.config.id {
             self.wait(|raft| !raft.is_member(id)).await;
         }
@@ -321,7 +319,7 @@ impl ClusterService for Service {
             return Ok(Response::new(v1::TransferLeadershipResponse {}));
         }
         if !raft.is_leader() {
-            // The client goes on to the next endpoint until it meets the leader.
+            // The client tries the other endpoints until it reaches the leader.
             return Err(status::unavailable(
                 &nube_consensus::ProposeError::NotLeader {
                     leader: raft.leader,

@@ -1,4 +1,4 @@
-//! Events: who did what, and why things are as they are.
+//! The event service: lists audit and lifecycle events.
 
 use nube_proto::v1;
 use nube_proto::v1::event_service_server::EventService;
@@ -11,13 +11,12 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 const ACTOR_BYTES_MAX: usize = 128;
 
-/// A name means the living instance of that name; everything else is an id, or
-/// the name that an event itself tells.
+/// Resolves the name of a live instance to its id. Any other reference is matched against the id or
+/// name in the event.
 fn wanted_id(state: &State, project: ProjectId, reference: &str) -> String {
     let living = nube_state::instance::by_name(state, project, reference);
     living.map_or_else(|| reference.to_owned(), |instance| instance.id.to_string())
@@ -34,12 +33,12 @@ fn visible(caller: &Caller, all_projects: bool, event: &Event) -> bool {
     all_projects || event.project == Some(caller.project)
 }
 
-/// Actors of the cell's own processes name hosts: tenants learn the kind alone.
+/// The actor names of cluster components identify hosts, so tenants see only the kind.
 fn shown(caller: &Caller, event: &Event) -> v1::Event {
     convert::event(event, caller.sees_hosts())
 }
 
-/// `REVISION.ORDINAL`, of the oldest event on the page before.
+/// Parses `REVISION.ORDINAL`, the position of the oldest event on the previous page.
 fn parse_token(token: &str) -> Result<Option<(u64, u32)>, Status> {
     if token.is_empty() {
         return Ok(None);
@@ -63,7 +62,7 @@ impl EventService for Service {
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
         if message.all_projects && !caller.sees_hosts() {
-            let text = "all_projects needs role `operator` in the cell";
+            let text = "all_projects needs role `operator` in the cluster";
             return Err(status::forbidden(text));
         }
         let state = self.0.read().await?;

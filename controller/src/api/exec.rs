@@ -1,10 +1,9 @@
-//! Commands in guests. The way to the guest's host is opened before the command is sent
-//! on it. So a client may try one controller after the other until one has a way,
-//! and its command never runs twice.
+//! Runs commands in guests. The stream to the host is opened before the client sends the command,
+//! so a client can try each controller in turn without running the command twice.
 //!
-//! One task holds both ends of the way. Whatever ends the task ends the command: the
-//! client has gone, the instance is deleted, or the caller has lost the right to it. A
-//! client that neither reads nor writes changes nothing about that.
+//! One task owns both directions of the stream, and the command ends with that task: when the
+//! client disconnects, the instance is deleted or the caller loses permission. A stalled client
+//! cannot delay this.
 
 mod command;
 
@@ -35,22 +34,21 @@ use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;
 use crate::wire::{convert, status};
 
-/// Answers under way to a client that reads slowly; then the command waits.
+/// Responses buffered for a slow client. The command blocks when the buffer is full.
 const ANSWERS_UNDER_WAY: usize = 4;
-/// A client that has a way and sends no command holds a place that others may need.
+/// An open stream without a command uses a slot that other clients may need.
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);
-/// How often the caller's right is looked at. With the time that a command has to end
-/// by itself, it is gone within 5 seconds after the right.
+/// How often the caller's permission is checked. Including the grace period for exiting, a command
+/// ends within 5 seconds of a revocation.
 const POLL_EVERY: Duration = Duration::from_secs(2);
-/// The audit names the program; a longer name helps nobody.
+/// Limit on the program name in the audit log.
 const PROGRAM_CHARS_MAX: usize = 200;
-/// What the audit says of copies. Names of files may be secret, as arguments may.
+/// Audit text for copies. File names, like arguments, may be secret and are left out.
 const COPY_IN: &str = "copy files in";
 const COPY_OUT: &str = "copy files out";
 
 type Answers = mpsc::Sender<Result<v1::ExecResponse, Status>>;
 
-/// Runs one command.
 pub async fn exec(
     context: &SharedContext,
     caller: Caller,
@@ -74,14 +72,14 @@ pub async fn exec(
         instance: instance.id,
     };
     tokio::spawn(async move {
-        // A client that has gone is noticed below.
+        // `run` detects a disconnected client.
         let _ = tell(&answers, Answer::Opened(opened)).await;
         session.run(client, way, answers).await;
     });
     Ok(Box::pin(ReceiverStream::new(answer)))
 }
 
-/// Said here, before its host is asked.
+/// Fails early, without contacting the host.
 fn must_run(instance: &Instance) -> Result<(), Status> {
     if instance.state != InstanceState::Running {
         let (name, word) = (&instance.name, instance.state.word());
@@ -91,7 +89,6 @@ fn must_run(instance: &Instance) -> Result<(), Status> {
     Ok(())
 }
 
-/// Who runs a command, and where.
 struct Session {
     context: SharedContext,
     caller: Caller,
@@ -102,14 +99,14 @@ impl Session {
     async fn run(self, client: Streaming<v1::ExecRequest>, way: Attached, answers: Answers) {
         let ended = tokio::select! {
             ended = self.serve(client, way, &answers) => ended,
-            () = self.permission_ended() => Err(status::unauthenticated("the right to this has ended")),
+            () = self.permission_ended() => Err(status::unauthenticated("permission was revoked")),
             () = deleted(self.context.views.clone(), self.instance) => {
                 Err(status::precondition("NOT_RUNNING", "the instance is gone".to_owned()))
             }
             () = answers.closed() => return,
         };
-        // The way is closed by now. A client that does not read is waited for, and holds
-        // nothing but its own connection.
+        // The stream to the host is closed by now, so a client that does not read holds only its
+        // own connection.
         if let Err(status) = ended {
             let _ = answers.send(Err(status)).await;
         }
@@ -128,7 +125,8 @@ impl Session {
         answers: &Answers,
     ) -> Result<(), Status> {
         let second = timeout(COMMAND_WITHIN, client.message()).await;
-        let second = second.map_err(|_| Status::deadline_exceeded("no command came"))??;
+        let second =
+            second.map_err(|_| Status::deadline_exceeded("no command was received in time"))??;
         let mut message = StreamDown::default();
         match second.and_then(|request| request.message) {
             Some(Asked::Command(asked)) => {
@@ -146,7 +144,7 @@ impl Session {
             _ => return Err(status::invalid("command", "required in the second message")),
         }
         let Attached { up, down } = way;
-        // A host that is gone by now is told of by its own half.
+        // If the host is gone, `relay` reports it.
         down.tell(message).await;
         tokio::select! {
             broken = feed(client, down) => Err(broken),
@@ -154,7 +152,7 @@ impl Session {
         }
     }
 
-    /// Nothing runs that is not in the audit.
+    /// Commits the audit event. The command runs only after that.
     async fn note(&self, program: &str) -> Result<(), Status> {
         let note = Command::NoteExec(NoteExec {
             project: self.caller.project,
@@ -181,8 +179,8 @@ async fn tell(answers: &Answers, message: Answer) -> Result<(), Status> {
     told.map_err(|_| Status::cancelled("the client has gone"))
 }
 
-/// Carries the client's half. Where it ends in order, only the input of the command ends.
-/// This returns when the client has broken off or sent something else.
+/// Forwards the client's input. A clean end of the stream closes only the command's input. Returns
+/// when the client's stream fails or has an invalid message.
 async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
     loop {
         let message = match client.message().await {
@@ -224,7 +222,7 @@ async fn send_input(down: &Down, mut data: Bytes) -> bool {
     true
 }
 
-/// Carries what the command says, to its end.
+/// Forwards the command's output until it exits.
 async fn relay(mut up: Up, answers: &Answers) -> Result<(), Status> {
     while let Some(Ok(message)) = up.next().await {
         let message = match message {

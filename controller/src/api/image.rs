@@ -1,4 +1,4 @@
-//! Images: files first, by digest; then the record that names them.
+//! The image service. Clients upload blobs by digest and then register an image that uses them.
 
 pub(super) mod create;
 mod offer;
@@ -25,10 +25,8 @@ use crate::images::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// The image that a change has registered.
 fn registered(done: &Done) -> Result<Response<v1::Image>, Status> {
     match &done.outcome {
         Outcome::Image(id) => {
@@ -40,7 +38,7 @@ fn registered(done: &Done) -> Result<Response<v1::Image>, Status> {
     }
 }
 
-/// A file that this project has uploaded itself, with its true size.
+/// Looks up a blob that this project has uploaded, and checks the stated size.
 fn stored(state: &State, project: ProjectId, field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
     let sha256 = field::sha256(&format!("{field}.sha256"), &blob.sha256)?;
     let file = nube_state::upload::owned(state, project, &sha256);
@@ -60,12 +58,12 @@ fn disk_format(image: &v1::Image) -> Result<DiskFormat, Status> {
         Ok(v1::DiskFormat::Raw) => Ok(DiskFormat::Raw),
         Ok(v1::DiskFormat::Qcow2) => Ok(DiskFormat::Qcow2),
         Ok(v1::DiskFormat::Cd) if image.kernel.is_some() => {
-            let rule = "an installer disc starts by itself";
+            let rule = "not allowed: an installer disc has its own kernel";
             Err(status::invalid("image.kernel", rule))
         }
         Ok(v1::DiskFormat::Cd) => Ok(DiskFormat::Cd),
         Ok(v1::DiskFormat::Rootfs | v1::DiskFormat::Application) if image.kernel.is_some() => {
-            let rule = "containers have their host's kernel";
+            let rule = "not allowed: containers use the host's kernel";
             Err(status::invalid("image.kernel", rule))
         }
         Ok(v1::DiskFormat::Rootfs) => Ok(DiskFormat::Rootfs),
@@ -77,7 +75,7 @@ fn disk_format(image: &v1::Image) -> Result<DiskFormat, Status> {
     }
 }
 
-/// A file that is yet to be uploaded.
+/// Validates a blob that has not been uploaded yet.
 fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
     if !(1..=IMAGE_FILE_BYTES_MAX).contains(&blob.size_bytes) {
         let rule = format!("1 to {IMAGE_FILE_BYTES_MAX}");
@@ -89,7 +87,7 @@ fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
     })
 }
 
-/// They only improve defaults, so a cluster that cannot store them yet goes without.
+/// Hints only improve defaults, so they are dropped if the cluster version cannot store them.
 fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
     let hints = Hints {
         memory: Mib(image.default_memory_mib),
@@ -120,7 +118,6 @@ async fn wait_for_hints(context: &SharedContext) {
     }
 }
 
-/// What a registration means on a state.
 fn meaning(
     state: &State,
     project: ProjectId,
@@ -182,7 +179,7 @@ fn exposed_ports(texts: &[String]) -> Result<Vec<ExposedPort>, Status> {
     ports.ok_or_else(|| status::invalid(field, "as 8080/tcp or 53/udp"))
 }
 
-/// One version, or all of them when that is said.
+/// Deletes one version, or all of them with `all_versions`.
 fn delete(
     state: &State,
     image: &Image,

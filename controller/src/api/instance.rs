@@ -1,4 +1,4 @@
-//! Instances: launch, the four wishes, lists, and following one.
+//! The instance service.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -44,7 +43,6 @@ impl Service {
     }
 }
 
-/// The instances that a change has launched.
 fn launched(
     done: &Done,
     sees_hosts: bool,
@@ -59,8 +57,8 @@ fn launched(
     }))
 }
 
-/// The instance that a change was about: by its id, for its name may mean nothing, or
-/// another one, when a request is repeated.
+/// The instance that a change affected. It is looked up by id, because on a retry its name may be
+/// unused or belong to another instance.
 pub fn changed(done: &Done, sees_hosts: bool) -> Result<Response<v1::Instance>, Status> {
     match &done.outcome {
         Outcome::Instances(ids) if let [id] = ids.as_slice() => {
@@ -76,7 +74,7 @@ fn show(state: &State, id: InstanceId, sees_hosts: bool) -> Result<v1::Instance,
     Ok(convert::instance(state, instance, sees_hosts))
 }
 
-/// The instance now and after each change, to the end of its life.
+/// Streams the instance now and after each change, until it is deleted.
 fn follow(context: SharedContext, id: InstanceId, sees_hosts: bool) -> BoxStream<v1::Instance> {
     Box::pin(async_stream::try_stream! {
         let mut views = context.views.clone();

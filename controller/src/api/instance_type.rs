@@ -1,4 +1,4 @@
-//! Instance types.
+//! The instance type service.
 
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
 use nube_proto::v1::{ListInstanceTypesRequest, ListInstanceTypesResponse};
@@ -7,7 +7,6 @@ use tonic::{Request, Response, Status};
 use crate::context::SharedContext;
 use crate::wire::convert;
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 #[tonic::async_trait]

@@ -1,5 +1,5 @@
-//! How hosts and controllers get certificates. The identity comes from what the
-//! caller proves (a token, or its present certificate), never from the request.
+//! Issues certificates to hosts and controllers. The identity comes from the caller's join token or
+//! current certificate, never from request fields.
 
 pub mod redeem;
 pub mod token;
@@ -15,10 +15,9 @@ use crate::auth::identity::{Identity, Role};
 use crate::context::SharedContext;
 use crate::wire::status;
 
-/// Anonymous callers reach this service: requests are small.
+/// Small, because unauthenticated callers can reach this service.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 #[tonic::async_trait]
@@ -38,8 +37,7 @@ impl JoinService for Service {
     ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
         let caller = identity::of(&request)?;
         let request = request.into_inner();
-        // Linearizable: a controller that was cut off does not know yet who was
-        // removed.
+        // Linearizable: a partitioned controller may not know of a removal yet.
         let state = self.0.read().await?;
         if !may_renew(&state, &self.0.raft.status(), &caller) {
             let text = format!("{} is not part of this cluster any more", caller.actor());
@@ -64,15 +62,15 @@ impl JoinService for Service {
     }
 }
 
-/// Who may carry on: the current installation of each host, and the members of the cell.
-/// Operators renew theirs with `ClusterService`.
+/// Allows the current installation of each host, and cluster members. Operators renew their
+/// certificates through `ClusterService`.
 fn may_renew(state: &State, raft: &nube_consensus::Status, caller: &Identity) -> bool {
     match caller.role {
         Role::Agent => {
             let Ok(node) = caller.name.parse::<NodeId>() else {
                 return false;
             };
-            // A host that was alive after this certificate ended has a newer one.
+            // A host that was seen after this certificate expired has a newer one.
             let seen_s = state
                 .nodes
                 .get(&node)
@@ -91,7 +89,7 @@ mod test {
     use nube_consensus::Member;
 
     #[test]
-    fn removed_members_and_people_do_not_renew() {
+    fn removed_members_and_operators_do_not_renew() {
         let raft = nube_consensus::Status {
             members: vec![Member {
                 id: 2,

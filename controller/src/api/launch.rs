@@ -1,6 +1,6 @@
-//! Launch: fields to a checked wish, the scheduler's choice on a view, one
-//! command. When the choice is stale by the time it is applied, it is made
-//! again: nothing is oversubscribed, and nobody else is blocked meanwhile.
+//! Launches instances: validates the request, schedules it on a view and builds one command. If the
+//! placement is stale when it is applied, scheduling is repeated. This prevents oversubscription
+//! without blocking other launches.
 
 use nube_proto::v1;
 use nube_scheduler::{Accelerator, Decision, Fleet, Isolation, Strategy};
@@ -30,15 +30,13 @@ use crate::auth::secret;
 use crate::context::Context;
 pub use kind::image;
 
-/// A launch whose fields are good.
+/// A launch request that has passed validation.
 pub struct ValidatedLaunch {
-    /// Owner and payer.
     pub project: ProjectId,
     /// One per instance.
     pub names: Vec<Name>,
     image: ImageId,
     image_named: Option<String>,
-    /// What each takes.
     pub size: InstanceType,
     ssh_keys: Vec<SshKeyId>,
     user_data_sealed: Vec<u8>,
@@ -53,7 +51,6 @@ pub struct ValidatedLaunch {
     sees_hosts: bool,
 }
 
-/// Where the instances get their ports.
 struct Port {
     network: Option<NetworkId>,
     subnet: Option<SubnetId>,
@@ -61,9 +58,9 @@ struct Port {
     security_groups: Vec<SecurityGroupId>,
 }
 
-/// Reads the newest state where an older one would not refuse a launch but lead to
-/// another one: without its owner's only key, which was imported through another
-/// controller a moment ago, or with other hosts than the preview has shown.
+/// Catches up where a stale view would silently change the launch: it may lack the project's only
+/// SSH key, just imported through another controller, or choose other hosts than the preview
+/// showed.
 pub async fn catch_up(
     context: &Context,
     project: ProjectId,
@@ -78,7 +75,7 @@ pub async fn catch_up(
     Ok(())
 }
 
-/// The command for a launch, with the scheduler's choice on this state.
+/// Validates and schedules a launch on this state.
 pub fn command(
     context: &Context,
     state: &State,
@@ -99,7 +96,7 @@ pub fn command(
     }
 }
 
-/// Refuses what a launch of an image at this moment would be refused for.
+/// Runs the checks of a launch from `image`, including scheduling, without building a command.
 pub fn check_all(
     context: &Context,
     state: &State,
@@ -115,7 +112,7 @@ pub fn check_all(
     }
 }
 
-/// Refuses what the image cannot be launched as.
+/// Checks that the instance type suits the image.
 pub fn check_image(state: &State, validated: &ValidatedLaunch) -> Result<(), Refusal> {
     match state.images.get(&validated.image) {
         None => Ok(()),
@@ -123,7 +120,7 @@ pub fn check_image(state: &State, validated: &ValidatedLaunch) -> Result<(), Ref
     }
 }
 
-/// What no host can change is said before a lack of room; apply decides again.
+/// Reports image and quota errors ahead of a lack of capacity. `apply` checks them again.
 fn check_early(state: &State, validated: &ValidatedLaunch) -> Result<(), Status> {
     check_image(state, validated).map_err(|refusal| status::from_refusal(&refusal))?;
     let rows = project::quota_rows(
@@ -138,7 +135,7 @@ fn check_early(state: &State, validated: &ValidatedLaunch) -> Result<(), Status>
     }
 }
 
-/// Checks every field on a view. The right to the image is the caller's to check.
+/// Validates every field. The calling code must check access to the image.
 pub fn check(
     context: &Context,
     state: &State,
@@ -195,8 +192,8 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
     }
 }
 
-/// The type of that name, with the disk that the image needs; without a name the smallest
-/// of its kind that the image fits and prefers, if need be with a larger disk.
+/// The named type, or else the smallest one of the right kind that meets the image's minimums and
+/// hints. The disk is enlarged if the image needs it.
 fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
     let size = match named {
         "" => {
@@ -206,7 +203,7 @@ fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Statu
                 let short = (memory_short, hints.vcpus.saturating_sub(size.vcpus));
                 let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
                 let grows = size.disk < image.disk_min();
-                // When none fits, the largest one is refused with its numbers.
+                // If none fits, the largest is chosen, so that the error shows its sizes.
                 (lacks, short, grows, size.memory, size.disk, size.vcpus)
             };
             instance_type::for_image(state, image).min_by_key(order)
@@ -321,7 +318,7 @@ fn host_failure(request: &v1::LaunchInstancesRequest) -> Result<HostFailurePolic
     }
 }
 
-/// The named keys; without names the project's only key, if it has just one.
+/// The named keys. If none is named and the project has exactly one key, that key.
 fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
     if names.len() > SSH_KEYS_PER_INSTANCE_MAX {
         return Err(status::invalid(
@@ -345,20 +342,18 @@ fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKe
     Ok(ids)
 }
 
-/// What the scheduler says of each instance, one after the other, each choice
-/// seeing those before it; and why it ended early, if it did.
+/// The result of scheduling the instances in order, each taking the earlier ones into account.
 pub struct Placed {
-    /// Host and reasons, one per instance that found a place.
+    /// The host and explanation of each instance that was placed.
     pub chosen: Vec<(NodeId, Explanation)>,
-    /// Why not all did.
     pub refusal: Option<Status>,
 }
 
-/// Judgements (hosts times instances) beyond which only winners are explained: a
-/// launch must not wait for reasons that nobody may read.
+/// Above this number of hosts times instances, only the chosen hosts are explained, so that
+/// explanations do not slow down a large launch.
 const CHECKED_MAX: usize = 20_000;
 
-/// Chooses hosts on a view. Nothing stays reserved: apply does that.
+/// Chooses hosts on a view. Capacity is reserved only by `apply`.
 pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
     let mut kept = context.hosts.at(state);
     let mut only = validated

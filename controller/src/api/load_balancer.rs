@@ -1,4 +1,4 @@
-//! Load balancers: listeners, labels of targets, and which targets drain.
+//! The load balancer service.
 
 use nube_proto::v1;
 use nube_proto::v1::load_balancer_service_server::LoadBalancerService;
@@ -16,7 +16,6 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 const INTERVAL_SECONDS_MAX: u32 = 300;

@@ -1,14 +1,13 @@
-//! The one way in for a change. A handler supplies the checks of its fields and the
-//! command; the rest is the same for all of them, in this order:
+//! The common path of API changes. A handler validates its fields and builds the command. The steps
+//! are:
 //!
-//! 1. The right: a [`Permit`], without which there is no way past here.
-//! 2. The first answer, if this request was made before.
-//! 3. Names to ids, on what is applied on this controller: nobody is asked.
-//! 4. One trip to the leader, one commit, and the answer once it is applied here.
+//! 1. Authorize: a [`Permit`] is required.
+//! 2. Return the stored outcome if the request is a retry.
+//! 3. Resolve names to ids on the local view, without a quorum read.
+//! 4. Propose to the leader, and respond once the entry is applied locally.
 //!
-//! What this controller holds may be older than what a client has seen elsewhere. So
-//! a refusal that rests on it is never given: the newest state is read from the
-//! quorum, and the steps are repeated on that.
+//! The local view may be older than what the client has seen elsewhere, so a refusal based on it is
+//! never returned. Instead, the steps are repeated after a linearizable read.
 
 use std::ops::Deref;
 
@@ -25,10 +24,10 @@ use crate::context::Context;
 use crate::replica::view::View;
 use crate::wire::status;
 
-/// A contended placement is chosen again this often before the caller is told.
+/// Attempts at a contended placement before the error is returned.
 const ATTEMPTS: usize = 20;
 
-/// A change as a client asks for it.
+/// A request message with its idempotency data.
 pub struct Change<T> {
     message: T,
     request: StateRequest,
@@ -49,8 +48,7 @@ impl<T> Change<T> {
         self.request.id
     }
 
-    /// A step on the way to this change. It has an id of its own: a repeated request
-    /// takes such steps anew.
+    /// An intermediate step of this change. It gets a new request id, so a retry performs it again.
     #[must_use]
     pub fn aside(&self) -> Change<()> {
         let mut request = self.request;
@@ -62,24 +60,22 @@ impl<T> Change<T> {
     }
 }
 
-/// A change that was made.
 pub struct Done {
-    /// Log index of the effect, or of a later entry when this is a repetition.
+    /// Log index of the change, or of a later entry for a retry.
     pub revision: u64,
-    /// What the state machine answered.
     pub outcome: Outcome,
-    /// A state that holds the effect.
+    /// A view that includes the change.
     pub state: View,
 }
 
-/// A change whose caller the method's own rule has let in.
+/// Extracts a change that the method's access rule has authorized.
 pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Status> {
     let permit = auth::permit(&request)?;
     let (_, change) = ask(request)?;
     Ok((permit, change))
 }
 
-/// A change that everybody may ask for: the handler has to find out who may make it.
+/// Extracts a change that any caller may request. The handler must authorize it.
 pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Status> {
     let method = request.extensions().get::<Method>().copied();
     let method = method.ok_or_else(|| status::fault("reading a request", &"no method"))?;
@@ -94,9 +90,9 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
     Ok((caller, Change { message, request }))
 }
 
-/// Tells a repetition from a reuse of its id. Covers who asks and with which rights,
-/// because an answer may hold a secret: request ids stand in the audit, and a
-/// read-only key that repeats what its owner's admin key did is refused.
+/// Distinguishes a retry from a reused request id. It covers the caller and its roles, because a
+/// response may contain a secret and request ids appear in the audit log. A read-only key cannot
+/// replay a request of the same principal's admin key.
 fn fingerprint(caller: &Caller, Method(method): Method, message: &impl Message) -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(method.as_bytes());
@@ -122,8 +118,7 @@ fn parse_id(text: &str) -> Result<RequestId, Status> {
         .ok_or_else(|| status::invalid("request_id", rule))
 }
 
-/// Finds out something about a state, first on what is applied here and, only if that
-/// refuses, on the newest state.
+/// Runs `check` on the local view and, only if that fails, on a linearizable one.
 pub async fn look<T>(
     context: &Context,
     check: impl Fn(&State) -> Result<T, Status>,
@@ -134,8 +129,8 @@ pub async fn look<T>(
     }
 }
 
-/// The first answer, if this request was made before: for changes with much to do
-/// before their command.
+/// The stored outcome if this request is a retry. For handlers that do expensive work before they
+/// propose.
 pub async fn remembered<T>(
     context: &Context,
     change: &Change<T>,
@@ -152,18 +147,18 @@ pub async fn remembered<T>(
     }))
 }
 
-/// What a right has opened ends with it.
+/// Returns a stored outcome only while the caller still has the permission.
 fn recall(state: &State, asked: &StateRequest, permit: &Permit) -> Result<Option<Outcome>, Status> {
     let known = request::recall(state, asked);
     if known.is_some() && !permit.still_holds(state) {
-        let text = "the right to this has ended since the request was made";
+        let text = "the permission for this call was revoked since the request was made";
         return Err(status::forbidden(text));
     }
     Ok(known)
 }
 
-/// Makes a change. `command` finds the ids for the names in the message and draws new
-/// ones; it may be called several times, each time with a newer state.
+/// Commits a change. `command` resolves names and generates new ids. It may be called several
+/// times, each time with a newer state.
 pub fn mutate<'a, T: Sync>(
     context: &'a Context,
     change: &'a Change<T>,
@@ -179,7 +174,7 @@ pub fn mutate<'a, T: Sync>(
     Box::pin(attempt.run())
 }
 
-/// What a handler supplies: the command that a message means on a state.
+/// Builds a handler's command for a given state.
 type Meaning<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
 
 struct Attempt<'a> {
@@ -190,16 +185,16 @@ struct Attempt<'a> {
 }
 
 enum Step {
-    /// Made before; this was the answer.
+    /// The stored outcome of a retried request.
     Known(Outcome),
     Propose(Box<Command>),
-    /// What is applied here is not enough to answer.
+    /// The local view may be too old to decide.
     ReadNewest,
 }
 
 impl Attempt<'_> {
     async fn run(self) -> Result<Done, Status> {
-        // Whether the state holds everything that was acknowledged before the call.
+        // `is_newest`: the state includes everything that was acknowledged before the call.
         let (mut state, mut is_newest) = (self.context.views.now(), false);
         let mut refused = Refusal::RequestIdReused;
         for _ in 0..ATTEMPTS {
@@ -224,7 +219,7 @@ impl Attempt<'_> {
             let proposer = &self.context.proposer;
             let committed = proposer.submit(by, Some(self.request), *command).await;
             let committed = committed.map_err(|error| status::from_propose(&error))?;
-            // Holds the entry, and so everything from before the call.
+            // This view includes the entry, and therefore everything from before the call.
             state = self.context.views.now();
             match committed.outcome {
                 Outcome::Refused(refusal) if is_worth_repeating(&refusal, is_newest) => {
@@ -245,7 +240,7 @@ impl Attempt<'_> {
     fn step(&self, state: &State, is_newest: bool) -> Result<Step, Status> {
         match recall(state, &self.request, self.permit) {
             Ok(None) => {}
-            // This controller may not know yet that the right has ended.
+            // This controller may not know of a revocation yet.
             _ if !is_newest => return Ok(Step::ReadNewest),
             Ok(Some(outcome)) => return Ok(Step::Known(outcome)),
             Err(ended) => return Err(ended),
@@ -258,13 +253,13 @@ impl Attempt<'_> {
     }
 }
 
-/// A field that breaks a rule breaks it in every state.
+/// An invalid argument is invalid in every state.
 fn rests_on_state(refused: &Status) -> bool {
     refused.code() != Code::InvalidArgument
 }
 
-/// Somebody else was faster, or the ids in the command came from an old state: names
-/// may mean other things by now.
+/// Whether the command lost a race, or its ids came from a stale view and the names may now resolve
+/// differently.
 fn is_worth_repeating(refusal: &Refusal, was_newest: bool) -> bool {
     match refusal {
         Refusal::StalePlacement { .. } | Refusal::StaleName { .. } | Refusal::IdTaken(_) => true,

@@ -1,4 +1,4 @@
-//! Networks: made, given a way to the internet, drawn, explained and ended.
+//! The network service.
 
 mod map;
 
@@ -17,10 +17,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// Of a network's first subnet, when nobody says.
+/// Default range of a network's first subnet.
 const CIDR: &str = "10.0.0.0/16";
 
 fn show(state: &State, id: NetworkId) -> Result<v1::Network, Status> {

@@ -1,4 +1,4 @@
-//! Nodes: lists, drain, uncordon.
+//! The node service.
 
 use nube_proto::v1;
 use nube_proto::v1::node_service_server::NodeService;
@@ -14,7 +14,6 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 impl Service {

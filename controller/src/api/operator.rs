@@ -48,7 +48,7 @@ pub async fn revoke(
     // All certificates of the first releases have number zero, so none can be the exception.
     let except = auth::caller(&request)?.certificate;
     if except == Some(0) {
-        let text = "renew this certificate first: it cannot be told from its copies".to_owned();
+        let text = "renew this certificate first: it has no number of its own".to_owned();
         return Err(status::precondition("RENEW_FIRST", text));
     }
     let (permit, change) = mutate::take(request)?;

@@ -1,6 +1,5 @@
-//! Whether a packet would pass, and why: the same questions that the hosts' rules
-//! ask, in the order a packet meets them, answered from a view. Pure: nothing is
-//! sent.
+//! Explains whether a packet would be delivered. It evaluates the hosts' rules on a view, in the
+//! order in which a packet meets them. No packet is sent.
 //!
 //! ```text
 //!  instance ─► source ─► egress rules ─► route ─────────────► ingress rules ─► state
@@ -23,11 +22,10 @@ use crate::wire::{convert, field, status};
 use end::{From, To};
 use walk::Walk;
 
-/// What is asked about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Packet {
     protocol: Protocol,
-    /// Of the receiver; 0 without ports.
+    /// Destination port, or 0 for ICMP.
     port: u16,
 }
 
@@ -60,7 +58,6 @@ impl Packet {
     }
 }
 
-/// The answer of one view.
 pub fn explain(
     state: &State,
     project: ProjectId,

@@ -1,4 +1,4 @@
-//! Preview and explanation: what a launch would do, and why one did what it did.
+//! Previews a launch, and explains the placement of an existing instance.
 
 use nube_proto::v1;
 use nube_state::{Kind, State, project};
@@ -13,7 +13,7 @@ use crate::wire::{convert, status};
 
 const HOURS_PER_MONTH: i64 = 730;
 
-/// Everything a launch would decide, on one view, without deciding it.
+/// Runs a launch on one view without committing it.
 pub async fn preview(
     context: &Context,
     caller: &Caller,
@@ -52,7 +52,7 @@ pub async fn preview(
         instance_type: validated.size.name.clone(),
     };
     if preview.refusal.is_empty() {
-        // What only applying finds, such as a name or an address that is taken.
+        // Finds errors that only `apply` detects, such as a name or address in use.
         let mut command = launch::propose(context, validated, placed.chosen);
         command.if_revision = None;
         let refusal = nube_state::instance::launch::preview(&state, &command);
@@ -71,7 +71,7 @@ fn quota_left(row: &project::QuotaRow) -> v1::QuotaLeft {
     }
 }
 
-/// The answer kept from an instance's launch.
+/// The explanation stored at the instance's launch.
 pub fn explain(
     state: &State,
     caller: &Caller,

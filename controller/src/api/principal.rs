@@ -1,5 +1,5 @@
-//! Principals and their roles. Admins of the cell see and change everyone;
-//! admins of a project those in it, and what they are there.
+//! The service for principals and roles. Cluster admins manage all principals. Project admins see
+//! the principals of their project and manage the roles in it.
 
 use nube_proto::v1;
 use nube_proto::v1::principal_service_server::PrincipalService;
@@ -15,10 +15,9 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// A role as the contract numbers it; `None`: unspecified.
+/// Converts an API role. `None` means unspecified.
 pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
     match v1::AccessRole::try_from(number) {
         Ok(v1::AccessRole::Unspecified) => Ok(None),
@@ -30,7 +29,7 @@ pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
     }
 }
 
-/// Everyone sees oneself, project admins those in their project.
+/// Callers see themselves, project admins their project's principals, and cluster roles all.
 fn visible(caller: &Caller, principal: &Principal) -> bool {
     let admin = caller.project_role == Some(AccessRole::Admin);
     caller.sees_hosts()
@@ -120,7 +119,7 @@ impl PrincipalService for Service {
         let (permit, change) = mutate::take(request)?;
         let role = role("role", change.role)?;
         if !permit.is_cluster_admin() && change.project.is_empty() {
-            let text = "only admins of the cell give roles in the cell; name your project";
+            let text = "only cluster admins can grant cluster roles; name your project";
             return Err(status::forbidden(text));
         }
         let set = |state: &State| {
@@ -128,8 +127,7 @@ impl PrincipalService for Service {
                 "" => None,
                 text => Some(resolve::project_of(state, &permit, text)?.id),
             };
-            // A project admin must be able to name whom to let in: names of
-            // principals are no secret to admins.
+            // A project admin must be able to add any principal, so names are not hidden here.
             let principal = resolve::principal(state, &change.principal)?.id;
             Ok(Command::SetRole(SetRole {
                 principal,

@@ -1,4 +1,4 @@
-//! Projects: made, shown, bounded and ended.
+//! The project service.
 
 use nube_proto::v1;
 use nube_proto::v1::project_service_server::ProjectService;
@@ -14,7 +14,6 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 fn quota(quota: &v1::Quota) -> Quota {
@@ -48,7 +47,7 @@ fn show(state: &State, id: ProjectId) -> Result<v1::Project, Status> {
     Ok(convert::project(state, project))
 }
 
-/// Tenants see their own; whoever has a role in the cell sees all.
+/// Tenants see their own project. A cluster role sees all of them.
 fn visible(caller: &Caller, project: ProjectId) -> bool {
     caller.sees_hosts() || caller.project == project
 }
@@ -134,7 +133,7 @@ impl ProjectService for Service {
         let (permit, change) = mutate::take(request)?;
         let min = isolation(change.isolation_min)?;
         if change.binding && !permit.is_cluster_admin() {
-            let text = "only admins of the cell set what binds a project's own admins";
+            let text = "only cluster admins can set a minimum that binds project admins";
             return Err(status::forbidden(text));
         }
         let set = |state: &State| {

@@ -1,5 +1,5 @@
-//! Other sizes for an instance. What was committed is true whatever becomes of the call to
-//! the host that follows: a disk that could not grow now does so at its next start.
+//! Resizes an instance. The committed size holds even if the following call to the host fails: the
+//! disk then grows at the next start.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::auth::Permit;
 use crate::context::Context;
 use crate::wire::status;
 
-/// QEMU answers in milliseconds; a host that is too busy for that has other worries.
+/// QEMU normally responds within milliseconds.
 const GROW_MAX: Duration = Duration::from_secs(15);
-/// 64 TiB: no host has such a disk.
+/// 64 TiB, more than any host has.
 const DISK_MIB_MAX: u64 = 64 * 1024 * 1024;
 
-/// Commits the new sizes; with them, whether the guest has its disk of that size already.
+/// Commits the new sizes. Also returns whether the running guest's disk has already grown.
 pub async fn resize(
     context: &Context,
     permit: &Permit,

@@ -1,5 +1,5 @@
-//! Turns names and ids into records. What belongs to another project is refused in the same
-//! words as what never was.
+//! Resolves names and ids to records. A resource of another project gives the same error as one
+//! that does not exist.
 
 use std::net::Ipv4Addr;
 use std::str::FromStr;
@@ -22,8 +22,8 @@ fn required(field: &str, reference: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// The project's record of this id, also a deleted one that lists still show for a while, or
-/// of this name, living ones only.
+/// Finds a record of the project. An id also matches a recently deleted record, but a name matches
+/// only live ones.
 pub fn owned<'a, N: Resource<Key: FromStr>>(
     state: &'a State,
     project: ProjectId,
@@ -32,7 +32,7 @@ pub fn owned<'a, N: Resource<Key: FromStr>>(
     find(state, Some(project), reference)
 }
 
-/// The same for records that belong to no project, as hosts do.
+/// Finds a record that belongs to no project, such as a node.
 fn of_cluster<'a, N: Resource<Key: FromStr>>(
     state: &'a State,
     reference: &str,
@@ -55,7 +55,6 @@ fn find<'a, N: Resource<Key: FromStr>>(
     found.ok_or_else(|| not_found(N::KIND, reference))
 }
 
-/// See [`owned`].
 pub fn instance<'a>(
     state: &'a State,
     project: ProjectId,
@@ -64,7 +63,7 @@ pub fn instance<'a>(
     owned(state, project, reference)
 }
 
-/// An image that the project may launch from: its own, or one that is offered to it.
+/// An image that the project may launch: its own, a shared one or a public one.
 pub fn image<'a>(
     state: &'a State,
     project: ProjectId,
@@ -87,7 +86,7 @@ pub fn image_reference(reference: &str) -> String {
     }
 }
 
-/// The project's own image. Others' are there to be launched, and for nothing else.
+/// An image that the project owns. Images of other projects can only be launched.
 pub fn own_image<'a>(
     state: &'a State,
     project: ProjectId,
@@ -96,13 +95,12 @@ pub fn own_image<'a>(
     let found = image(state, project, reference)?;
     if found.spec.project != project {
         let name = found.name();
-        let text = format!("image `{name}` is another project's: you may launch it, and no more");
+        let text = format!("image `{name}` is another project's: you can only launch it");
         return Err(precondition("NOT_OWN", text));
     }
     Ok(found)
 }
 
-/// See [`owned`].
 pub fn ssh_key<'a>(
     state: &'a State,
     project: ProjectId,
@@ -111,7 +109,6 @@ pub fn ssh_key<'a>(
     owned(state, project, reference)
 }
 
-/// See [`owned`].
 pub fn load_balancer<'a>(
     state: &'a State,
     project: ProjectId,
@@ -120,18 +117,16 @@ pub fn load_balancer<'a>(
     owned(state, project, reference)
 }
 
-/// By name or id.
 pub fn node<'a>(state: &'a State, reference: &str) -> Result<&'a Node, Status> {
     of_cluster(state, reference)
 }
 
-/// By name or id.
 pub fn project<'a>(state: &'a State, reference: &str) -> Result<&'a Project, Status> {
     required("project", reference)?;
     auth::find_project(state, reference).ok_or_else(|| not_found(Kind::Project, reference))
 }
 
-/// By name or id, among those that the caller may see.
+/// Finds a project that the caller may see.
 pub fn project_of<'a>(
     state: &'a State,
     caller: &Caller,
@@ -144,12 +139,11 @@ pub fn project_of<'a>(
     Ok(found)
 }
 
-/// By name or id.
 pub fn principal<'a>(state: &'a State, reference: &str) -> Result<&'a Principal, Status> {
     of_cluster(state, reference)
 }
 
-/// By name or id; nothing is the default network.
+/// An empty reference means the default network.
 pub fn network<'a>(
     state: &'a State,
     project: ProjectId,
@@ -166,7 +160,7 @@ pub fn network<'a>(
     found.ok_or_else(|| not_found(Kind::Network, reference))
 }
 
-/// The same where no network is not the default one, but an error.
+/// Like [`network()`], but an empty reference is an error.
 pub fn named_network<'a>(
     state: &'a State,
     project: ProjectId,
@@ -213,7 +207,6 @@ pub fn subnet(
     Ok((place.id, found.ok_or_else(absent)?))
 }
 
-/// By name or id.
 pub fn security_group(
     state: &State,
     project: ProjectId,

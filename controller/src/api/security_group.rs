@@ -1,4 +1,4 @@
-//! Security groups: rules checked and named, instances that carry them.
+//! The security group service.
 
 use nube_proto::v1;
 use nube_proto::v1::security_group_service_server::SecurityGroupService;
@@ -15,10 +15,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// A protocol by the contract's word.
+/// Parses an API protocol name.
 pub fn protocol(field: &str, word: &str) -> Result<Protocol, Status> {
     match word {
         "any" => Ok(Protocol::Any),
@@ -29,7 +28,7 @@ pub fn protocol(field: &str, word: &str) -> Result<Protocol, Status> {
     }
 }
 
-/// Groups by name or id, sorted, each once.
+/// Resolves groups to sorted, unique ids.
 pub fn groups(
     state: &State,
     project: ProjectId,
@@ -67,7 +66,7 @@ fn ports(protocol: Protocol, min: u32, max: u32) -> Result<(u16, u16), Status> {
     Ok(range)
 }
 
-/// A checked rule; a group that it names is looked up.
+/// Validates a rule and resolves the group that it refers to.
 fn rule(
     state: &State,
     project: ProjectId,

@@ -1,7 +1,7 @@
-//! A guest's serial port: its log, read or followed, and its console.
+//! A guest's serial log and console.
 //!
-//! Both end with the instance, whatever its host does: a host that is lost
-//! cannot tell its clients.
+//! The controller closes both streams when the instance is deleted, because a lost host cannot
+//! notify its clients.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -24,10 +24,10 @@ use crate::wire::status;
 use crate::wire::stream::BoxStream;
 
 const LOG_DEFAULT_BYTES: u64 = 64 * 1024;
-/// Keystrokes in one message: more is a file, and a console is slow.
+/// Limit on the input in one message. A serial console is too slow for bulk data.
 const KEYS_BYTES_MAX: usize = 4 * 1024;
 
-/// The newest bytes of the log, and what comes if the client wants to follow.
+/// Streams the tail of the log and, with `follow`, new output.
 pub async fn log(
     context: &Context,
     project: ProjectId,
@@ -51,7 +51,7 @@ pub async fn log(
             until_end(Of::Log, up, deleted, std::future::pending())
         }
     };
-    // Held to the end: the agent stops sending when its caller is gone.
+    // Keep `down` until the end: the agent stops sending when it closes.
     Ok(Box::pin(bytes.map(move |data| {
         let _held = &down;
         data.map(|data| v1::SerialLogChunk { data })
@@ -67,7 +67,6 @@ fn whole(up: Up) -> BoxStream<Bytes> {
     }))
 }
 
-/// The console, both ways.
 pub async fn console(
     context: &SharedContext,
     project: ProjectId,
@@ -88,7 +87,7 @@ pub async fn console(
     let refused = async {
         match refused.await {
             Ok(status) => status,
-            // The client has nothing more to type.
+            // The client has closed its input.
             Err(_) => std::future::pending().await,
         }
     };
@@ -105,8 +104,7 @@ pub async fn console(
     })))
 }
 
-/// Said here, where the state is known, and not by a host that only has no
-/// machine process.
+/// Checked here, because the host would only report a missing process.
 fn must_have_power(instance: &Instance) -> Result<(), Status> {
     match instance.state {
         InstanceState::Starting | InstanceState::Running | InstanceState::Stopping => Ok(()),
@@ -120,8 +118,8 @@ fn must_have_power(instance: &Instance) -> Result<(), Status> {
     }
 }
 
-/// Ends when the client ends its half, or either side is gone: dropping `down`
-/// tells the agent.
+/// Forwards input until the client closes it or either side disconnects. Dropping `down` notifies
+/// the agent.
 async fn send_keys(
     mut client: Streaming<v1::ConsoleRequest>,
     down: Down,
@@ -144,15 +142,14 @@ async fn send_keys(
     }
 }
 
-/// Which stream it is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Of {
     Log,
     Console,
 }
 
-/// Bytes until the end, and what the end means: nothing more of a deleted
-/// instance's log, an error for all else.
+/// Streams bytes until the stream closes. The log of a deleted instance ends cleanly. Every other
+/// end is an error.
 fn until_end(
     of: Of,
     mut up: Up,
@@ -184,17 +181,17 @@ fn end(cause: Cause) -> Status {
     match cause {
         Cause::TakenOver => status::taken_over("another client has the console now"),
         Cause::Stopped => {
-            status::precondition("NOT_RUNNING", "the machine was switched off".to_owned())
+            status::precondition("NOT_RUNNING", "the instance was powered off".to_owned())
         }
         Cause::Removed => status::precondition("NOT_RUNNING", "the instance is gone".to_owned()),
-        Cause::Idle => Status::deadline_exceeded("nothing moved for hours"),
+        Cause::Idle => Status::deadline_exceeded("the stream was idle for too long"),
         Cause::Unspecified => {
             Status::unavailable("the instance's host ended the stream; try again")
         }
     }
 }
 
-/// Returns when the instance is no more, as far as this controller knows.
+/// Returns when the local view shows the instance as deleted.
 pub(super) async fn deleted(mut views: Views, id: InstanceId) {
     loop {
         let state = views.take();
@@ -229,7 +226,7 @@ mod test {
         Ok(FromGuest::Data("x".into()))
     }
 
-    /// Bytes read, and the code of the end.
+    /// Returns the number of bytes read and the final status code.
     async fn read(mut stream: BoxStream<Bytes>) -> (usize, Option<Code>) {
         let mut bytes = 0;
         loop {

@@ -1,6 +1,6 @@
-//! Snapshots: the disk of an instance is copied as for an image, and one log entry names
-//! the file. To restore one, the instance's host fetches the file first; then one log
-//! entry places the instance anew.
+//! The snapshot service. Creating a snapshot copies the instance's disk, as for an image, and
+//! commits one log entry. To restore, the host first fetches the blob, and then one log entry gives
+//! the instance a new placement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,9 @@ use crate::auth::guarded;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
-/// A host that has the file already answers at once; a large one takes a while to fetch.
+/// Long enough for a host to fetch a large blob.
 const FETCH_MAX: Duration = Duration::from_secs(3600);
 
 fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a Snapshot, Status> {
@@ -46,7 +45,7 @@ fn made(done: &Done) -> Result<Response<v1::Snapshot>, Status> {
     }
 }
 
-/// The instance whose disk a snapshot puts back, and the image that holds it.
+/// The instance to restore, and the image that holds the snapshot's disk.
 fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instance, Image), Status> {
     let snapshot = find(state, project, reference)?;
     let image = state.images.get(&snapshot.image());
@@ -64,13 +63,13 @@ fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instanc
     }
 }
 
-/// Has the instance's host fetch the files of an image. What would fail then fails now,
-/// while the instance still has its disk.
+/// Has the host fetch the image's blobs, so that any failure happens while the instance still has
+/// its disk.
 async fn fetch(context: SharedContext, instance: Instance, image: Image) -> Result<(), Status> {
     let kind = open_stream::Kind::Files(FilesTarget {
         image: Some(Box::new(convert::image(&image))),
     });
-    // Held to the end: the host gives up when nobody listens.
+    // Keep `down` until the end: the host aborts the fetch when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
     let answer = tokio::time::timeout(FETCH_MAX, up.next()).await;
     drop(down);
@@ -93,7 +92,7 @@ impl SnapshotService for Service {
     ) -> Result<Response<v1::Snapshot>, Status> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
-        // Before a disk is copied in vain.
+        // Do not copy the disk for a retried request.
         if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
             return made(&done);
         }
@@ -154,7 +153,7 @@ impl SnapshotService for Service {
         request: Request<v1::RestoreSnapshotRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
         let (permit, change) = mutate::take(request)?;
-        // A repetition must not wait for a host, or fetch a file that has gone since.
+        // A retry must not wait for the host, or fetch a blob that has since been deleted.
         if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
             return instance::changed(&done, permit.sees_hosts());
         }
@@ -163,7 +162,7 @@ impl SnapshotService for Service {
             let state = self.0.read().await?;
             target(&state, project, &change.snapshot)?
         };
-        // It may take long: the right to it is looked at all the while.
+        // The fetch may take long, so the permission is checked throughout.
         let fetching = fetch(Arc::clone(&self.0), whose, image).into_stream();
         guarded(Arc::clone(&self.0), permit.caller(), fetching.boxed())
             .next()

@@ -1,4 +1,4 @@
-//! SSH keys: parsed with the ssh-key crate, canonicalised, then registered.
+//! The SSH key service. Keys are parsed with the `ssh-key` crate and stored in canonical form.
 
 use ::ssh_key::public::KeyData;
 use ::ssh_key::{HashAlg, PublicKey};
@@ -20,12 +20,11 @@ use crate::auth::secret;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, page, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 const FIELD: &str = "public_key";
 
-/// Reads one OpenSSH public key line; everything else is refused with the rule.
+/// Parses and validates one OpenSSH public key line.
 pub fn parse(text: &str) -> Result<PublicKey, Status> {
     let invalid = |rule: String| status::invalid(FIELD, rule);
     if text.len() > SSH_PUBLIC_KEY_BYTES_MAX {
@@ -80,7 +79,6 @@ fn check_strength(key: &PublicKey) -> Result<(), Status> {
     }
 }
 
-/// The command that registers a key.
 fn import(
     project: ProjectId,
     id: SshKeyId,
@@ -98,7 +96,6 @@ fn import(
     }))
 }
 
-/// The key that a change has registered.
 fn made(done: &Done) -> Result<SshKeyId, Status> {
     match done.outcome {
         Outcome::SshKey(id) => Ok(id),
@@ -142,7 +139,7 @@ impl SshKeyService for Service {
             import(permit.project, id, &name, pair(id).public_key())
         };
         let done = mutate(&self.0, &change, &permit, generate).await?;
-        // Of two attempts of one request, the pair of the first is the registered one.
+        // On a retry, this is the id that the first attempt registered.
         let id = made(&done)?;
         Ok(Response::new(GenerateSshKeyResponse {
             ssh_key: Some(find(&done.state, id)?),

@@ -1,6 +1,5 @@
-//! Byte streams between a client and a guest's host: tunnels here, the serial
-//! port in `serial`. The client speaks to this controller, the agent attaches to
-//! it; bytes pass through without being looked at.
+//! Relays opaque byte streams between a client and a guest's host. Both the client and the agent
+//! connect to this controller. Tunnels are here, and the serial port is in `serial`.
 
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ pub(super) async fn open(
     context.agents.open_stream(instance, kind, wait).await
 }
 
-/// Bytes both ways between the client and a port of the guest.
+/// Opens a tunnel between the client and a TCP port of the guest.
 pub async fn tunnel(
     context: &SharedContext,
     project: ProjectId,
@@ -95,8 +94,8 @@ pub async fn tunnel(
     })))
 }
 
-/// Ends when the client ends its half, or either side is gone: dropping `down`
-/// tells the agent to close the guest's half.
+/// Forwards input until the client closes it or either side disconnects. Dropping `down` makes the
+/// agent close this direction.
 async fn send_down(mut client: Streaming<v1::TunnelRequest>, down: Down) {
     use v1::tunnel_request::Message;
     while let Ok(Some(request)) = client.message().await {

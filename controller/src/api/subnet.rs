@@ -1,4 +1,4 @@
-//! Subnets: further ranges of networks.
+//! The subnet service.
 
 use nube_proto::v1;
 use nube_proto::v1::subnet_service_server::SubnetService;
@@ -14,7 +14,6 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, field, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {

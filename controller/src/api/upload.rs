@@ -1,5 +1,5 @@
-//! Files of images on their way in: room is reserved in the log before the first byte,
-//! and the project owns the file only after all of them came from it.
+//! Receives image blobs. Space is reserved in the log before the first byte, and a project owns a
+//! blob only after it has sent all of it.
 
 use std::time::Duration;
 
@@ -21,15 +21,18 @@ use crate::images::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{field, status};
 
-/// How often room is reserved anew while a file comes.
+/// How often the reservation is renewed during an upload.
 const RENEW: Duration = Duration::from_millis(UPLOAD_KEPT_MS / 4);
 
-/// The next part; a client that sends none for long has given up.
+/// The next message. Fails if the client is idle for `UPLOAD_IDLE_MS`.
 async fn next(parts: &mut Streaming<v1::UploadBlobRequest>) -> Result<Option<Message>, Status> {
     let idle = Duration::from_millis(UPLOAD_IDLE_MS);
     let part = timeout(idle, parts.message()).await;
     let part = part.unwrap_or_else(|_| {
-        let text = format!("nothing came for {} s; upload it again", idle.as_secs());
+        let text = format!(
+            "no data was received for {} s; upload it again",
+            idle.as_secs()
+        );
         Err(Status::deadline_exceeded(text))
     })?;
     match part {
@@ -41,7 +44,7 @@ async fn next(parts: &mut Streaming<v1::UploadBlobRequest>) -> Result<Option<Mes
     }
 }
 
-/// Asks for room, or says that the file is there. May be repeated.
+/// Reserves space for a blob, or records it as stored. Idempotent.
 pub(super) async fn note(
     context: &Context,
     caller: &Caller,
@@ -54,7 +57,7 @@ pub(super) async fn note(
         stored,
     });
     let by = (caller.actor.clone(), caller.source.clone());
-    // What has a request is in the audit: a file that came, and not the room for it.
+    // Only commands with a request are audited: the stored blob is, the reservation is not.
     let request = stored.then(|| Request {
         project: caller.project,
         id: RequestId(rand::random()),
@@ -67,7 +70,7 @@ pub(super) async fn note(
     }
 }
 
-/// Takes one file from a client; the answer says whether the project had it already.
+/// Receives one blob. The response reports whether the project already had it.
 pub(super) async fn receive(
     context: &Context,
     caller: &Caller,
@@ -95,9 +98,8 @@ pub(super) async fn receive(
     Ok(v1::UploadBlobResponse { blob, existed })
 }
 
-/// Reserves room for a file, stores its bytes, and notes that the project has it as soon as
-/// a majority of the controllers has it as well. Nothing is read from `data` when the
-/// project had the file already, which the answer says.
+/// Reserves space, stores the blob, and records the project as its owner once a majority of the
+/// controllers has it. Returns true, without reading `data`, if the project already had it.
 pub(super) async fn take(
     context: &Context,
     caller: &Caller,
@@ -114,12 +116,12 @@ pub(super) async fn take(
         store(context, caller, file, data).await?;
         nube_failpoint::reach("upload-stored");
     }
-    // Copying may take longer than the room stays reserved.
+    // Replication may outlast the reservation.
     let mut spreading = std::pin::pin!(replication::spread(context, file));
     while let Err(_elapsed) = timeout(RENEW, &mut spreading).await {
         note(context, caller, file, false).await?;
     }
-    // Also when it was there: it waits for its image from now on.
+    // Also for an existing blob, to restart the period in which it is kept without an image.
     note(context, caller, file, true).await?;
     Ok(existed)
 }

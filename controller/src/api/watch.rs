@@ -1,6 +1,5 @@
-//! The watch service. Changes were encoded once, by whoever asked first; every
-//! watcher sends the same bytes. That is why the service is written by hand: the
-//! answer holds encoded changes, on the wire the same as `nube.v1.WatchResponse`.
+//! The watch service. It is written by hand so that each change is encoded once and all watchers
+//! share the bytes. The wire format is that of `nube.v1.WatchResponse`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,12 +23,11 @@ use crate::context::SharedContext;
 use crate::replica::watch::{Compacted, Shown, show};
 use crate::wire::status;
 
-/// Serves `nube.v1.WatchService`.
 #[derive(Clone)]
 pub struct Service(pub SharedContext);
 
 const NAME: &str = "nube.v1.WatchService";
-/// Objects in one message of the first list: far below the message limit.
+/// Objects per message of the initial list, far below the message size limit.
 const INITIAL_CHUNK: usize = 200;
 
 /// `nube.v1.WatchResponse` with its changes encoded already.
@@ -89,7 +87,7 @@ impl ServerStreamingService<v1::WatchRequest> for Handler {
     }
 }
 
-/// What one watcher wants and may see.
+/// The changes that a watcher requested and may see.
 struct Filter {
     caller: Caller,
     all_projects: bool,
@@ -105,7 +103,7 @@ impl Filter {
             return Err(status::invalid("kinds", rule));
         }
         if message.all_projects && !caller.sees_hosts() {
-            let text = "all_projects needs role `operator` in the cell";
+            let text = "all_projects needs role `operator` in the cluster";
             return Err(status::forbidden(text));
         }
         Ok(Self {
@@ -130,7 +128,7 @@ impl Filter {
         wanted && may
     }
 
-    /// The only project that this one sees; absent: the cell's things as well.
+    /// The only project that this watcher sees, or `None` if it also sees cluster-wide records.
     fn whose(&self) -> Option<ProjectId> {
         let sees_more = self.all_projects || self.caller.sees_hosts();
         (!sees_more).then_some(self.caller.project)
@@ -144,7 +142,7 @@ impl Filter {
 fn compacted(gone: Compacted) -> Status {
     let floor = gone.floor;
     status::compacted(format!(
-        "changes before revision {floor} are no longer kept here; list anew and watch from there"
+        "changes before revision {floor} are no longer kept here; list again and watch from there"
     ))
 }
 
@@ -182,7 +180,7 @@ async fn watch(
             if !filter.caller.still_holds(&view) {
                 Err(status::unauthenticated("the access key was deleted or has expired"))?;
             }
-            // Collected, not borrowed: the past may go on while this one sends.
+            // The revisions are owned, so the history can advance while they are sent.
             let news = past.after(seen, whose).map_err(compacted)?;
             for revision in news {
                 let shown = revision.shown(&view).iter().filter(|change| filter.lets(change));
@@ -205,8 +203,8 @@ async fn watch(
     }))
 }
 
-/// After so many entries without news a watcher is told how far it is, so that
-/// it can go on from there long after.
+/// After this many entries without a matching change, the watcher gets an empty message with the
+/// current revision, so that it can resume much later.
 const PROGRESS_ENTRIES: u64 = 60;
 
 fn message_of(revision: u64, time_ms: u64, changes: Vec<Bytes>) -> Encoded {
@@ -219,9 +217,9 @@ fn message_of(revision: u64, time_ms: u64, changes: Vec<Bytes>) -> Encoded {
     }
 }
 
-/// Everything that is, in messages of a bounded size; at least the last one.
+/// The initial list, in one or more messages of bounded size.
 fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
-    // What happened before is asked of the audit.
+    // Past events are available through `ListEvents`.
     let records = Watched::all(state).filter(|record| record.kind() != Kind::Event);
     let everything = records.chain(built_in_groups(state));
     let mine = everything
@@ -251,7 +249,7 @@ fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
     parts
 }
 
-/// Default groups are there before they have records.
+/// Default security groups that have no record yet.
 fn built_in_groups(state: &State) -> impl Iterator<Item = Watched> {
     let projects = state.projects.iter();
     let groups = projects.flat_map(|project| security_group::of_project(state, project.id));

@@ -1,9 +1,8 @@
-//! Who a certificate was made for, read from it after it was verified. What
-//! that one may do is said in `authorise`.
+//! Reads the identity from a verified certificate. [`crate::auth`] decides what it may do.
 //!
-//! The name is a URI in the certificate's SAN: `nube://CLUSTER/ROLE/NAME`. An agent that
-//! joined by token has its installation behind its name, `NODE.INSTALLATION`: a host that
-//! joins anew has another one, and the certificates of the one before are void.
+//! The identity is a URI in the SAN: `nube://CLUSTER/ROLE/NAME`. For an agent that joined by token,
+//! the name is `NODE.INSTALLATION`. A host that joins again gets a new installation number, which
+//! revokes its earlier certificates.
 
 use std::path::Path;
 
@@ -11,24 +10,22 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tonic::{Request, Status};
 
-/// A caller.
+/// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// What it is.
     pub role: Role,
-    /// As in the certificate; goes into the audit.
+    /// The name in the certificate. It appears in the audit log.
     pub name: String,
-    /// Agents: which installation of the host; zero when it came with the cell. Operators:
-    /// the certificate's number (`nube_state::operator`).
+    /// For an agent, the installation number, or zero if `bootstrap` created the host. For an
+    /// operator, the certificate's number (see `nube_state::operator`).
     pub installation: u64,
-    /// When the certificate ends, in seconds since the epoch.
+    /// Expiry, in seconds since the epoch.
     pub expires_s: u64,
 }
 
-/// What a certificate was made for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// A person or program that rents and runs the cloud.
+    /// A person or program that administers the cluster.
     Operator,
     /// A compute host's agent.
     Agent,
@@ -64,7 +61,7 @@ impl Identity {
         self.expires_s < crate::replica::clock::wall().seconds()
     }
 
-    /// As in logs and the audit.
+    /// The actor name for logs and audit events.
     #[must_use]
     pub fn actor(&self) -> String {
         format!("{}/{}", self.role.word(), self.name)
@@ -86,7 +83,7 @@ pub fn operator_name(number: u64) -> String {
     format!("admin.{number:016x}")
 }
 
-/// The name in an operator certificate that is issued now, without the cluster.
+/// The name for an operator certificate that is issued offline.
 #[must_use]
 pub fn new_operator_name() -> String {
     let now_s = crate::replica::clock::wall().seconds();
@@ -120,13 +117,13 @@ fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
     })
 }
 
-/// Who a certificate in a PEM file was made for; not verified.
+/// Reads the identity from a PEM file, without verifying the certificate.
 pub fn of_file(path: &Path, cluster_id: &str) -> Option<Identity> {
     let der = CertificateDer::from_pem_file(path).ok()?;
     from_certificate(&der, cluster_id)
 }
 
-/// Who a certificate was made for; not verified.
+/// Reads the identity without verifying the certificate.
 #[must_use]
 pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
     use x509_parser::extensions::GeneralName;
@@ -147,13 +144,13 @@ pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
     })
 }
 
-/// Of the leaf of a verified chain, if it is this cluster's.
+/// The identity in the leaf of a verified chain, if it belongs to this cluster.
 #[must_use]
 pub fn from_chain(chain: &[CertificateDer<'static>], cluster_id: &str) -> Option<Identity> {
     from_certificate(chain.first()?, cluster_id)
 }
 
-/// The process that sent a request; `authorise` has let it in.
+/// The agent or controller that sent a request, as authenticated by the layer.
 pub fn of<T>(request: &Request<T>) -> Result<Identity, Status> {
     let identity = request.extensions().get::<Identity>().cloned();
     identity.ok_or_else(|| Status::unauthenticated("no identity"))

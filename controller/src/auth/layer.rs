@@ -1,5 +1,5 @@
-//! The tower layer around every service: asks `judge`, leaves the caller with
-//! the request, or answers at once.
+//! The tower layer that authorizes every call. It attaches the caller to the request, or responds
+//! with an error.
 
 use std::sync::Arc;
 use std::task::{self, Poll};
@@ -23,14 +23,13 @@ use crate::server::listener::Connection;
 use crate::server::observe;
 use crate::wire::status;
 
-/// How much of a refused request is read. A request that is not a stream is smaller.
+/// How much of a rejected request is drained. Unary requests are smaller.
 const REST_BYTES_MAX: usize = 64 << 10;
 const REST_WAIT: Duration = Duration::from_secs(2);
 
-/// All that an expired certificate may call.
+/// The only method that an expired certificate may call.
 const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
 
-/// Wraps services.
 #[derive(Clone)]
 pub struct Authorise(pub SharedContext);
 
@@ -43,18 +42,17 @@ impl<S> Layer<S> for Authorise {
     }
 }
 
-/// A wrapped service.
 #[derive(Clone)]
 pub struct Guard<S> {
     context: SharedContext,
     inner: S,
 }
 
-/// Path of the called method, left with each request that passes.
+/// The method's path, attached to each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Method(pub &'static str);
 
-/// What the layer leaves with a request.
+/// The identity that the layer attaches to a request.
 enum Passed {
     Nobody,
     Process(Identity),
@@ -77,7 +75,7 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        // The clone that was made ready is the one that is called.
+        // Call the instance that `poll_ready` prepared, and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let (context, asked) = (
@@ -95,7 +93,7 @@ where
             };
             let decided = decide(&context, asked).await;
             let holder = match &decided {
-                // Who calls what anybody may call has proven nothing by it.
+                // Calling a public method does not authenticate the connection.
                 Ok(Passed::Nobody) => certificate,
                 Ok(Passed::Process(identity)) => Some(identity.actor()),
                 Ok(Passed::Caller(caller, _)) => Some(caller.actor.clone()),
@@ -131,9 +129,8 @@ where
     }
 }
 
-/// Answers with an error, and goes on reading the request for a moment. Otherwise HTTP/2 calls
-/// what is still on its way an error of the client, and ends the connection with all of its
-/// calls after `RESETS_MAX` of them.
+/// Responds with an error and briefly drains the request. Otherwise HTTP/2 counts the data still in
+/// flight as a client error, and closes the whole connection after `RESETS_MAX` of those.
 fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
     tokio::spawn(tokio::time::timeout(REST_WAIT, async move {
         let mut bytes = 0;
@@ -146,7 +143,7 @@ fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
     status.clone().into_http()
 }
 
-/// What the decision rests on.
+/// The inputs of the authorization decision.
 struct Asked {
     rule: Option<(&'static str, Rule)>,
     credentials: Credentials,
@@ -225,8 +222,8 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
     Ok(Passed::Caller(Box::new(caller), permit))
 }
 
-/// This controller may be a moment behind the one that made the key or the project; a
-/// certificate does not depend on either.
+/// Whether the denial may be due to a stale view: this controller may lag behind the one that
+/// created the key or the project.
 fn may_be_late(denied: &Denied, credentials: &Credentials) -> bool {
     match denied {
         Denied::Unauthenticated(_) => matches!(credentials, Credentials::Token(..)),

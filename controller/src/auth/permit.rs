@@ -1,9 +1,8 @@
-//! Proof that a caller's right to something was checked.
+//! Proof that a caller's permission was checked.
 //!
-//! Only the checks in this file and the layer make a [`Permit`]. What a right opens
-//! asks for one: the first answer to a repeated request, and every secret that is
-//! derived from a request. So no handler can look up or derive first and ask
-//! afterwards.
+//! Only the layer and the checks in this file create a [`Permit`]. Returning the stored outcome of
+//! a request and deriving a secret both require one, so a handler cannot do either before it has
+//! authorized the caller.
 
 use std::ops::Deref;
 
@@ -14,7 +13,7 @@ use tonic::{Request, Status};
 use super::{Caller, Rule};
 use crate::wire::status;
 
-/// A caller who may make the change that he asks for.
+/// A caller that is authorized to make the requested change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permit(Caller);
 
@@ -27,38 +26,36 @@ impl Deref for Permit {
 }
 
 impl Permit {
-    /// Of a caller whom the method's own rule has let in. Where everybody who is
-    /// somebody may call, that proves nothing, and the handler has to ask one of the
-    /// checks below.
+    /// A permit for a caller that passed a project or cluster rule. Other rules give none, and the
+    /// handler must use [`KeyPermissions`].
     pub(super) fn by_rule(caller: &Caller, rule: Rule) -> Option<Self> {
         matches!(rule, Rule::Project(_) | Rule::Context(_)).then(|| Self(caller.clone()))
     }
 
-    /// Who it is, for streams that look again whether he may.
+    /// The caller, for streams that check its permission again.
     #[must_use]
     pub fn caller(&self) -> Caller {
         self.0.clone()
     }
 }
 
-/// The permit that the layer has left with a request.
+/// The permit that the layer attached to a request.
 pub fn permit<T>(request: &Request<T>) -> Result<Permit, Status> {
     let permit = request.extensions().get::<Permit>().cloned();
     permit.ok_or_else(|| status::unauthenticated("no permit"))
 }
 
-/// What a call may do with access keys: it acts in the place that it came in for,
-/// and no further than its role there. An admin of the cell acts everywhere.
+/// Permissions on access keys. A caller acts only in the scope of its own key, and up to its role
+/// there. A cluster admin acts in every scope.
 pub struct KeyPermissions<'a>(&'a Caller);
 
 impl<'a> KeyPermissions<'a> {
-    /// Of a caller who is somebody.
     #[must_use]
     pub fn of(caller: &'a Caller) -> Self {
         Self(caller)
     }
 
-    /// Absent: the cell.
+    /// The caller's scope: a project, or `None` for the cluster.
     fn place(&self) -> Option<ProjectId> {
         self.0.cell_role.is_none().then_some(self.0.project)
     }
@@ -67,7 +64,7 @@ impl<'a> KeyPermissions<'a> {
         self.0.cell_role.or(self.0.project_role)
     }
 
-    /// One's own keys of this place; an admin sees everybody's here.
+    /// A caller sees its own keys in its scope. An admin sees all keys in that scope.
     #[must_use]
     pub fn sees(&self, key: &AccessKey) -> bool {
         let own = self.0.principal == Some(key.principal);
@@ -75,9 +72,9 @@ impl<'a> KeyPermissions<'a> {
             || key.project == self.place() && (own || self.role() == Some(AccessRole::Admin))
     }
 
-    /// A stolen read-only key must not lock its owner out. `key` is absent when there
-    /// is none of that id, or none that the caller sees: there is nothing to protect,
-    /// and a repeated request must get its first answer.
+    /// Authorizes deleting a key. A stolen read-only key must not be able to lock its owner out.
+    /// `key` is `None` if it does not exist or is not visible. That is allowed, so that a retry
+    /// gets its stored outcome.
     pub fn ends(&self, key: Option<&AccessKey>) -> Result<Permit, Status> {
         let is_greater = |key: &AccessKey| self.role() < Some(key.role);
         if !self.0.is_cluster_admin() && key.is_some_and(is_greater) {
@@ -87,8 +84,8 @@ impl<'a> KeyPermissions<'a> {
         Ok(Permit(self.0.clone()))
     }
 
-    /// Nobody makes keys in somebody else's name but an admin of the cell: a
-    /// project's admin would act as that person, in the audit and elsewhere.
+    /// Authorizes creating a key. Only a cluster admin may do so for another principal, because a
+    /// project admin could otherwise impersonate that principal.
     pub fn makes(
         &self,
         whose: PrincipalId,
@@ -99,8 +96,8 @@ impl<'a> KeyPermissions<'a> {
         if self.0.is_cluster_admin() || own && self.role() >= Some(role) {
             return Ok(Permit(self.0.clone()));
         }
-        let text = "you may make keys for yourself, in the place of the key that you call with and \
-                    with no greater role; keys for others are made by an admin of the cell";
+        let text = "you can create keys only for yourself, in the scope of the key that you call \
+                    with and with no greater role; only a cluster admin can create keys for others";
         Err(status::forbidden(text))
     }
 }

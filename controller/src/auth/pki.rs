@@ -1,5 +1,5 @@
-//! The cluster's CA: the one place that makes certificates. An identity comes
-//! from the caller of [`Issuer::issue`], never from the request for it.
+//! The cluster's CA, which issues all certificates. The identity comes from the caller of
+//! [`Issuer::issue`], never from the CSR.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,33 +20,31 @@ use crate::auth::identity::Role;
 use crate::replica::clock;
 
 const CA_DAYS: u64 = 3650;
-/// Browsers' limit, and long enough that nobody is locked out by a holiday.
+/// The browsers' limit. Long enough that an absence does not lock an operator out.
 const OPERATOR_DAYS: u64 = 397;
 const DAY: Duration = Duration::from_secs(86_400);
-/// Far above a request for a P-256 key; larger ones are not parsed.
+/// Far above the size of a P-256 CSR. Larger requests are not parsed.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// As long as a DNS label: names are node ids, member numbers and principals.
+/// The length of a DNS label. Names are node ids, member numbers and operator names.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Why a request gets no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CsrError {
-    /// Longer than any honest request.
+    /// Larger than any valid request.
     #[error("larger than {REQUEST_BYTES_MAX} bytes")]
     TooLarge,
-    /// Not PKCS#10, or with extensions that mean nothing here.
+    /// Not PKCS#10, or has unsupported extensions.
     #[error("not a PKCS#10 request in DER")]
     Malformed,
-    /// Whoever sent it does not hold the key.
+    /// The sender did not prove possession of the key.
     #[error("not signed by its own key")]
     Signature,
-    /// Weak or unusual keys.
+    /// A weak or unsupported key type.
     #[error("the key is neither ECDSA P-256 nor Ed25519")]
     Key,
-    /// The identity to be certified is none; a bug of the caller.
+    /// The name is invalid, which is a bug in the calling code.
     #[error("`{0}` cannot be a name in a certificate")]
     Name(String),
-    /// Signing failed.
     #[error("cannot issue: {0}")]
     Issue(rcgen::Error),
 }
@@ -61,14 +59,12 @@ pub struct Issuer {
 
 /// A certificate with its key, both in PEM.
 pub struct Leaf {
-    /// The certificate.
     pub certificate: String,
     /// PKCS#8.
     pub key: String,
 }
 
 impl Issuer {
-    /// A new cluster's CA.
     pub fn generate(cluster_id: &str) -> anyhow::Result<Self> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -98,7 +94,7 @@ impl Issuer {
         let (_, pem) = x509_parser::pem::parse_x509_pem(ca_pem.as_bytes())?;
         let ca = pem.parse_x509().context("no certificate")?;
         anyhow::ensure!(ca.is_ca(), "not a CA's certificate");
-        // It signed itself, so every bit of it can be checked.
+        // The certificate is self-signed, so its signature reveals any corruption.
         ca.verify_signature(None)
             .context("the CA's certificate is damaged: its signature does not fit")?;
         let same = *ca.public_key().subject_public_key.data == *key.der_bytes();
@@ -112,7 +108,7 @@ impl Issuer {
         })
     }
 
-    /// Whether the certificate in `path` is whole and this CA's.
+    /// Whether the certificate in `path` has a valid signature of this CA.
     pub fn vouches_for(&self, path: &Path) -> anyhow::Result<bool> {
         let read = |pem: &[u8]| x509_parser::pem::parse_x509_pem(pem).map(|(_, pem)| pem);
         let what = || format!("reading {}", path.display());
@@ -122,40 +118,37 @@ impl Issuer {
         Ok(own.verify_signature(Some(ca.public_key())).is_ok())
     }
 
-    /// How long certificates of agents and controllers live; a day unless said.
+    /// Sets the lifetime of agent and controller certificates. The default is one day.
     #[must_use]
     pub fn with_lifetime(mut self, leaf: Duration) -> Self {
         self.leaf = leaf;
         self
     }
 
-    /// How long certificates of agents and controllers live.
     #[must_use]
     pub fn lifetime(&self) -> Duration {
         self.leaf
     }
 
-    /// SHA-256 of the CA certificate's DER in 64 hexadecimal digits: by this a
-    /// newcomer knows the cluster.
+    /// SHA-256 of the CA certificate's DER, in hex. Join tokens pin it.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         self.fingerprint.clone()
     }
 
-    /// The CA's certificate.
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem
     }
 
-    /// The CA's key. For new controllers and files of mode 0600 only.
+    /// The CA's private key. Only for joining controllers and files of mode 0600.
     #[must_use]
     pub fn ca_key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate (PEM) for an identity and the key that signed the request.
-    /// Whatever else the request says is ignored.
+    /// Issues a PEM certificate for an identity and the CSR's key. Everything else in the CSR is
+    /// ignored.
     pub fn issue(
         &self,
         cluster_id: &str,
@@ -168,15 +161,15 @@ impl Issuer {
         let certificate = params
             .signed_by(&request.public_key, &self.issuer)
             .map_err(CsrError::Issue)?;
-        // The signature's kind says nothing of the key's curve: what was
-        // certified must be the very key that was sent.
+        // The signature algorithm does not determine the key's curve, so check that the certified
+        // key is exactly the one that was sent.
         if same_key(certificate.der(), csr_der) != Some(true) {
             return Err(CsrError::Key);
         }
         Ok(certificate.pem())
     }
 
-    /// The same with a key drawn here, for a cluster's first files.
+    /// Generates a key and issues a certificate for it, for offline setup.
     pub fn issue_with_key(&self, cluster_id: &str, role: Role, name: &str) -> anyhow::Result<Leaf> {
         let request = KeyRequest::generate()?;
         Ok(Leaf {

@@ -1,7 +1,6 @@
-//! How many requests one caller may send to this controller: a burst, and so many each
-//! second after it. Whoever sends more is told when to ask again, before his request has
-//! cost a look at the log or a place in it. Certificates of operators, hosts and
-//! controllers are not counted: those who repair the cloud always get in.
+//! Per-caller rate limits on this controller, with a burst allowance. An excess request gets a
+//! retry delay before it costs a linearizable read or a log entry. Certificates of operators, hosts
+//! and controllers are exempt, so that the cluster can always be repaired.
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,14 +14,14 @@ use nube_types::limits::{REQUESTS_BURST_MAX, REQUESTS_PER_SECOND_MAX};
 
 use super::Caller;
 
-/// After so many requests those are forgotten who have their whole burst again. Larger: a
-/// flood from many addresses takes more memory.
+/// Idle callers are evicted after this many requests. A larger value lets a flood from many
+/// addresses use more memory.
 const FORGET_EVERY: u32 = 10_000;
 
 type Limiter<C> =
     RateLimiter<String, HashMapStateStore<String>, C, NoOpMiddleware<<C as Clock>::Instant>>;
 
-/// Who has sent how much lately.
+/// Rate limiter state for each caller.
 pub struct Rates<C: Clock = MonotonicClock> {
     limiter: Limiter<C>,
     counted: AtomicU32,
@@ -46,8 +45,8 @@ impl<C: Clock> Rates<C> {
         }
     }
 
-    /// Counts a request of somebody whose access key was right. All keys of one principal
-    /// count together, so that more keys do not bring more. The error says how long to wait.
+    /// Counts an authenticated request. All keys of a principal share one limit. The error is the
+    /// time to wait.
     pub fn of_caller(&self, caller: &Caller) -> Result<(), Duration> {
         match caller.access_key {
             Some(_) => self.count(&caller.actor),
@@ -55,8 +54,8 @@ impl<C: Clock> Rates<C> {
         }
     }
 
-    /// Counts a request of somebody who has proven nothing yet. It does not count for the
-    /// key that he names, because then anybody could use up the share of its owner.
+    /// Counts an unauthenticated request against its source address. Counting it against the key
+    /// that it names would let any caller exhaust that key's limit.
     pub fn of_address(&self, address: Option<&str>) -> Result<(), Duration> {
         self.count(&format!("address/{}", address.unwrap_or_default()))
     }
@@ -85,7 +84,7 @@ mod test {
     }
 
     #[test]
-    fn after_the_burst_each_has_his_own_rate() {
+    fn after_the_burst_each_caller_has_its_own_rate() {
         let clock = FakeRelativeClock::default();
         let rates = Rates::new(clock.clone());
         assert_eq!(empty(&rates, "10.0.0.1"), REQUESTS_BURST_MAX);

@@ -1,5 +1,5 @@
-//! A controller renews its own certificate: it holds the CA's key, and asks
-//! nobody. Also at its start, however long it was off.
+//! Renews this controller's certificate with its own copy of the CA key. This also works at
+//! startup, however long the controller was down.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::auth::pki::Issuer;
 use crate::context::SharedContext;
 use crate::replica::clock;
 
-/// Two thirds of the life are over, or it is longer than the config now allows.
+/// Whether two thirds of the lifetime have passed, or it exceeds the configured one.
 #[must_use]
 pub fn is_due(identity: &Identity, issuer: &Issuer, jitter: f64) -> bool {
     let life = identity.life();
     life.is_due(clock::wall().seconds(), jitter) || life.seconds() > issuer.lifetime().as_secs()
 }
 
-/// A new key and certificate, taken into use.
+/// Generates and installs a new key and certificate.
 pub fn renew(
     identity: &Identity,
     issuer: &Issuer,
@@ -31,7 +31,7 @@ pub fn renew(
     Ok(identity.replace(&certificate, &request.key_pem)?)
 }
 
-/// Runs for the life of the controller.
+/// Renews the certificate whenever it is due.
 pub async fn run(context: SharedContext, identity: Arc<Identity>) {
     let jitter: f64 = rand::random();
     let mut failures = 0;
@@ -43,7 +43,7 @@ pub async fn run(context: SharedContext, identity: Arc<Identity>) {
         }
         let (config, identity) = (context.config.clone(), Arc::clone(&identity));
         let renewing = Arc::clone(&context);
-        // Files are synced: not on a thread that serves.
+        // Syncing the files blocks.
         let renewed = tokio::task::spawn_blocking(move || {
             let name = config.id.to_string();
             let issuer = &renewing.issuer;

@@ -1,7 +1,6 @@
-//! Ends an open call when its caller loses the right to it, for example because the access
-//! key was deleted. While a call is open, the right is checked again and again. Once it is
-//! gone, the handler reads an error instead of more data, and the client gets
-//! `UNAUTHENTICATED` instead of more data, even if the handler ignores its error.
+//! Ends an open call when its caller loses permission, for example because the access key was
+//! deleted. The permission is checked periodically. After a revocation the handler reads an error,
+//! and the client gets `UNAUTHENTICATED` even if the handler ignores that error.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,21 +18,20 @@ use super::{BAD_KEY, Caller};
 use crate::context::SharedContext;
 use crate::wire::status;
 
-/// Time between two checks. A call ends at most this long after this controller has applied
-/// the end of the right.
+/// A call ends at most this long after this controller has applied the revocation.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns whether the caller still has the right to the call.
+/// Returns whether the caller still has permission for the call.
 pub(super) type Holds = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Checks the right in the newest state that this controller has applied.
+/// Checks the permission against the local view.
 pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
     let (context, caller) = (Arc::clone(context), caller.clone());
     Arc::new(move || caller.still_holds(&context.views.now()))
 }
 
 impl Caller {
-    /// Whether the caller still has the project and the role with which the call came in.
+    /// Whether the project and the role that authorized the call are still valid.
     #[must_use]
     pub fn still_holds(&self, state: &State) -> bool {
         if state.projects.get(&self.project).is_none() {
@@ -46,7 +44,7 @@ impl Caller {
         };
         let key = state.access_keys.get(&id);
         let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
-        // A key without a project is for the whole cell.
+        // A key without a project has cluster scope.
         let needed = match key.map(|key| key.project) {
             Some(None) => self.cell_role,
             _ => self.project_role,
@@ -64,7 +62,7 @@ enum Direction {
     Response,
 }
 
-/// The body of one direction of a call, which ends with the caller's right.
+/// A request or response body that ends when the caller's permission is revoked.
 pub(super) struct Lasting {
     inner: Body,
     holds: Holds,
@@ -74,7 +72,6 @@ pub(super) struct Lasting {
 }
 
 impl Lasting {
-    /// Wraps what the client sends.
     pub(super) fn request<B>(inner: B, holds: Holds) -> Body
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -83,7 +80,6 @@ impl Lasting {
         Body::new(Self::new(Body::new(inner), holds, Direction::Request))
     }
 
-    /// Wraps what the handler answers.
     pub(super) fn response(inner: Body, holds: Holds) -> Body {
         Body::new(Self::new(inner, holds, Direction::Response))
     }
@@ -98,7 +94,7 @@ impl Lasting {
         }
     }
 
-    /// Ends the body. The inner one is dropped, so that whoever writes to it gets an error.
+    /// Ends the body. Dropping the inner body gives its writer an error.
     fn end(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         self.is_over = true;
         self.inner = Body::empty();
@@ -163,7 +159,7 @@ mod test {
         StreamBody::new(data)
     }
 
-    /// Seconds after the end of the right until the stream ends, and how.
+    /// Revokes the permission. Returns the time until the stream ends, and its status.
     async fn until_end(mut body: Body, right: &AtomicBool) -> (Duration, Option<Status>) {
         for _ in 0..3 {
             let frame = body.frame().await.expect("it goes on").expect("data");
@@ -187,7 +183,7 @@ mod test {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn both_directions_end_with_the_right_however_much_is_sent() {
+    async fn both_directions_end_on_revocation_however_much_is_sent() {
         for pause in [Duration::from_millis(10), Duration::from_secs(1)] {
             for direction in [Direction::Request, Direction::Response] {
                 let right = Arc::new(AtomicBool::new(true));

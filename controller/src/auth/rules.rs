@@ -1,5 +1,5 @@
-//! Who may call which method: the contract says it beside each one (`caller.proto`). A
-//! method that neither the contract nor this file knows does not exist for anybody.
+//! The access rule of each method, as declared in the API definition (see `caller.proto`). A method
+//! that is listed neither there nor here cannot be called.
 
 use nube_proto::{CALLERS, v1};
 use nube_state::AccessRole;
@@ -10,20 +10,20 @@ use crate::auth::identity::Role;
 /// Who may call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// Everybody, proven or not.
+    /// No authentication is required.
     Anyone,
-    /// The cluster's own processes, by the role in their certificate.
+    /// Agents or controllers, by the role in their certificate.
     Process(&'static [Role]),
-    /// Everybody who is somebody; the handler looks at what.
+    /// Any authenticated caller. The handler checks further.
     SignedIn,
     /// This role in the call's project, or a greater one.
     Project(AccessRole),
-    /// This role in the cell, or a greater one.
+    /// This role in the cluster, or a greater one.
     Context(AccessRole),
 }
 
 impl Rule {
-    /// Lets a caller in, or says what is missing.
+    /// Checks the caller's role. The error names the required one.
     pub(super) fn allows(self, caller: &Caller) -> Result<(), Denied> {
         let (has, needed, place) = match self {
             Self::Anyone | Self::SignedIn => return Ok(()),
@@ -32,7 +32,7 @@ impl Rule {
                 return Err(Denied::Forbidden(text));
             }
             Self::Project(needed) => (caller.project_role, needed, "the project"),
-            Self::Context(needed) => (caller.cell_role, needed, "the cell"),
+            Self::Context(needed) => (caller.cell_role, needed, "the cluster"),
         };
         if has.is_some_and(|has| has >= needed) {
             return Ok(());
@@ -42,7 +42,7 @@ impl Rule {
         Err(Denied::Forbidden(text))
     }
 
-    /// The rule of a path as `/nube.v1.ImageService/GetImage`, with the path.
+    /// Looks up a path such as `/nube.v1.ImageService/GetImage`. Also returns the static path.
     #[must_use]
     pub fn of(path: &str) -> Option<(&'static str, Self)> {
         let row = CALLERS.binary_search_by(|(row, _)| (*row).cmp(path));
@@ -53,7 +53,7 @@ impl Rule {
     }
 }
 
-/// Methods that are not ours.
+/// Methods of the standard gRPC services.
 const LIBRARY: &[(&str, Rule)] = &[
     ("/grpc.health.v1.Health/Check", Rule::Anyone),
     ("/grpc.health.v1.Health/List", Rule::Anyone),
@@ -67,7 +67,7 @@ const LIBRARY: &[(&str, Rule)] = &[
 impl From<v1::Caller> for Rule {
     fn from(caller: v1::Caller) -> Self {
         match caller {
-            // The contract does not compile with such a method.
+            // The API build fails if a method has no rule.
             v1::Caller::Unspecified => Self::Process(&[]),
             v1::Caller::Anyone => Self::Anyone,
             v1::Caller::SignedIn => Self::SignedIn,

@@ -1,7 +1,6 @@
-//! What is derived from the cluster's secret, so that it need not be stored:
-//! guests' host keys and generated key pairs. What must be stored (user-data)
-//! is sealed. The secret itself is in one file on each controller, never in the
-//! log, a snapshot or the store.
+//! Derives keys from the cluster secret, so that they need not be stored: guests' SSH host keys,
+//! generated key pairs and tokens. User-data must be stored and is encrypted. The secret is in one
+//! file on each controller, and never in the log, a snapshot or the store.
 
 use std::path::Path;
 
@@ -16,7 +15,6 @@ use crate::auth::Permit;
 
 const NONCE_BYTES: usize = 12;
 
-/// The cluster's secret.
 #[derive(Clone)]
 pub struct Secret(std::sync::Arc<[u8; 32]>);
 
@@ -29,7 +27,6 @@ impl hkdf::KeyType for Length {
 }
 
 impl Secret {
-    /// From 32 bytes.
     #[must_use]
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(std::sync::Arc::new(bytes))
@@ -42,7 +39,7 @@ impl Secret {
         Self::parse(text.trim()).with_context(|| path.display().to_string())
     }
 
-    /// 64 digits, and 8 more that check them. Files of the first version have no check digits.
+    /// Parses 64 hex digits and 8 check digits. Files of the first version have no check digits.
     fn parse(text: &str) -> anyhow::Result<Self> {
         let (digits, check) = text.split_at_checked(64).unwrap_or((text, ""));
         let mut bytes = [0; 32];
@@ -56,7 +53,7 @@ impl Secret {
         Ok(secret)
     }
 
-    /// As in its file; for a controller that joins.
+    /// The file format, also sent to a joining controller.
     #[must_use]
     pub fn text(&self) -> String {
         hex::encode(self.0.as_ref()) + &self.check_digits()
@@ -67,8 +64,8 @@ impl Secret {
         hex::encode(&hash[..4])
     }
 
-    /// The secret of a join token. Derived from the request, so that a repeated
-    /// request gives the same token although only its hash is kept.
+    /// The secret of a join token. It is derived from the request id, so a retry returns the same
+    /// token although only its hash is stored.
     #[must_use]
     pub fn join_token(&self, permit: &Permit, request: RequestId) -> [u8; 32] {
         let mut context = permit.project.0.to_be_bytes().to_vec();
@@ -76,8 +73,7 @@ impl Secret {
         self.derive("join-token", &context)
     }
 
-    /// RFC 5869, with the purpose as context: keys of different purposes do not
-    /// tell anything of each other.
+    /// HKDF (RFC 5869). `purpose` separates the domains of the derived keys.
     fn derive(&self, purpose: &str, context: &[u8]) -> [u8; 32] {
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"nube/v1").extract(self.0.as_ref());
         let info = [purpose.as_bytes(), &[0], context];
@@ -88,17 +84,15 @@ impl Secret {
         out
     }
 
-    /// The key pair by which a guest proves itself. The same at every call, so a
-    /// guest keeps its host key over restarts; different for every instance.
+    /// A guest's SSH host key. It is unique to the instance and stable across restarts.
     #[must_use]
     pub fn ssh_host_key(&self, instance: InstanceId) -> PrivateKey {
         let seed = self.derive("ssh-host-key", &instance.0.to_be_bytes());
         PrivateKey::from(Ed25519Keypair::from_seed(&seed))
     }
 
-    /// A user's generated pair. Derived from the request, so that a repeated
-    /// request gives the same pair although nothing was stored; and from the
-    /// key's id, which nobody chooses: request ids are in the audit.
+    /// A generated SSH key pair. Deriving it lets a retry return the same pair without storing it.
+    /// The random key id is mixed in, because request ids appear in the audit log.
     #[must_use]
     pub fn generated_ssh_key(&self, _: &Permit, id: SshKeyId, request: RequestId) -> PrivateKey {
         let mut context = id.0.to_be_bytes().to_vec();
@@ -106,9 +100,8 @@ impl Secret {
         PrivateKey::from(Ed25519Keypair::from_seed(&self.derive("ssh-key", &context)))
     }
 
-    /// The secret half of an access key, from the request that made it: a
-    /// repeated request shows the same one, and only its hash is stored. The id
-    /// is part of it: request ids are in the audit for everyone to read.
+    /// The secret of an access key. Deriving it lets a retry return the same secret although only
+    /// its hash is stored. The key id is mixed in, because request ids appear in the audit log.
     #[must_use]
     pub fn access_key_secret(&self, _: &Permit, id: AccessKeyId, request: RequestId) -> String {
         use base64::Engine;
@@ -125,8 +118,8 @@ impl Secret {
         aead::LessSafeKey::new(key)
     }
 
-    /// Seals bytes for the log. Empty stays empty. Random nonces: 96 bits last
-    /// for far more launches than one cluster sees.
+    /// Encrypts bytes for the log. Empty input stays empty. Random 96-bit nonces suffice for far
+    /// more launches than a cluster sees.
     #[must_use]
     pub fn seal(&self, project: ProjectId, clear: &[u8]) -> Vec<u8> {
         if clear.is_empty() {
@@ -148,8 +141,7 @@ impl Secret {
         [nonce.as_slice(), &body].concat()
     }
 
-    /// Opens what [`Secret::seal`] made; `None` when it was not made with this
-    /// secret for this project.
+    /// Decrypts the output of [`Secret::seal`]. Returns `None` for another secret or project.
     #[must_use]
     pub fn open(&self, project: ProjectId, sealed: &[u8]) -> Option<Vec<u8>> {
         if sealed.is_empty() {

@@ -1,4 +1,4 @@
-//! Rules of methods, and the decision case by case.
+//! Tests of method rules and authorization decisions.
 
 use nube_state::command::{CreateAccessKey, CreatePrincipal, CreateProject, InitCluster, SetRole};
 use nube_state::{Command, Envelope, Outcome, apply};
@@ -9,7 +9,7 @@ use super::*;
 const DEFAULT: ProjectId = ProjectId(1);
 const OTHER: ProjectId = ProjectId(2);
 
-/// Two projects; for each role somebody with a key, as (role, project, key).
+/// A state with two projects, and a principal and key for each role.
 fn context() -> State {
     let mut state = State::default();
     let name = |text: &str| Name::new(text).expect("a name");
@@ -169,7 +169,7 @@ fn projects_of_others_are_as_absent_as_those_that_never_were() {
 }
 
 #[test]
-fn rights_that_end_end_open_streams() {
+fn revoking_a_role_ends_open_streams() {
     let mut state = context();
     let caller = check(&state, Rule::SignedIn, &key(4), None, None).expect("a member");
     assert!(caller.still_holds(&state));

@@ -1,6 +1,5 @@
-//! TLS of both directions, against the cluster's CA alone, from one identity
-//! that may be renewed while connections stand. TLS 1.3 only; servers are known
-//! by one name, whatever address they are reached at.
+//! Server and client TLS, with the cluster's CA as the only root. The identity can be renewed while
+//! connections are open. TLS 1.3 only. All servers use one name, whatever their address.
 
 mod late;
 
@@ -17,7 +16,6 @@ use tonic::transport::Channel;
 use self::late::LateAgents;
 use crate::config::Config;
 
-/// This controller's identity, and what is made of it.
 #[derive(Clone)]
 pub struct Tls {
     identity: Arc<Identity>,
@@ -40,13 +38,12 @@ impl Tls {
         })
     }
 
-    /// The shared cell; a renewed certificate goes in here.
+    /// The shared identity. Renewal replaces its certificate.
     #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
-    /// For the server side.
     #[must_use]
     pub fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.clone()
@@ -64,9 +61,9 @@ impl Tls {
     }
 }
 
-/// A caller may come without a certificate: newcomers and holders of access
-/// keys have none, and the gate decides. A certificate that is shown must be
-/// the CA's, made for clients, and in force, but see [`LateAgents`].
+/// Client certificates are optional, because joining hosts and access key users have none. The
+/// authorization layer decides. A presented certificate must be a valid client certificate of the
+/// CA, except as in [`LateAgents`].
 fn server(identity: &Arc<Identity>, cluster_id: &str) -> anyhow::Result<ServerConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(identity.ca().clone())?;
@@ -83,7 +80,7 @@ fn server(identity: &Arc<Identity>, cluster_id: &str) -> anyhow::Result<ServerCo
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(resolver);
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // A resumed session would bring its first certificate back unchecked.
+    // A resumed session would restore its original certificate without verification.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)

@@ -1,10 +1,9 @@
-//! Image files that this controller has, named by their SHA-256, in an object store: a
-//! local directory, or a bucket that all controllers share. A file is visible only after
-//! its digest was checked. How a file comes to all controllers is told in
-//! [`crate::copies`].
+//! This controller's image blobs, named by SHA-256, in a local directory or a bucket shared by all
+//! controllers. A blob becomes visible only after its digest is verified. See
+//! [`crate::images::replication`] for copies between controllers.
 //!
-//! Small clouds keep images on the volume of their log: uploads end before it is
-//! full, for a log that cannot write stops the whole cell.
+//! Small clusters keep images on the volume of the Raft log. Uploads fail before it is full,
+//! because a log that cannot be written stops the whole cluster.
 
 pub mod bucket;
 
@@ -29,24 +28,22 @@ use self::bucket::Bucket;
 use crate::config::Config;
 use crate::replica::clock;
 
-/// Why a file could not be stored or read.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// It is not here.
     #[error("file {0} is not stored")]
     Absent(String),
-    /// The bytes are not what was announced.
+    /// The size or digest differs from the declared one.
     #[error("{0}")]
     Mismatch(String),
-    /// No room for it.
-    #[error("no room for more image files here: {0}")]
+    /// The volume or bucket has no space left.
+    #[error("no space for more image files here: {0}")]
     Full(String),
     /// The directory or the bucket failed.
     #[error("{}", told(.0))]
     Store(#[source] object_store::Error),
 }
 
-/// What is wrong, and what an operator can do about it.
+/// The error text, with advice for the operator.
 fn told(error: &object_store::Error) -> String {
     use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
     let next = match error {
@@ -57,7 +54,7 @@ fn told(error: &object_store::Error) -> String {
         NotFound { .. } => "; see that what `image_dir` or `image_bucket` names is there",
         _ => "",
     };
-    // Services answer with pages of XML, and a log has lines.
+    // S3 errors contain multiline XML, which must fit on one log line.
     let text = error.to_string().replace(['\r', '\n'], " ");
     format!("{text}{next}")
 }
@@ -81,7 +78,7 @@ impl From<object_store::Error> for BlobError {
     }
 }
 
-/// How an upload is written: a stalled one holds so much in memory.
+/// Multipart upload sizes. A stalled upload holds `bytes * at_once` in memory.
 #[derive(Clone, Copy)]
 struct Parts {
     bytes: usize,
@@ -94,7 +91,7 @@ impl Parts {
         at_once: 4,
     };
 
-    /// S3 takes parts of 5 MiB at least, and 10,000 of them.
+    /// S3 allows at most 10,000 parts, of at least 5 MiB each.
     fn of_bucket(file_bytes: u64) -> Self {
         const COUNT_MAX: u64 = 10_000;
         let bytes = file_bytes.div_ceil(COUNT_MAX).max(5 << 20);
@@ -103,21 +100,20 @@ impl Parts {
     }
 }
 
-/// The files.
 #[derive(Clone)]
 pub struct Blobs {
     store: Arc<dyn ObjectStore>,
-    /// The same place, with more patience.
+    /// The same store, with longer timeouts and more retries.
     for_uploads: Arc<dyn ObjectStore>,
-    /// Absent for a bucket.
+    /// `None` for a bucket.
     volume: Option<Volume>,
-    /// A directory from before the bucket. Its files move there ([`crate::copies`]).
+    /// The directory used before the bucket was configured. Replication copies its blobs to the
+    /// bucket.
     former: Option<Arc<Blobs>>,
-    /// Uploads under way, by who sends them.
+    /// Limits the concurrent uploads of each caller.
     pub uploads: Shares<String>,
 }
 
-/// Where the files lie.
 #[derive(Clone)]
 struct Volume {
     dir: PathBuf,
@@ -125,8 +121,8 @@ struct Volume {
 }
 
 impl Volume {
-    /// The store writes a file under its name, `#` and a number until it is whole, and
-    /// lists no such names: a controller that died among them left its part there.
+    /// Removes partial files left by a crash. `object_store` stages a file as `NAME#NUMBER` and
+    /// omits such names from listings.
     fn sweep(&self, age: Duration) -> usize {
         let files = std::fs::read_dir(self.dir.join(FILES));
         let files = files.into_iter().flatten().filter_map(Result::ok);
@@ -140,7 +136,7 @@ impl Volume {
             .count()
     }
 
-    /// Whether so many bytes more leave enough free.
+    /// Fails if `more` bytes would leave less than `free_bytes_min` free.
     fn check(&self, more: u64) -> Result<(), BlobError> {
         let seen = rustix::fs::statvfs(&self.dir).map_err(|error| {
             let source = Box::new(io::Error::from(error));
@@ -162,14 +158,14 @@ impl Volume {
     }
 }
 
-/// Where the files are in the store.
+/// Path prefix of the blobs in the store.
 const FILES: &str = "sha256";
 
 fn path(sha256: &[u8; 32]) -> Path {
     Path::from(format!("{FILES}/{}", hex::encode(sha256)))
 }
 
-/// The digest that a file is named by; what has another name is not ours.
+/// The digest in a blob's name, or `None` for an unrelated file.
 fn digest_of(file: &ObjectMeta) -> Option<[u8; 32]> {
     let mut sha256 = [0; 32];
     hex::decode_to_slice(file.location.filename()?, &mut sha256).ok()?;
@@ -177,7 +173,7 @@ fn digest_of(file: &ObjectMeta) -> Option<[u8; 32]> {
 }
 
 impl Blobs {
-    /// Files where the configuration wants them.
+    /// Opens the configured directory or bucket.
     pub fn open(config: &Config) -> anyhow::Result<Self> {
         match &config.image_bucket {
             Some(bucket) => {
@@ -202,14 +198,13 @@ impl Blobs {
         })
     }
 
-    /// Files in a local directory.
     pub fn local(dir: &std::path::Path) -> anyhow::Result<Self> {
         Self::with_free(dir, IMAGE_VOLUME_FREE_BYTES_MIN)
     }
 
     fn with_free(dir: &std::path::Path, free_bytes_min: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        // Whoever uploads is told that the file outlives a power cut.
+        // An acknowledged upload must survive a power failure.
         let store = Arc::new(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true));
         Ok(Self {
             for_uploads: store.clone(),
@@ -223,7 +218,7 @@ impl Blobs {
         })
     }
 
-    /// The files from before the bucket.
+    /// The directory used before the bucket was configured.
     #[must_use]
     pub fn former(&self) -> Option<&Self> {
         self.former.as_deref()
@@ -240,7 +235,6 @@ impl Blobs {
         }
     }
 
-    /// Begins to store a file of this digest and size.
     pub async fn upload(&self, sha256: [u8; 32], size: u64) -> Result<Upload, BlobError> {
         let parts = match &self.volume {
             Some(volume) => {
@@ -249,7 +243,7 @@ impl Blobs {
             }
             None => Parts::of_bucket(size),
         };
-        // Nobody sees anything of it before it is finished.
+        // A multipart upload is invisible until it is finished.
         let writer = self.for_uploads.put_multipart(&path(&sha256)).await?;
         Ok(Upload {
             volume: self.volume.clone(),
@@ -267,7 +261,7 @@ impl Blobs {
         Ok(files.try_collect().await?)
     }
 
-    /// Those of `files` that are not here, or not with their size.
+    /// Those of `files` that are absent or have the wrong size.
     pub async fn missing(&self, mut files: Vec<Blob>) -> Result<Vec<Blob>, BlobError> {
         let here = self.list().await?;
         let here: BTreeMap<_, _> = here
@@ -278,9 +272,8 @@ impl Blobs {
         Ok(files)
     }
 
-    /// Removes files that nobody refers to, and what broken uploads left. Only what lies
-    /// there for `age` already: an upload may be about to take the same name. `referred`
-    /// is asked once more before each.
+    /// Removes unreferenced blobs and partial uploads. Only files older than `age` are removed,
+    /// because an upload may be about to use the same name. `referred` is checked before each.
     pub async fn collect(
         &self,
         age: Duration,
@@ -308,7 +301,7 @@ impl Blobs {
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, object_store::Error>>, BlobError> {
         match (self.read_here(sha256, offset).await, &self.former) {
-            // It is on its way into the bucket.
+            // The blob has not been copied to the bucket yet.
             (Err(BlobError::Absent(_)), Some(former)) => former.read_here(sha256, offset).await,
             (found, _) => found,
         }
@@ -335,7 +328,7 @@ impl Blobs {
     }
 }
 
-/// A file on its way in; finish it or abort it.
+/// An upload in progress. It must be finished or aborted.
 pub struct Upload {
     volume: Option<Volume>,
     writer: WriteMultipart,
@@ -347,14 +340,14 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Adds bytes; more than announced are refused before they are written.
+    /// Appends data. Data beyond the declared size is rejected before it is written.
     pub async fn write(&mut self, data: Bytes) -> Result<(), BlobError> {
         self.seen += data.len() as u64;
         if self.seen > self.size {
             let text = format!("more than the {} bytes announced", self.size);
             return Err(BlobError::Mismatch(text));
         }
-        // Others write there as well.
+        // Other writers share the volume.
         if let Some(volume) = &self.volume {
             volume.check(0)?;
         }
@@ -386,7 +379,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Gives up; nothing stays.
+    /// Discards the upload.
     pub async fn abort(self) {
         if let Err(error) = self.writer.abort().await {
             tracing::warn!("an aborted upload may have left a partial file: {error}");

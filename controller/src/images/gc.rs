@@ -1,4 +1,4 @@
-//! Image files that nobody refers to any more go, on each controller.
+//! Periodically removes unreferenced image blobs, on each controller.
 
 use std::time::Duration;
 
@@ -7,14 +7,13 @@ use nube_state::upload;
 use crate::context::SharedContext;
 
 const EVERY: Duration = Duration::from_secs(5 * 60);
-/// A file as young may be one that an upload has just finished.
+/// A newer blob may belong to an upload that has just finished.
 const AGE: Duration = Duration::from_secs(10 * 60);
 
-/// Runs for the life of the controller.
 pub async fn run(context: SharedContext) {
     loop {
         tokio::time::sleep(EVERY).await;
-        // A controller that was cut off does not know what came since.
+        // Linearizable: a partitioned controller may not know of new references.
         let Ok(state) = context.read().await else {
             continue;
         };
@@ -25,7 +24,7 @@ pub async fn run(context: SharedContext) {
         };
         match context.blobs.collect(AGE, is_referred).await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "image files that nobody refers to are removed"),
+            Ok(count) => tracing::info!(count, "removed unreferenced image files"),
             Err(error) => tracing::warn!("collecting image files: {error}"),
         }
     }

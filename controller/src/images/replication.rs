@@ -1,10 +1,8 @@
-//! Copies of image files: each controller has its own of every file that the state refers
-//! to, so the loss of one controller loses no image.
+//! Replicates image blobs to every controller, so that losing one loses no image.
 //!
-//! An upload is answered when a majority of the voters has the file on disk ([`spread`]),
-//! as a majority has the log entry that names it. The others get their copies at the same
-//! time, and who was away looks for what it lacks ([`run`]). What is not here yet is
-//! passed on from a controller that has it ([`read`]).
+//! An upload is acknowledged once a majority of the voters has the blob on disk ([`spread`]), as
+//! with log entries. The others receive it concurrently, and a controller that was down fetches
+//! what it lacks ([`run`]). A blob that is not local yet is proxied from a peer ([`read`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,12 +23,12 @@ use crate::wire::status;
 use crate::wire::status::blob_status;
 use crate::wire::stream::{BoxStream, chunks};
 
-/// Between two looks for files that are not here.
+/// Interval between scans for missing blobs.
 const EVERY: Duration = Duration::from_secs(30);
-/// A controller that sends nothing for so long is left for the next one.
+/// After this long without data, the next controller is tried.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Files that are fetched at this moment: each of them once, however many ask for it.
+/// A lock per blob, so that concurrent requests fetch it only once.
 #[derive(Default)]
 pub struct Copying(Mutex<BTreeMap<[u8; 32], Arc<tokio::sync::Mutex<()>>>>);
 
@@ -42,11 +40,10 @@ impl Copying {
     }
 }
 
-/// Looks for files that are not here, for the life of the controller.
 pub async fn run(context: SharedContext) {
     let mut lacking = 0;
     loop {
-        // A controller that was cut off does not know what came since.
+        // Linearizable: a partitioned controller may not know of new blobs.
         if let Ok(state) = context.read().await {
             let files = upload::stored(&state);
             drop(state);
@@ -56,7 +53,7 @@ pub async fn run(context: SharedContext) {
     }
 }
 
-/// Copies what is missing; how many files are missing still. It is said when that changes.
+/// Fetches missing blobs and returns how many are still missing. Warns when that number changes.
 async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
     let missing = match context.blobs.missing(files).await {
         Ok(missing) => missing,
@@ -69,7 +66,7 @@ async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
     for file in missing {
         let sha256 = hex::encode(file.sha256);
         match keep(context, &file, None).await {
-            Ok(()) => tracing::info!(sha256, "an image file was missing here and has come"),
+            Ok(()) => tracing::info!(sha256, "fetched a missing image file"),
             Err(status) => {
                 lacking += 1;
                 reason = Some(status);
@@ -85,7 +82,7 @@ async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
     lacking
 }
 
-/// The bytes of a file from an offset on, in pieces that fit a message.
+/// Streams a blob from an offset, in chunks that fit a message.
 pub async fn read(
     context: &Context,
     sha256: &[u8; 32],
@@ -93,7 +90,7 @@ pub async fn read(
 ) -> Result<BoxStream<Bytes>, BlobError> {
     let error = match context.blobs.read(sha256, offset_bytes).await {
         Ok(file) => return Ok(chunks(file)),
-        // The others would ask the same bucket.
+        // The other controllers would use the same bucket.
         Err(error @ BlobError::Store(_)) if context.config.image_bucket.is_some() => {
             return Err(error);
         }
@@ -108,7 +105,7 @@ pub async fn read(
     Err(error)
 }
 
-/// What another controller has itself.
+/// Streams a blob from a peer's own store.
 async fn fetch(
     context: &Context,
     member: u64,
@@ -131,8 +128,8 @@ async fn fetch(
     })))
 }
 
-/// Has a file on disk here when it returns. It comes from another controller if need be,
-/// from `first` if that one has it.
+/// Ensures that the blob is stored locally. If needed, fetches it from a peer, trying `first`
+/// before the others.
 pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<(), Status> {
     let turn = context.copying.turn(&file.sha256);
     let _turn = turn.lock().await;
@@ -150,7 +147,7 @@ pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<
     for member in members {
         match copy(context, file, member).await {
             Ok(()) => return Ok(()),
-            // From elsewhere it is as large.
+            // Another source would not fit either.
             Err(status) if status.code() == Code::ResourceExhausted => return Err(status),
             Err(status) => tracing::debug!(member, "file not copied: {}", status.message()),
         }
@@ -160,8 +157,7 @@ pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<
     Err(Status::unavailable(text))
 }
 
-/// From the first byte on each time: when one controller's copy is damaged, the next
-/// one's is whole.
+/// Always starts at offset zero, so that a peer's corrupt copy cannot spoil the next attempt.
 async fn copy(context: &Context, file: &Blob, member: u64) -> Result<(), Status> {
     let data = fetch(context, member, &file.sha256, 0).await?;
     store(context, file, data).await
@@ -184,7 +180,7 @@ async fn store(context: &Context, file: &Blob, mut data: BoxStream<Bytes>) -> Re
     upload.finish().await.map_err(wrong)
 }
 
-/// Sends a file that is here to all voters, and waits until a majority has it on disk.
+/// Sends a local blob to all voters, and waits until a majority has it on disk.
 pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
     let members = context.raft.status().members;
     let voters = members.iter().filter(|member| member.voter);
@@ -196,13 +192,13 @@ pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
             sha256: hex::encode(file.sha256),
             size_bytes: file.size_bytes,
         };
-        // It goes on when a majority has the file: the others get theirs as well.
+        // The task continues after a majority has the blob, so that the rest get it too.
         tokio::spawn(async move {
             let kept = match channel {
                 Some(channel) => PeerServiceClient::new(channel).keep_file(request).await,
                 None => Err(Status::unavailable("it is not known yet")),
             };
-            // Nobody listens any more when a majority has it.
+            // The receiver is gone once a majority has the blob.
             let _ = answer.send((member, kept)).await;
         });
     }
@@ -237,7 +233,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn who_uploads_learns_which_controllers_have_no_room() {
+    fn the_error_names_the_controllers_that_are_full() {
         let away = (2, Status::unavailable("away"));
         let full = (3, status::full("no room".to_owned()));
         let said = too_few(1, 3, std::slice::from_ref(&away));

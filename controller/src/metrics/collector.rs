@@ -1,5 +1,5 @@
-//! What is looked up at a scrape: consensus, the newest view, sessions. Nothing
-//! of a tenant but how many there are of a thing.
+//! Metrics computed at scrape time from the Raft status, the latest view and the sessions. They
+//! expose only counts of tenant data.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::events;
 use crate::context::SharedContext;
 use crate::replica::clock::Comparison;
 
-/// Serves this controller's figures for the life of the process.
+/// Starts the metrics endpoint, if one is configured.
 pub fn start(context: &SharedContext) {
     tokio::spawn(count_leaders(context.raft.watch_status()));
     if let Some(address) = context.config.metrics_listen {
@@ -21,7 +21,7 @@ pub fn start(context: &SharedContext) {
     }
 }
 
-/// Counts what a scrape would miss: leaders that came and went in between.
+/// Counts leader changes, which sampling at scrape time would miss.
 async fn count_leaders(mut raft: tokio::sync::watch::Receiver<Status>) {
     let seen = |status: &Status| (status.term, status.leader);
     let mut last = (0, None);
@@ -71,7 +71,7 @@ fn source(context: &SharedContext) -> Arc<Source> {
     Source::new(registry, move || health(&asked.raft.status()))
 }
 
-/// Whether this controller can answer: the address that a load balancer asks.
+/// The health check for load balancers: whether this controller can serve requests.
 fn health(raft: &Status) -> Result<(), String> {
     let lacks = if raft.stopped {
         "stopping"
@@ -89,7 +89,7 @@ fn consensus(writer: &mut MetricsWriter<'_>, raft: &Status) {
     let role = |role: Role| i64::from(raft.role == role);
     writer.gauges(
         "nube_raft_role",
-        "1 for the part this controller plays",
+        "1 for the current Raft role of this controller",
         "role",
         [
             ("leader", role(Role::Leader)),
@@ -152,10 +152,10 @@ fn consensus(writer: &mut MetricsWriter<'_>, raft: &Status) {
 fn clocks(writer: &mut MetricsWriter<'_>, now: Comparison) {
     writer.gauge(
         "nube_clock_agreeing_voters",
-        "Voters whose wall clocks agree, 0 when no majority does: then replicated time goes on alone",
+        "Voters whose wall clocks agree, 0 when no majority does",
         now.agreeing,
     );
-    // Absent while nobody can tell: a zero would say that all is well.
+    // Omitted while unknown, because zero would look healthy.
     if let Some(error_ms) = now.own_error_ms {
         writer.gauge(
             "nube_clock_offset_seconds",
@@ -165,7 +165,7 @@ fn clocks(writer: &mut MetricsWriter<'_>, now: Comparison) {
     }
 }
 
-/// Only the leader hears all of them; others leave the families empty.
+/// Only the leader has this data. Other members leave these families empty.
 fn peers(writer: &mut MetricsWriter<'_>, raft: &Status) {
     let others = || {
         let all = raft.members.iter();
@@ -190,7 +190,7 @@ fn peers(writer: &mut MetricsWriter<'_>, raft: &Status) {
     };
     writer.gauges(
         "nube_raft_member_silent_seconds",
-        "Time since the leader heard a member",
+        "Time since the leader's last contact with a member",
         "member",
         others().filter_map(silent),
     );

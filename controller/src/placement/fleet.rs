@@ -1,5 +1,4 @@
-//! The scheduler's hosts, kept up to date with the views instead of built anew for
-//! each launch: what costs is proportional to what changed.
+//! Caches the scheduler's host index between launches, and updates only the hosts that changed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,15 +17,15 @@ pub struct Hosts(Mutex<Kept>);
 /// What is kept between launches.
 #[derive(Default)]
 pub struct Kept {
-    /// The index; whoever reserves here gives back before letting go.
+    /// The caller must release its reservations before it unlocks.
     pub fleet: Fleet,
-    /// `placement_revision` of the view it shows.
+    /// The `placement_revision` that the index reflects.
     revision: u64,
     known: BTreeMap<NodeId, (u64, NodeUse)>,
 }
 
 impl Hosts {
-    /// The hosts as this view shows them.
+    /// Locks the index and updates it to this view.
     pub fn at(&self, state: &State) -> MutexGuard<'_, Kept> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.revision != state.placement_revision {
@@ -37,8 +36,8 @@ impl Hosts {
 }
 
 impl Kept {
-    /// A launch that read its view before another one may turn the hosts back:
-    /// apply checks every choice anyway.
+    /// A launch with an older view may move the index back. That is safe, because `apply` checks
+    /// every placement.
     fn refresh(&mut self, state: &State) {
         for node in state.nodes.iter() {
             let id = node.facts.id;

@@ -1,11 +1,10 @@
-//! The first entry of a new cluster, and its version.
+//! Plans a new cluster's first entry, and raises the cluster version.
 
 use nube_state::command::InitCluster;
 use nube_state::version::{self, RaiseClusterVersion};
 use nube_state::{Command, State};
 
-/// What is missing before anything else can be done. `draw`: a first entry with
-/// fresh ids.
+/// The first entry, if it is missing. `draw` generates it with new ids.
 pub fn plan(state: &State, draw: impl FnOnce() -> InitCluster) -> Option<Command> {
     state
         .cluster
@@ -13,7 +12,7 @@ pub fn plan(state: &State, draw: impl FnOnce() -> InitCluster) -> Option<Command
         .then(|| Command::InitCluster(draw()))
 }
 
-/// Enables what every controller supports by now.
+/// Raises the cluster version to the one that all controllers support.
 pub fn raise(state: &State, version: u32) -> Option<Command> {
     (version > version::of(state)).then_some(Command::RaiseClusterVersion(RaiseClusterVersion {
         version,

@@ -1,7 +1,6 @@
-//! Makes consensus follow the members table: rows that are not in it come in as
-//! learners, learners that have caught up become voters, removed rows go. One
-//! step at a time; consensus guards each (A7). A step that is refused now is
-//! tried again at the next look.
+//! Reconciles the Raft configuration with the members table: adds new members as learners, promotes
+//! those that have caught up, and removes deleted ones. It takes one step at a time, each guarded
+//! by consensus (A7). A rejected step is retried in the next round.
 
 use std::time::Duration;
 
@@ -14,27 +13,25 @@ use crate::config;
 use crate::context::{Context, SharedContext};
 use crate::replica::propose::MEMBER_SILENT_MS;
 
-/// Between two looks while something is to be done.
+/// Interval between rounds.
 const POLL: Duration = Duration::from_millis(200);
-/// A change waits for its commit, a transfer for an election.
+/// Timeout of one step: a commit, or an election for a leadership transfer.
 const STEP: Duration = Duration::from_secs(5);
 
-/// One change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// The first members' rows.
+    /// Writes the initial members to the table.
     Register(RegisterMembers),
-    /// Comes in without a vote.
+    /// Adds a non-voting member.
     AddLearner(u64),
-    /// Has caught up and may vote.
+    /// Makes a learner a voter.
     Promote(u64),
-    /// Another voter must lead: this member is about to go.
+    /// Transfers leadership, because this member is being removed.
     Transfer,
-    /// Goes.
     Remove(u64),
 }
 
-/// What is to be done, most urgent first.
+/// The pending steps, most urgent first.
 #[must_use]
 pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step> {
     if state.members.is_empty() {
@@ -49,7 +46,7 @@ pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step>
     let gone = |id: &u64| member::is_removed(state, *id);
     let mut steps = Vec::new();
     for id in raft.members.iter().map(|member| member.id).filter(gone) {
-        // The leader goes last: the others can go without a change of leader.
+        // Remove the leader last, since the others need no change of leader.
         if id != raft.id {
             steps.push(Step::Remove(id));
         }
@@ -61,8 +58,7 @@ pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step>
         match raft.members.iter().find(|member| member.id == present.id) {
             None => steps.push(Step::AddLearner(present.id)),
             Some(known) if !known.voter => {
-                // Consensus judges how far it has come; one that is not there
-                // yet need not be asked about.
+                // Consensus checks the learner's progress. Skip one that does not respond yet.
                 let heard = known
                     .last_contact_ms
                     .is_some_and(|ms| ms < MEMBER_SILENT_MS);
@@ -88,14 +84,14 @@ pub async fn run(context: SharedContext) {
         }
         for step in plan(&state, &raft, &context.config.members) {
             if take(&context, raft.term, &step).await {
-                // The picture has changed: look again before the next one.
+                // The membership changed, so plan again.
                 break;
             }
         }
     }
 }
 
-/// True when it was done.
+/// Returns whether the step succeeded.
 async fn take(context: &Context, term: u64, step: &Step) -> bool {
     let raft = &context.raft;
     let work = async {

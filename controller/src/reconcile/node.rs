@@ -1,4 +1,4 @@
-//! Nodes that fell silent or came back, judged by the leader's own ears.
+//! Marks nodes as reachable or unreachable, based on the messages that the leader has received.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::{LeaderView, Silence};
 /// Longer silences make a node unreachable.
 const UNREACHABLE: Duration = Duration::from_millis(NODE_UNREACHABLE_MS);
 
-/// When a node that has been silent for so long was last heard.
+/// The time of the last message of a node that has been silent for `silent`.
 fn seen_at(now: TimestampMs, silent: Duration) -> TimestampMs {
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
     TimestampMs(now.0.saturating_sub(silent_ms))
 }
 
-/// Time goes on; from time to time with proof of who was alive.
+/// Advances replicated time. With `with_seen`, also records the last heartbeat of live nodes.
 pub fn tick(silence: &BTreeMap<NodeId, Silence>, now: TimestampMs, with_seen: bool) -> Command {
     let alive = silence
         .iter()
@@ -33,8 +33,8 @@ pub fn tick(silence: &BTreeMap<NodeId, Silence>, now: TimestampMs, with_seen: bo
     })
 }
 
-/// Nodes whose reachability differs from what is committed. A new leader waits
-/// as long as a silence lasts: it has not listened before.
+/// Updates the nodes whose reachability has changed. A new leader waits a full timeout before it
+/// marks any node unreachable.
 pub fn plan(leader: &LeaderView<'_>) -> Vec<Command> {
     let check = |node: &nube_state::Node| {
         let silence = leader.silence.get(&node.facts.id);
@@ -155,7 +155,7 @@ mod test {
             other => panic!("{other:?}"),
         };
         assert_eq!((seen(true), seen(false)), (1, 0));
-        // The host was silent, and its next agent is the first to say a word.
+        // The host was unreachable, and a new agent is the first to send a message.
         state
             .nodes
             .update(&NodeId(1), |node| node.reachable = false);

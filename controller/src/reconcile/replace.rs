@@ -1,5 +1,5 @@
-//! Hosts that are lost: first their fence, then new places for what may be
-//! replaced. Pure plans; whoever runs them proposes what they say.
+//! Plans the recovery from a lost host: fence it, then place its replaceable instances elsewhere.
+//! No I/O: the caller proposes the commands.
 
 use nube_scheduler::Request;
 use nube_state::eviction::{FenceNode, ReplaceInstance};
@@ -9,20 +9,19 @@ use nube_types::NodeId;
 use crate::placement;
 use crate::placement::fleet::Hosts;
 
-/// New places in one round: each is a log entry, and the round waits for all.
+/// Replacements per round. Each is a log entry, and the round waits for all of them.
 const AT_ONCE: usize = 100;
-/// Hosts beyond which only the winner is explained, as in a launch.
+/// With more hosts than this, only the chosen one is explained, as in a launch.
 const CHECKED_MAX: usize = 200;
 
-/// It is wished to run, and may do so elsewhere.
+/// Whether the instance should be running and may be replaced.
 fn is_wanted(instance: &Instance) -> bool {
     instance.on_host_failure == HostFailurePolicy::Replace
         && instance.desired == DesiredState::Running
 }
 
-/// Silent hosts with something to replace. `begin` is asked for each, with the
-/// fence it has: it answers with the next one when no lease is in force there and
-/// none will be (see `agents::lease`).
+/// Fences unreachable hosts that have instances to replace. `begin` gets a host's fence epoch and
+/// returns the next one once no lease is or can become valid there (see `agents::lease`).
 pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) -> Vec<Command> {
     let lost = |node: &&Node| {
         let silent = !node.reachable && !node.fenced;
@@ -42,9 +41,8 @@ pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) 
 /// The hosts that a request goes to only if no other fits.
 pub type Avoid<'a> = &'a (dyn Fn(&Request) -> Vec<NodeId> + Sync);
 
-/// A new place for each instance of a fenced host that finds one. Those that do
-/// not are asked for again in the next round; what they say of themselves was
-/// written with the fence.
+/// Places the replaceable instances of fenced hosts. Those that do not fit are retried in the next
+/// round. The fence has already set their `reason`.
 pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Command> {
     let fenced = state.nodes.iter().filter(|node| node.fenced);
     let waiting = fenced.flat_map(|node| state.instances_on(node.facts.id));

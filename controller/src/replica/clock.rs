@@ -1,6 +1,6 @@
-//! The clocks of this host, and the cell's. The wall clock is read here alone, for
-//! certificates and for what the voters agree on; entries are stamped with the
-//! cell's clock ([`cluster`]), and nobody's wall clock enters the log by itself.
+//! The host's clocks and the cluster clock. Only this module reads the wall clock, for certificates
+//! and for clock agreement. Log entries are stamped with the cluster clock ([`cluster`]), so no
+//! single wall clock enters the log.
 
 pub mod cluster;
 pub mod sample;
@@ -22,8 +22,8 @@ pub fn wall() -> TimestampMs {
     TimestampMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// This host's monotonic clock. It goes on while the host is suspended: whoever wakes
-/// up as leader must not stamp the time it fell asleep.
+/// This host's monotonic clock. It includes suspended time, so a leader that resumes does not use
+/// an outdated timestamp.
 #[must_use]
 pub fn mono_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
@@ -31,23 +31,22 @@ pub fn mono_ms() -> u64 {
     seconds * 1_000 + nanos / 1_000_000
 }
 
-/// The cell's clock on this controller.
+/// This controller's instance of the cluster clock.
 pub struct Clock {
     own: u64,
     cluster: Mutex<ClusterClock>,
 }
 
-/// How the own wall clock compares.
+/// The local wall clock compared with the majority's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// Ahead of the majority's, if one agrees.
+    /// How far it is ahead, if a majority agrees.
     pub own_error_ms: Option<i64>,
-    /// Voters whose clocks agree; 0: no majority does.
+    /// Voters whose clocks agree, or 0 if they are no majority.
     pub agreeing: usize,
 }
 
 impl Clock {
-    /// Of a member that knows entries up to this time.
     #[must_use]
     pub fn new(own: u64, replicated: TimestampMs) -> Self {
         let cluster = Mutex::new(ClusterClock::new(mono_ms(), replicated));
@@ -58,7 +57,7 @@ impl Clock {
         look(&mut self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What an entry that is written now is stamped with.
+    /// The timestamp for a new entry.
     #[must_use]
     pub fn now(&self) -> TimestampMs {
         self.with(|cluster| cluster.now(mono_ms()))
@@ -70,18 +69,18 @@ impl Clock {
         self.with(|cluster| cluster.is_set())
     }
 
-    /// An entry of this time was applied.
+    /// Records the timestamp of an applied entry.
     pub fn observe(&self, replicated: TimestampMs) {
         self.with(|cluster| cluster.observe(mono_ms(), replicated));
     }
 
-    /// A member answered with its wall clock.
+    /// Records a member's wall clock, requested at monotonic time `asked_ms`.
     pub fn sample(&self, member: u64, wall: TimestampMs, asked_ms: u64) {
         let sample = Sample::new(wall, asked_ms, mono_ms());
         self.with(|cluster| cluster.sample(member, sample));
     }
 
-    /// Reads the own wall clock and looks at all readings.
+    /// Samples the local wall clock and reevaluates all samples.
     pub fn steer(&self, voters: &[u64], leading: bool) -> Steered {
         self.sample(self.own, wall(), mono_ms());
         self.with(|cluster| cluster.steer(mono_ms(), voters, leading))
@@ -93,7 +92,7 @@ impl Clock {
         self.with(|cluster| cluster.error_ms(member, mono_ms()))
     }
 
-    /// For figures and warnings.
+    /// For metrics and warnings.
     #[must_use]
     pub fn compare(&self) -> Comparison {
         let mono_ms = mono_ms();

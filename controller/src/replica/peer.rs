@@ -1,5 +1,4 @@
-//! Other replicas: raft messages and snapshots both ways, and commands for the
-//! leader. Nothing here looks into what it carries.
+//! Communication with other controllers: Raft messages, snapshots and forwarded commands.
 
 pub mod directory;
 pub mod service;

@@ -1,7 +1,6 @@
-//! The one way to change the cluster. Any controller takes a command: the
-//! leader appends it, others carry it to the leader and then wait until the entry
-//! is applied here as well. A lost leader means an unknown outcome, so the same
-//! envelope is sent again until the deadline: its request id makes that harmless.
+//! Proposes commands. Any controller accepts one: the leader appends it, and a follower forwards it
+//! and waits until it is applied locally. If the leader is lost, the outcome is unknown and the
+//! envelope is resent until the deadline. The request id makes that idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,42 +19,38 @@ use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
 use crate::replica::view::Views;
 
-/// A voter that the leader has not heard for this long counts as silent: longer
-/// than any election.
+/// A voter is silent after this long without contact, which is longer than any election.
 pub const MEMBER_SILENT_MS: u64 = 1_500;
-/// A status is up to a tick old and counts in whole ticks; a tick of slack more.
+/// A Raft status is up to one tick old and counts whole ticks. One more tick is added as slack.
 const STATUS_AGE_MS: u64 = 150;
 
-/// Longer than an election, shorter than a client's patience.
+/// Longer than an election, and shorter than a client's timeout.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Between two attempts: a fraction of an election timeout.
+/// Retry delay: a fraction of the election timeout.
 const PAUSE: Duration = Duration::from_millis(30);
-/// Without a leader for this long the caller hears so: some elections long, and short
-/// enough that a client of a controller that is cut off soon asks another one.
+/// A proposal fails after this long without a leader. It spans several elections, yet lets the
+/// client of a partitioned controller try another one soon.
 const LEADERLESS: Duration = Duration::from_secs(3);
-/// An answer of the leader that takes longer may never come. Above what a loaded disk
-/// takes, below an election timeout.
+/// A response from the leader that takes longer may never arrive. Above the latency of a loaded
+/// disk, and below the election timeout.
 const LATE: Duration = Duration::from_millis(300);
 
-/// Why a command has no outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It may or may not take effect later; safe to send again.
     #[error("no leader answered in time; the outcome is unknown, repeat the request")]
     Unknown,
-    /// Nobody was there to take it.
+    /// No leader received the command.
     #[error("this controller knows no leader; nothing was changed, try again or ask another one")]
     NoLeader,
     /// An older controller would stop at this entry.
     #[error("this needs cluster version {0}: upgrade every controller first (`cloudctl status`)")]
     TooNew(u32),
-    /// It was not taken.
     #[error("{0}")]
     Refused(ProposeError),
 }
 
-/// The leader said that nothing was done: the caller hears it at once instead
-/// of waiting for a deadline.
+/// Whether the leader definitely rejected the command, so that the error is returned at once.
 fn is_final(error: &ProposeError) -> bool {
     matches!(
         error,
@@ -63,7 +58,7 @@ fn is_final(error: &ProposeError) -> bool {
     )
 }
 
-/// How a controller that was forwarded to says what [`is_final`] knows.
+/// Encodes the error of a forwarded proposal so that the sender can apply [`is_final`].
 #[must_use]
 pub fn forwarded(error: &ProposeError) -> Status {
     let code = match error {
@@ -74,16 +69,13 @@ pub fn forwarded(error: &ProposeError) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// A committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Its log index.
     pub index: u64,
-    /// What the state machine answered.
     pub outcome: Outcome,
 }
 
-/// Proposes here or at the leader.
+/// Proposes locally or through the leader.
 #[derive(Clone)]
 pub struct Proposer {
     raft: Handle<Outcome>,
@@ -93,8 +85,6 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// `views`: what is applied here. `peers`: the way to the leader. `clock`: what
-    /// entries are stamped with.
     #[must_use]
     pub fn new(raft: Handle<Outcome>, views: Views, peers: Arc<Peers>, clock: Arc<Clock>) -> Self {
         Self {
@@ -105,8 +95,8 @@ impl Proposer {
         }
     }
 
-    /// Commits a command and waits until it is applied on this controller as
-    /// well, so that its caller sees what it did.
+    /// Commits a command and waits until it is applied locally, so that the caller reads its own
+    /// write.
     #[tracing::instrument(name = "propose", skip_all)]
     pub async fn submit(
         &self,
@@ -127,7 +117,7 @@ impl Proposer {
         };
         let deadline = Instant::now() + DEADLINE;
         let mut led = Instant::now();
-        // Whether somebody may have taken it.
+        // Whether a leader may have received the command.
         let mut sent = false;
         loop {
             let attempt = tokio::time::timeout_at(deadline, self.attempt(&envelope)).await;
@@ -164,13 +154,13 @@ impl Proposer {
             committed = self.forward(channel, envelope) => committed?,
             () = self.deposed(leader) => return Err(ProposeError::UnknownOutcome),
         };
-        // The caller must see what it did.
+        // The caller must read its own write.
         self.views.applied(committed.index).await;
         Ok(committed)
     }
 
-    /// Waits until this controller follows somebody else: a host that lost its power
-    /// closes no connection, and its answer would be waited for in vain.
+    /// Waits until `leader` is no longer the leader. A host that lost power does not close its
+    /// connections, so its response would never arrive.
     async fn deposed(&self, leader: u64) {
         tokio::time::sleep(LATE).await;
         let mut raft = self.raft.watch_status();
@@ -182,8 +172,8 @@ impl Proposer {
         }
     }
 
-    /// Who votes, and who of them has not been heard since this call began: what
-    /// was heard before it may have died since.
+    /// Returns the voters, and those of them without contact since this call started. Earlier
+    /// contact does not count, because the member may have failed since.
     async fn listen(&self) -> (Vec<u64>, Vec<u64>) {
         let begun = Instant::now();
         loop {
@@ -202,15 +192,14 @@ impl Proposer {
         }
     }
 
-    /// Appends on this controller, if it leads. The leader's reading of the
-    /// cell's clock is the one that counts, and its ears are.
+    /// Appends locally, if this member leads. The leader sets the timestamp and, for a member
+    /// removal, the lists of voters.
     pub async fn append(&self, envelope: Envelope) -> Result<Committed, ProposeError> {
         self.append_when(None, envelope).await
     }
 
-    /// The same, only while it leads in this term: what a leader decided by what
-    /// it heard and granted must not be proposed by the leader of another term,
-    /// even if that is the same member.
+    /// Appends only while leading in `term`. A decision based on one term's heartbeats and leases
+    /// must not be proposed in another term, even by the same member.
     pub async fn append_in(
         &self,
         term: u64,
@@ -263,8 +252,7 @@ impl Proposer {
         let answer = PeerServiceClient::new(channel).propose(request).await;
         let answer = answer.map_err(|status| {
             tracing::debug!("forwarding to the leader: {status}");
-            // Nothing was done, and the leader said why; everything else may
-            // still take effect.
+            // These two codes mean that nothing was appended. Any other error is inconclusive.
             match status.code() {
                 Code::ResourceExhausted => ProposeError::Overloaded,
                 Code::FailedPrecondition => ProposeError::StorageFull,

@@ -1,5 +1,5 @@
-//! The log replayed, once for all who ask meanwhile: a replay takes as much memory as the
-//! state, and a core for as long as the log is.
+//! Replays the log to verify bills. Concurrent callers share one replay, because it needs as much
+//! memory as the state and CPU time proportional to the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,30 +16,27 @@ use crate::wire::status;
 
 const ATTEMPTS: usize = 20;
 
-/// The replays of one controller: one at a time.
+/// Serializes the replays of one controller.
 #[derive(Default)]
 pub struct Proofs {
     newest: Mutex<Option<Arc<Proof>>>,
     waiting: AtomicUsize,
 }
 
-/// What a replay said.
+/// The result of a replay.
 pub struct Proof {
-    /// The state that it was compared with.
+    /// The live state that the replay was compared with.
     pub state: View,
-    /// Where the replay began.
+    /// The snapshot that the replay started from.
     pub snapshot_index: u64,
-    /// How long it was.
     pub entries_replayed: u64,
-    /// Hash of the live state.
     pub live: [u8; 32],
-    /// Hash of the replayed one.
     pub replayed: [u8; 32],
-    /// Both have the same ledger.
+    /// The live and replayed ledgers are equal.
     pub same_ledger: bool,
 }
 
-/// Whoever waits for a replay; the last one forgets it.
+/// Counts a waiting caller. The last one drops the cached result.
 struct Waiting<'a>(&'a Proofs);
 
 impl Drop for Waiting<'_> {
@@ -52,7 +49,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A replay that shows all that was committed before this call.
+/// Returns a replay that includes everything committed before this call.
 pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
     let asked = context.read().await?.index;
     let proofs = &context.proofs;
@@ -62,8 +59,7 @@ pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
     if let Some(proof) = newest.as_ref().filter(|proof| proof.state.index >= asked) {
         return Ok(Arc::clone(proof));
     }
-    // A snapshot may overtake the view that it is compared with, and a commit may not be
-    // on this disk yet: then both are read again.
+    // Retry if a snapshot has passed the view, or if a committed entry is not on this disk yet.
     for _ in 0..ATTEMPTS {
         let state = context.read().await?;
         let dir = context.raft.dir().to_owned();
@@ -82,7 +78,7 @@ pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
     Err(status::fault("verifying the bill", &cause))
 }
 
-/// `None`: the disk does not show this index (yet, or any more).
+/// Returns `None` if the files on disk cannot reproduce the view's index.
 fn replay(state: View, dir: &Path) -> anyhow::Result<Option<Proof>> {
     let replay = nube_consensus::replay(dir)?;
     let mut rebuilt = state_machine::restored(&replay.body)?;

@@ -1,6 +1,5 @@
-//! Where an entry of the log meets the state: decodes it, applies it, publishes
-//! the view and hands the changes to the store. Called by the consensus driver
-//! from one thread.
+//! Applies log entries to the state, publishes the view and passes the changes to the store. The
+//! consensus driver calls it from one thread.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,22 +23,21 @@ pub struct Machine {
     store: Writer,
     recorder: Recorder,
     clock: Arc<Clock>,
-    /// Where it is written down that this replica differs from the others.
+    /// The marker file to write if this replica diverges.
     diverged: PathBuf,
-    /// What the batch under way changed, entry by entry.
+    /// The changes of the current batch, by entry.
     entries: Vec<(u64, TimestampMs, Vec<Change>)>,
     batch: Option<Batch>,
 }
 
-/// Entries since the last `applied`, for the figures.
+/// Entries since the last `applied`, for metrics.
 struct Batch {
     begun: Instant,
     entries: u32,
 }
 
 impl Machine {
-    /// Starts from a recovered state. `diverged`: a file to write should this replica
-    /// turn out to differ from the others.
+    /// Starts from a recovered state. `diverged` is the marker file to write on divergence.
     #[must_use]
     pub fn new(
         state: State,
@@ -61,8 +59,8 @@ impl Machine {
         }
     }
 
-    /// The end of a replica that is no replica any more (A4). What it has stored must
-    /// not serve again, and a restart would not know: so it is written down first.
+    /// Stops a replica that has diverged (A4). It writes the marker file first, so that the stored
+    /// state is not served again after a restart.
     fn end(&self, divergence: &Divergence) -> ! {
         let reason = explain(divergence);
         if let Err(error) = std::fs::write(&self.diverged, format!("{reason}\n")) {
@@ -72,12 +70,12 @@ impl Machine {
     }
 }
 
-/// The state that a snapshot holds; the first one of a new cell has no body.
+/// Decodes a snapshot. The first snapshot of a new cluster has an empty body.
 ///
-/// Its revision is the index of the last entry in it, as on every other replica. The snapshot may
-/// stand higher in the log, for raft's own entries count there (a new leader's empty one, a change
-/// of members). A replica that took that index for its revision would number the same state higher
-/// than the others do: a watch that began here could not go on there.
+/// The state's revision is the index of its last applied command. The snapshot's own index may be
+/// higher, because it also counts Raft's empty and membership entries. Using that index would give
+/// the same state a different revision than on other replicas, and a watch could not move between
+/// them.
 pub fn restored(body: &[u8]) -> Result<State, CodecError> {
     match body.is_empty() {
         true => Ok(State::default()),
@@ -104,10 +102,9 @@ impl StateMachine for Machine {
     type Reply = Outcome;
 
     /// # Panics
-    /// On an entry that this version does not know (A8): skipping it would make
-    /// this replica differ from the others without a word. Clients cannot cause
-    /// that: only controllers write entries, after decoding them. And when this
-    /// replica differs from the others.
+    /// If this replica has diverged, or on an entry that this version cannot decode (A8), because
+    /// skipping it would diverge silently. Clients cannot cause that: only controllers write
+    /// entries, after decoding them.
     fn apply(&mut self, index: u64, _term: u64, data: &[u8]) -> Outcome {
         let batch = self.batch.get_or_insert_with(|| Batch {
             begun: Instant::now(),
@@ -132,7 +129,7 @@ impl StateMachine for Machine {
         let entries = std::mem::take(&mut self.entries);
         let changes = entries.iter().flat_map(|(_, _, changes)| changes);
         self.store.write(changes.cloned(), &self.state);
-        // The view first: who is woken by the past finds it there.
+        // Publish the view first, so that a watcher woken by the history finds it.
         self.publisher.publish(self.state.clone());
         self.recorder.record(entries, &self.state);
         if let Some(batch) = self.batch.take() {

@@ -1,9 +1,8 @@
-//! The write-behind store: a copy of the state in sled for fast restarts.
+//! The write-behind store: a copy of the state in sled, for fast restarts.
 //!
-//! It is never the only copy: snapshot and log rebuild it. So it may lag by a
-//! flush interval, and whatever is off with it costs only time: an error, a
-//! panic while opening, rows that do not decode or a hash that differs put it
-//! aside and start it anew.
+//! The snapshot and log can always rebuild it, so it may lag by a flush interval and damage only
+//! costs time. On an error, a panic while opening, undecodable rows or a hash mismatch, the store
+//! is moved aside and recreated.
 
 pub mod fsync;
 
@@ -23,7 +22,7 @@ use crate::metrics;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 /// Rows of one batch while the store is rebuilt.
 const REBUILD_BATCH: usize = 4_096;
-/// Store key of the hash over all rows that goes with the singletons.
+/// Key of the hash over all rows, which is written with the singletons.
 const HASH_KEY: &[u8] = &[0, 1];
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -50,7 +49,7 @@ impl Writer {
         self.0.1.notify_one();
     }
 
-    /// Forgets what is stored in favour of another state.
+    /// Replaces the stored state.
     pub fn replace(&self, state: Arc<State>) {
         let mut pending = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         pending.rows.clear();
@@ -67,8 +66,8 @@ impl Drop for Writer {
     }
 }
 
-/// Opens the store and reads the state in it; an empty state when there is none
-/// or it cannot be trusted, or is of another cluster.
+/// Opens the store and reads its state. The state is empty if the store is missing, corrupt or from
+/// another cluster.
 pub fn open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(Writer, State)> {
     let (db, state) = match try_open(dir, cluster_id) {
         Ok(opened) => opened,
@@ -98,7 +97,7 @@ fn try_open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(sled::Db, State
     })
 }
 
-/// sled may panic on damaged files: that must not take the controller with it.
+/// Opens sled on its own thread, because it may panic on damaged files.
 pub(crate) fn with_sled<T: Send + 'static>(
     dir: &Path,
     read: impl FnOnce(sled::Db) -> anyhow::Result<T> + Send + 'static,
@@ -150,7 +149,7 @@ fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
             None => Ok(()),
         });
         if let Err(error) = result {
-            // The copy is stale from here on; its hash says so at the next start.
+            // The store is stale from here on. The next start checks its hash.
             tracing::error!("store stopped: {error}");
             return;
         }
@@ -175,7 +174,7 @@ fn wait(shared: &(Mutex<Pending>, Condvar)) -> Pending {
     taken
 }
 
-/// One batch with rows, singletons and hash: the copy is of one index.
+/// Writes the rows, singletons and hash in one batch, so the store always reflects one index.
 fn flush(
     db: &sled::Db,
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -198,7 +197,7 @@ fn flush(
     Ok(())
 }
 
-/// A crash in here leaves rows without singletons: the next start begins anew.
+/// A crash here leaves rows without singletons, and the next start discards the store.
 fn rebuild(db: &sled::Db, state: &State) -> sled::Result<()> {
     db.clear()?;
     db.flush()?;

@@ -1,5 +1,4 @@
-//! What reads see: the state after the last applied batch, shared by everyone,
-//! copied by nobody.
+//! Views: immutable copies of the state after each applied batch, shared by all readers.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -8,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nube_state::State;
 use tokio::sync::{oneshot, watch};
 
-/// One state, shared. It says `Send + Sync` by itself, as [`crate::cell::SharedContext`]
-/// does: otherwise the compiler proves it for the whole state again in each handler.
+/// A shared state. Like [`crate::context::SharedContext`], it is a trait object so that the
+/// compiler need not prove `Send + Sync` for the whole state in each handler.
 pub type View = Arc<dyn Deref<Target = State> + Send + Sync>;
 
-/// Who waits for a log entry, by its index. Each is woken once, when that entry is
-/// applied: a channel of views would wake everybody at every batch.
+/// Waiters by log index. Each is woken once, when its entry is applied. The view channel would wake
+/// all of them at every batch.
 #[derive(Default)]
 struct Waiting(Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>);
 
@@ -40,7 +39,6 @@ fn share(state: State) -> View {
     Arc::new(Box::new(state))
 }
 
-/// A publisher with its first view.
 #[must_use]
 pub fn channel(first: State) -> (Publisher, Views) {
     let (sender, receiver) = watch::channel(share(first));
@@ -57,12 +55,12 @@ pub fn channel(first: State) -> (Publisher, Views) {
 }
 
 impl Publisher {
-    /// Makes a state visible, and wakes those who wait for an entry that is in it.
+    /// Publishes a state and wakes the waiters for its entries.
     pub fn publish(&self, state: State) {
         let index = state.index;
         self.views.send_replace(share(state));
-        // After the view: whoever looks at it under this lock either sees the entry
-        // or is among those who are woken here.
+        // Lock after publishing: a waiter that checks under this lock either sees the entry or is
+        // woken here.
         let mut waiting = self.waiting.lock();
         while let Some(first) = waiting.first_entry()
             && *first.key() <= index
@@ -76,7 +74,6 @@ impl Publisher {
 }
 
 impl Views {
-    /// The newest view.
     #[must_use]
     pub fn now(&self) -> View {
         Arc::clone(&self.views.borrow())
@@ -93,9 +90,8 @@ impl Views {
         Arc::clone(&self.views.borrow_and_update())
     }
 
-    /// Waits until the entry at `index` is applied on this controller. Asks nobody: the
-    /// index came from the leader. A controller that is cut off waits without end, so
-    /// callers put a deadline around it.
+    /// Waits until the entry at `index` is applied locally. On a partitioned controller this never
+    /// returns, so callers need a deadline.
     pub async fn applied(&self, index: u64) {
         let woken = {
             let mut waiting = self.waiting.lock();
@@ -122,14 +118,14 @@ mod test {
     }
 
     #[tokio::test]
-    async fn who_waits_for_an_entry_is_woken_when_the_view_holds_it() {
+    async fn a_waiter_is_woken_when_the_view_holds_it() {
         let (publisher, views) = channel(at(3));
         views.applied(3).await;
         let mut later = Box::pin(views.applied(7));
         assert!(futures::poll!(&mut later).is_pending());
         publisher.publish(at(6));
         assert!(futures::poll!(&mut later).is_pending());
-        // Batches skip indexes: raft's own entries have some.
+        // Indexes may be skipped, because Raft's own entries use some.
         publisher.publish(at(9));
         later.await;
         assert!(views.waiting.lock().is_empty());

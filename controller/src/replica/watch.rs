@@ -1,7 +1,6 @@
-//! The recent past, for those who watch: what each log entry changed, in order,
-//! without a gap, shared by all watchers. Filled by the state machine's thread;
-//! bounded in entries and bytes. What fell out is `compacted`: the watcher lists
-//! anew.
+//! The recent change history for watch streams: what each log entry changed, in order and without
+//! gaps. The state machine's thread fills it, and it is bounded in entries and bytes. A watcher
+//! that falls behind it gets `COMPACTED` and must list again.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -15,16 +14,15 @@ use nube_types::{ProjectId, TimestampMs};
 use prost::Message;
 use tokio::sync::watch;
 
-/// Entries with visible changes that are kept.
+/// Limit on the retained entries with visible changes.
 const ENTRIES_MAX: usize = 20_000;
-/// Their records' bytes: what a restart of all watchers may need.
+/// Limit on the retained bytes, sized for a reconnect of all watchers.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// One log entry's visible changes.
 pub struct Revision {
-    /// Its index.
     pub index: u64,
-    /// Replicated time then.
+    /// The entry's replicated time.
     pub time: TimestampMs,
     changes: Vec<Change>,
     bytes: usize,
@@ -33,9 +31,8 @@ pub struct Revision {
 
 /// One change, encoded once for each kind of reader.
 pub struct Shown {
-    /// What changed.
     pub kind: Kind,
-    /// Whose it is; `None`: the cell's.
+    /// The owner, or `None` for a cluster-wide record.
     pub project: Option<ProjectId>,
     for_operators: Bytes,
     for_tenants: Bytes,
@@ -54,7 +51,7 @@ impl Shown {
 }
 
 impl Revision {
-    /// Its changes as they are sent: converted by whoever asks first.
+    /// The encoded changes. The first caller computes them.
     pub fn shown(&self, view: &State) -> &[Shown] {
         self.shown.get_or_init(|| {
             // Several writes of one record within an entry are one change.
@@ -71,7 +68,7 @@ impl Revision {
     }
 }
 
-/// A record as a change: with the object, or without when it is gone.
+/// Encodes a record as a change. A removal has no object.
 #[must_use]
 pub fn show(view: &State, record: &Watched, removed: bool) -> Shown {
     let encode = |sees_hosts| {
@@ -93,30 +90,31 @@ pub fn show(view: &State, record: &Watched, removed: bool) -> Shown {
     }
 }
 
-/// What is kept of the past at one moment: a cheap clone.
+/// A snapshot of the history. Cheap to clone.
 #[derive(Clone)]
 pub struct Past {
-    /// For those who see more than one project.
+    /// For watchers that see more than one project.
     revisions: Vector<Arc<Revision>>,
     bytes: usize,
     /// Changes up to and including this index are not in `revisions`.
     floor: u64,
-    /// For the people of each project: who changes much pushes out his own past alone.
+    /// The history of each project. When it is full, the project that uses the most loses its
+    /// oldest revisions first.
     own: Rings<ProjectId, u64, Arc<Revision>>,
-    /// The same as `floor`, of projects whose past was cut.
+    /// Like `floor`, for each project whose history was truncated.
     own_floors: OrdMap<ProjectId, u64>,
-    /// The state that all of this follows.
+    /// The index at which the history starts.
     begin: u64,
-    /// Everything up to this index is here.
+    /// The history is complete up to this index.
     pub head: u64,
     /// Replicated time at `head`.
     pub time: TimestampMs,
 }
 
-/// Why the changes after an index cannot be given.
+/// The requested changes are no longer retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compacted {
-    /// The oldest index that one may go on from.
+    /// The oldest index from which a watch can resume.
     pub floor: u64,
 }
 
@@ -186,14 +184,14 @@ impl Past {
     }
 }
 
-/// Writes the past; owned by the state machine.
+/// Writes the history. Owned by the state machine.
 pub struct Recorder(watch::Sender<Past>);
 
-/// Reads it; cheap to clone.
+/// Reads the history. Cheap to clone.
 #[derive(Clone)]
 pub struct History(watch::Receiver<Past>);
 
-/// An empty past that begins at a state.
+/// An empty history that starts at `first`.
 #[must_use]
 pub fn channel(first: &State) -> (Recorder, History) {
     let (sender, receiver) = watch::channel(Past::beginning(first));
@@ -201,7 +199,7 @@ pub fn channel(first: &State) -> (Recorder, History) {
 }
 
 impl Recorder {
-    /// A batch of entries was applied, up to `state`.
+    /// Records a batch of applied entries, which led to `state`.
     pub fn record(&self, entries: Vec<(u64, TimestampMs, Vec<Change>)>, state: &State) {
         self.0.send_modify(|past| {
             for (index, time, changes) in entries {
@@ -218,7 +216,7 @@ impl Recorder {
         });
     }
 
-    /// Another state took this one's place: nothing leads from one to the other.
+    /// Clears the history after a snapshot has replaced the state.
     pub fn reset(&self, state: &State) {
         self.0.send_modify(|past| *past = Past::beginning(state));
     }
@@ -230,13 +228,12 @@ fn size(change: &Change) -> usize {
 }
 
 impl History {
-    /// The past as it is now.
     #[must_use]
     pub fn now(&mut self) -> Past {
         self.0.borrow_and_update().clone()
     }
 
-    /// Waits for more; false when the state machine has stopped.
+    /// Waits for new entries. Returns false once the state machine has stopped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
@@ -287,9 +284,9 @@ mod test {
         assert_eq!(after(&past, 2), Ok(vec![3]));
     }
 
-    /// Finding 13: a neighbour who changes much makes nobody list anew.
+    /// A busy project must not force the watchers of other projects to list again.
     #[test]
-    fn who_changes_much_pushes_out_his_own_past_alone() {
+    fn a_busy_project_evicts_only_its_own_history() {
         let (quiet, greedy) = (ProjectId(1), ProjectId(2));
         let of = |index, owner| {
             let owner = Some(owner);
@@ -317,7 +314,7 @@ mod test {
         assert_eq!(news(many - 10, greedy), Ok(9));
         assert!(
             past.after(0, None).is_err(),
-            "who sees everything lists anew"
+            "a watcher of all projects must list again"
         );
     }
 

@@ -1,17 +1,16 @@
-//! Accepts connections for the server: TCP, TLS handshake and limits. Every connection that it
-//! passes on has shown either a valid certificate of the cluster or none.
+//! Accepts TCP connections, performs the TLS handshake and enforces connection limits. Each
+//! accepted connection has a valid certificate of the cluster, or none.
 //!
 //! ```text
-//! accept ─► slot (bounded) ─► handshake (5 s) ─► server ─► proven (10 s) ─► until the certificate ends
-//!                 └───────── lobby (bounded, the oldest makes room) ─┘
+//! accept ─► slot (bounded) ─► handshake (5 s) ─► server ─► proven (10 s) ─► certificate expiry
+//!                 └───────── lobby (bounded, evicts the oldest) ─────┘
 //! ```
 //!
-//! A connection is "proven" when it has sent a request that was allowed, and must achieve that
-//! within a few seconds. Until then it is in the "lobby", which has few places: in a flood of
-//! connections, new ones push out the oldest. Proven connections are counted per caller and,
-//! without a certificate, also per address. Some places are only for connections with a
-//! certificate, so that operators, agents and controllers get in, however many connections tenants
-//! hold.
+//! A connection is *proven* once it has sent an authorized request, which it must do within a few
+//! seconds. Until then it is in the *lobby*, where a flood of new connections evicts the oldest.
+//! Proven connections are limited per caller and, without a certificate, per address. Some slots
+//! are reserved for connections with a certificate, so tenants cannot lock out operators, agents
+//! and controllers.
 
 mod connection;
 
@@ -37,18 +36,17 @@ use connection::{Lobby, Slot};
 /// The limits of one controller.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Number of all connections. Each costs about 30 KiB and a file descriptor.
+    /// Total connections. Each costs about 30 KiB and a file descriptor.
     pub connections: usize,
-    /// How many of them may be unproven. Smaller: in a flood, honest callers are pushed out.
-    /// Larger: a flood takes more memory.
+    /// Unproven connections. A smaller value lets a flood evict legitimate callers, and a larger
+    /// one lets it use more memory.
     pub unproven: usize,
-    /// How many connections without a certificate may come from one address. Smaller: many people
-    /// behind one router keep each other out.
+    /// Connections without a certificate from one address. It must allow for many users behind NAT.
     pub per_address: usize,
     /// How many connections one principal or one certificate may hold.
     pub per_holder: usize,
-    /// Time limit for the TLS handshake, which takes three round trips. If it takes longer,
-    /// somebody is attacking, or the network is too slow to be used.
+    /// Timeout of the TLS handshake, which takes three round trips. A longer one indicates an
+    /// attack or an unusable network.
     pub handshake: Duration,
     /// Time limit from accepting a connection to its first allowed request.
     pub proof: Duration,
@@ -67,19 +65,16 @@ impl Default for Limits {
     }
 }
 
-/// File descriptors that connections must leave free. The log, the store and image files need some,
-/// and without a descriptor the log would stop.
+/// File descriptors reserved for the log, the store and image blobs. The log stops without them.
 const FILES_RESERVED: u64 = 1_024;
 /// Connections that may wait for the server after their handshake.
 const QUEUE: usize = 64;
 /// Pause after a failed accept, because the kernel has run out of descriptors or memory.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
-/// With TCP keepalive the kernel notices a peer that has gone away. During the handshake there are
-/// no HTTP/2 pings yet.
+/// TCP keepalive detects dead peers during the handshake, before HTTP/2 pings start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// The connections that the server receives.
 pub type Incoming = BoxStream<'static, io::Result<TlsStream<Guarded>>>;
 
 impl Limits {
@@ -117,9 +112,9 @@ impl Limits {
     }
 }
 
-/// Starts the thread that accepts and shakes hands. It is one thread of its own:
-/// a flood of handshakes takes a core at most, and delays no request, and no
-/// heartbeat between controllers. Ends with the stream it returns.
+/// Starts the thread that accepts connections and performs handshakes. A dedicated thread limits a
+/// handshake flood to one core, so it cannot delay requests or Raft heartbeats. The thread exits
+/// when the returned stream is dropped.
 pub fn serve(sockets: Vec<TcpListener>, tls: &TlsAcceptor, limits: Limits) -> io::Result<Incoming> {
     let (ready, incoming) = mpsc::channel(QUEUE);
     let endpoint = Arc::new(Endpoint {
@@ -137,7 +132,7 @@ pub fn serve(sockets: Vec<TcpListener>, tls: &TlsAcceptor, limits: Limits) -> io
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let thread = std::thread::Builder::new().name("door".to_owned());
+    let thread = std::thread::Builder::new().name("listener".to_owned());
     thread.spawn(move || {
         let mut accepting = tokio::task::JoinSet::new();
         let context = runtime.enter();
@@ -163,11 +158,10 @@ fn arrive(arrived: io::Result<TlsStream<Guarded>>) -> io::Result<TlsStream<Guard
     Ok(stream)
 }
 
-/// What all sockets share.
 struct Endpoint {
     tls: TlsAcceptor,
     slots: Arc<Semaphore>,
-    /// Of `slots`, those that may go to callers without a certificate.
+    /// The share of `slots` available to callers without a certificate.
     outsiders: Arc<Semaphore>,
     addresses: Shares<IpAddr>,
     holders: Shares<String>,
@@ -186,8 +180,7 @@ async fn accept(socket: TcpListener, endpoint: Arc<Endpoint>) {
         let (tcp, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // If the peer has closed the connection already, that is no problem. Any other
-                // cause will not disappear at once, so it pauses.
+                // An aborted connection is harmless. Other errors persist for a while, so back off.
                 tracing::debug!("accepting a connection: {error}");
                 if error.kind() != io::ErrorKind::ConnectionAborted {
                     tokio::time::sleep(EXHAUSTED_PAUSE).await;
@@ -228,7 +221,7 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Does the TLS handshake. Each connection has a task of its own, so a slow one delays nobody.
+/// Runs in its own task, so a slow handshake does not delay others.
 async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
     let remote = io.connection().remote();
     let accepting = endpoint.tls.accept(io);
@@ -239,14 +232,14 @@ async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
     };
     let (guarded, session) = stream.get_ref();
     match session.peer_certificates().and_then(<[_]>::first) {
-        // If the expiry date cannot be parsed, the connection gets no end. The verifier has checked
-        // the certificate already.
+        // If the expiry cannot be parsed, the connection has no deadline. The verifier has already
+        // accepted the certificate.
         Some(leaf) => guarded.connection().ends_with(leaf),
         None => {
             let place = Arc::clone(&endpoint.outsiders).try_acquire_owned().ok();
             let share = endpoint.addresses.take(remote.ip());
             let Some(outsider) = place.zip(share) else {
-                return tracing::debug!(%remote, "refused: its address or all strangers hold too many");
+                return tracing::debug!(%remote, "refused: too many anonymous connections");
             };
             guarded.connection().holds(outsider);
         }

@@ -1,8 +1,7 @@
-//! The outermost layer of the server: each call gets a span, a count and a time,
-//! whatever becomes of it inside. The layers within add what they find out:
-//! [`caller`] and [`request`].
+//! The server's outermost layer: gives every call a tracing span, a counter and a duration. Inner
+//! layers add fields with [`caller`] and [`request`].
 //!
-//! One line for each mutation at `info`; reads, hosts and peers at `debug`.
+//! Mutations log one line at `info`. Reads and calls of agents and peers log at `debug`.
 
 mod methods;
 
@@ -25,12 +24,12 @@ use methods::Method;
 
 const STATUS: &str = "grpc-status";
 
-/// Says in the current call's span who calls.
+/// Records the actor in the current call's span.
 pub fn caller(actor: &str) {
     Span::current().record("actor", actor);
 }
 
-/// Says in the current call's span which mutation it is.
+/// Records the request id in the current call's span.
 pub fn request(id: nube_types::RequestId) {
     Span::current().record("request_id", hex::encode(id.0));
 }
@@ -47,7 +46,6 @@ impl<S> Layer<S> for Observe {
     }
 }
 
-/// A service whose calls are seen.
 #[derive(Debug, Clone)]
 pub struct Observed<S> {
     inner: S,
@@ -76,7 +74,7 @@ where
         let answer = span.in_scope(|| self.inner.call(request));
         let answered = async move {
             let response = answer.await?;
-            // Without a body the status is among the headers.
+            // A response without a body has its status in the headers.
             if let Some(code) = code_of(response.headers()) {
                 call.end(code);
             }
@@ -87,7 +85,7 @@ where
 }
 
 fn span(method: &'static Method) -> Span {
-    // Drawn only where no mutation brings its own.
+    // Calls other than mutations get a random request id.
     let drawn = || format!("{:016x}", rand::random::<u64>());
     let span = if method.mutation {
         tracing::info_span!(
@@ -129,7 +127,7 @@ fn span(method: &'static Method) -> Span {
     span
 }
 
-/// One call, from its first byte to its end, however it ends.
+/// Tracks one call from its start to its end, including cancellation.
 struct Call {
     method: &'static Method,
     span: Span,
@@ -149,7 +147,7 @@ impl Call {
         }
     }
 
-    /// The first end counts.
+    /// Only the first call has an effect.
     fn end(&mut self, code: Code) {
         if std::mem::replace(&mut self.ended, true) {
             return;
@@ -175,12 +173,12 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        // Nobody waits for the rest any more.
+        // The client is gone.
         self.end(Code::Cancelled);
     }
 }
 
-/// A response whose end is seen.
+/// A response body that records the end of its call.
 pub struct Watched<B> {
     body: B,
     call: Call,
@@ -205,7 +203,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Watched<B> {
                     this.call.end(code_of(trailers).unwrap_or(Code::Unknown));
                 }
             }
-            // A body that ends without its status is cut off.
+            // A body that ends without a status was truncated.
             Poll::Ready(Some(Err(_)) | None) => this.call.end(Code::Unknown),
             Poll::Pending => {}
         }

@@ -1,7 +1,5 @@
-//! Backups: the state at one index as canonical bytes, and a header that says
-//! what they are. Taken from a view by the API, or from what a stopped member
-//! has on disk when no majority is left to ask (`backup-offline`); read again by
-//! `restore.rs`.
+//! Backups: the canonical encoding of the state at one index, with a header. The API takes one from
+//! a view, and `backup-offline` from a stopped member's disk. `restore` reads them.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -16,29 +14,27 @@ use sha2::{Digest, Sha256};
 use crate::config::Config;
 use crate::replica::state_machine;
 
-/// Makes a backup file from the data of a stopped controller, for the case that
-/// no majority is left to make one.
+/// Creates a backup file from the data of a stopped controller. Use it if the cluster has lost its
+/// quorum.
 #[derive(Debug, clap::Args)]
 pub struct OfflineArgs {
     /// The stopped controller's `controller.toml`.
     #[arg(long)]
     pub config: PathBuf,
-    /// The file to make; readable by its owner alone.
+    /// The backup file to create. Only its owner can read it.
     pub file: PathBuf,
-    /// Replace the file when it exists.
+    /// Replace the file if it exists.
     #[arg(long)]
     pub force: bool,
 }
 
 /// A backup that was read and checked.
 pub struct Backup {
-    /// What it says of itself.
     pub header: BackupHeader,
-    /// What the cell knew.
     pub state: State,
 }
 
-/// The state's bytes and their description.
+/// Encodes the state and builds its header.
 #[must_use]
 pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8>) {
     let data = codec::encode_snapshot(state);
@@ -55,7 +51,7 @@ pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8
     (header, data)
 }
 
-/// Reads a file and checks that its state is what its header says.
+/// Reads a backup and verifies the state against the header.
 pub fn load(path: &Path) -> anyhow::Result<Backup> {
     let what = || format!("backup {}", path.display());
     let file = File::open(path).with_context(what)?;
@@ -82,13 +78,13 @@ pub fn load(path: &Path) -> anyhow::Result<Backup> {
     Ok(Backup { header, state })
 }
 
-/// Writes a whole file or none; an existing one stays unless `force`.
+/// Writes the file atomically. An existing one is replaced only with `force`.
 pub fn save(path: &Path, force: bool, header: &BackupHeader, data: &[u8]) -> anyhow::Result<()> {
     let dir = match path.parent() {
         Some(dir) if dir != Path::new("") => dir,
         _ => Path::new("."),
     };
-    // Mode 0600 from its first moment on.
+    // Created with mode 0600.
     let fresh = tempfile::NamedTempFile::new_in(dir)
         .with_context(|| format!("making a file in {}", dir.display()))?;
     let mut writer = Writer::new(BufWriter::new(fresh), header)?;
@@ -99,7 +95,7 @@ pub fn save(path: &Path, force: bool, header: &BackupHeader, data: &[u8]) -> any
         true => fresh.persist(path),
         false => fresh.persist_noclobber(path),
     };
-    // Only the cause is kept: the fresh file goes with the rest of the error.
+    // Keep only the cause, so that the temporary file in the error is deleted.
     let kept = kept.map_err(|error| error.error);
     kept.with_context(|| format!("naming {}", path.display()))?;
     Ok(File::open(dir)?.sync_all()?)
@@ -121,7 +117,7 @@ pub fn offline(args: &OfflineArgs) -> anyhow::Result<()> {
     let state = replayed(&replay)?;
     anyhow::ensure!(
         state.cluster.is_some(),
-        "this log holds no cell yet: there is nothing to back up"
+        "this log holds no cluster yet: there is nothing to back up"
     );
     let (header, data) = take(&state, &config.cluster_id, term);
     save(&args.file, args.force, &header, &data)?;
@@ -139,8 +135,8 @@ pub fn offline(args: &OfflineArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The newest snapshot and the whole log after it. Entries that are not known to
-/// be committed count: the majority that is lost may have acknowledged them.
+/// Replays the newest snapshot and the whole log. Entries not known to be committed are included,
+/// because the lost majority may have acknowledged them.
 fn replayed(replay: &nube_consensus::Replay) -> anyhow::Result<State> {
     let mut state = state_machine::restored(&replay.body).context("the newest snapshot")?;
     for (index, _term, data) in replay.all() {
@@ -159,7 +155,7 @@ mod test {
     #[test]
     fn a_file_is_private_whole_and_never_overwritten_by_accident() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("cell.backup");
+        let path = dir.path().join("cluster.backup");
         let mut state = State::default();
         state.index = 7;
         let (header, data) = take(&state, "c1", 3);
@@ -178,7 +174,7 @@ mod test {
     #[test]
     fn a_header_that_belongs_to_another_state_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("cell.backup");
+        let path = dir.path().join("cluster.backup");
         let (mut header, data) = take(&State::default(), "c1", 3);
         header.index = 8;
         save(&path, false, &header, &data).expect("a sound container");

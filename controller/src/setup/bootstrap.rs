@@ -1,7 +1,6 @@
-//! `bootstrap`: everything a new cluster needs before its first start: CA,
-//! certificates, secret, config files. Run once, by `cloudctl up` or an
-//! operator; it refuses to touch a directory that has been used. `restore.rs`
-//! makes the same files for a cluster that begins with a backup.
+//! `bootstrap`: creates the CA, certificates, secret and configuration files of a new cluster.
+//! `cloudctl up` or an operator runs it once, and it rejects a directory that already has a
+//! cluster. `restore` creates the same files for a cluster that starts from a backup.
 
 use std::fs;
 use std::io::Write;
@@ -23,49 +22,49 @@ use crate::server;
 const MEMBERS_MAX: u64 = 9;
 const NODES_MAX: u64 = 64;
 
-/// User ids that each node's guests may take.
+/// User ids reserved for the guests of each node.
 const UIDS_PER_NODE: u32 = 4_096;
 
-/// Makes a new cluster's CA, certificates, secret and config files.
+/// Creates the CA, certificates, secret and configuration files of a new cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
-    /// Where to put everything; created if absent.
+    /// Output directory. It is created if it does not exist.
     #[arg(long)]
     pub dir: PathBuf,
-    /// How many controllers (1 to 9; odd numbers survive the most failures).
+    /// Number of controllers, 1 to 9. Odd numbers give the best fault tolerance.
     #[arg(long, default_value_t = 3)]
     pub controllers: u64,
-    /// How many compute nodes (0 to 64).
+    /// Number of compute nodes, 0 to 64.
     #[arg(long, default_value_t = 2)]
     pub nodes: u64,
-    /// Port of the first controller; the others follow.
+    /// Port of the first controller. The others use the following ports.
     #[arg(long, default_value_t = 7101)]
     pub base_port: u16,
     /// Address at which agents reach the controllers.
     #[arg(long)]
     pub underlay: std::net::IpAddr,
-    /// Address at which clients and the other controllers reach them. Default:
-    /// 127.0.0.1, for a whole cloud on one machine.
+    /// Address at which clients and other controllers reach the controllers. The default suits a
+    /// cluster on a single host.
     #[arg(long, default_value = "127.0.0.1")]
     pub address: std::net::IpAddr,
-    /// Memory that each node offers to guests.
+    /// Memory that each node offers to guests, in MiB.
     #[arg(long)]
     pub memory_mib_per_node: u64,
     /// Cores that each node offers to guests.
     #[arg(long)]
     pub vcpus_per_node: u32,
-    /// Disk that each node offers to guests.
+    /// Disk space that each node offers to guests, in MiB.
     #[arg(long, default_value_t = 20 * 1024)]
     pub disk_mib_per_node: u64,
-    /// Address of each node on the underlay, in order: its agent serves metrics
-    /// there. Without: on the node's own 127.0.0.1.
+    /// Underlay address on which a node's agent serves metrics. Repeat it for each node, in order.
+    /// A node without one uses its own 127.0.0.1.
     #[arg(long = "node-address")]
     pub node_addresses: Vec<std::net::IpAddr>,
-    /// First user id of the first node's guests; each node takes 4096. Clouds on
-    /// one machine must not share any.
+    /// First user id for the first node's guests. Each node takes 4096 ids. Clusters on the same
+    /// host must not overlap.
     #[arg(long, default_value_t = 1_000_000)]
     pub uid_base: u32,
-    /// Life of the certificates of agents and controllers; they renew them.
+    /// Lifetime of agent and controller certificates, in minutes. They renew automatically.
     #[arg(long, default_value_t = CERTIFICATE_MINUTES_DEFAULT)]
     pub certificate_minutes: u32,
 }
@@ -79,12 +78,12 @@ pub(crate) struct Host {
     pub(crate) memory_mib: u64,
     pub(crate) disk_mib: u64,
     pub(crate) labels: Labels,
-    /// Who speaks for it: see `nube_state::trust`.
+    /// The host's current installation (see `nube_state::trust`).
     pub(crate) installation: u64,
 }
 
 impl Host {
-    /// `node-N`, with what the arguments say.
+    /// A new host named `node-N`, sized by the arguments.
     pub(crate) fn fresh(args: &Args, number: u64) -> Self {
         Self {
             id: NodeId(rand::random()),
@@ -99,7 +98,6 @@ impl Host {
     }
 }
 
-/// Makes the files.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     args.check()?;
     let pki = args.dir.join("pki");
@@ -134,11 +132,11 @@ impl Args {
     }
 }
 
-/// Where CA and operator's files lie until everything else is there: a crash
-/// half-way leaves no half cluster.
+/// Staging directory of the CA and operator files. It is renamed last, so a crash does not leave a
+/// partial cluster that looks complete.
 pub(crate) const PKI_NEW: &str = "pki.new";
 
-/// Every file of a cluster, the CA's under [`PKI_NEW`].
+/// Writes all files of a cluster, with the CA under [`PKI_NEW`].
 pub(crate) fn write(args: &Args, cluster: &Cluster, hosts: &[Host]) -> anyhow::Result<()> {
     fs::create_dir_all(&args.dir)?;
     let fresh = args.dir.join(PKI_NEW);
@@ -169,7 +167,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A new identity and CA around a secret, as its file has it.
+    /// Generates a cluster id and CA. `secret` is in its file format.
     pub(crate) fn new(args: &Args, secret: String) -> anyhow::Result<Self> {
         let id = hex::encode(rand::random::<[u8; 16]>());
         let life = Duration::from_secs(u64::from(args.certificate_minutes) * 60);
@@ -216,13 +214,13 @@ pub(crate) fn controller_dir(args: &Args, id: u64) -> PathBuf {
     args.dir.join(format!("controller-{id}"))
 }
 
-/// `host:port` of a controller, as members' list and clients have it.
+/// A controller's `host:port` for members and clients.
 fn address(args: &Args, id: u64) -> anyhow::Result<String> {
     let port = u16::try_from(port(args, id))?;
     Ok(std::net::SocketAddr::new(args.address, port).to_string())
 }
 
-/// Loopback for who is on the machine, and where agents and peers call.
+/// Loopback, and the addresses used by agents and peers.
 fn listen(args: &Args, id: u64) -> anyhow::Result<Vec<String>> {
     let port = u16::try_from(port(args, id))?;
     let mut all = vec![std::net::Ipv4Addr::LOCALHOST.into(), args.underlay];
@@ -234,7 +232,7 @@ fn listen(args: &Args, id: u64) -> anyhow::Result<Vec<String>> {
     Ok(all.into_iter().map(socket).collect())
 }
 
-/// Beside the controllers' own ports; none when there is none left.
+/// Derived from the base port. `None` if it would exceed 65535.
 fn metrics_port(args: &Args, id: u64) -> Option<u16> {
     const BESIDE: u64 = 100;
     u16::try_from(u64::from(args.base_port) + BESIDE + id).ok()
@@ -305,10 +303,10 @@ struct AgentConfig {
     labels: Labels,
 }
 
-/// `number` counts from 0: which user ids its guests take.
+/// `number` counts from 0 and selects the node's range of user ids.
 fn write_node(args: &Args, cluster: &Cluster, number: u32, host: &Host) -> anyhow::Result<()> {
     const AGENT_METRICS_PORT: u16 = 9_150;
-    // A cloud of few hosts, looked at closely: its bill is seconds old.
+    // A small cluster can afford frequent reports, which keep bills current.
     const TRAFFIC_REPORT_SECONDS: u32 = 5;
     let dir = args.dir.join(&host.name);
     fs::create_dir_all(&dir)?;
@@ -373,7 +371,7 @@ mod test {
     fn bootstrap_writes_a_cluster_once() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let args = Args {
-            dir: dir.path().join("cell"),
+            dir: dir.path().join("cluster"),
             controllers: 3,
             nodes: 2,
             base_port: 7101,

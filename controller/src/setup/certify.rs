@@ -13,13 +13,13 @@ use crate::auth::pki::Issuer;
 use crate::auth::{identity, renew};
 use crate::config::Config;
 
-/// Gives nodes new certificates, if theirs have expired or will soon.
+/// Issues new certificates for nodes whose certificates have expired or will soon.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where `bootstrap` put everything.
+    /// The output directory of `bootstrap`.
     #[arg(long)]
     pub dir: PathBuf,
-    /// The nodes, as `node-1`. Their agents must not run meanwhile.
+    /// Node names, such as `node-1`. Their agents must be stopped.
     #[arg(required = true)]
     pub nodes: Vec<String>,
 }
@@ -33,12 +33,11 @@ pub struct OperatorArgs {
     /// Directory that gets `ca.pem`, `operator.pem` and `operator.key`.
     #[arg(long, default_value = "/var/lib/nube/pki")]
     pub out: PathBuf,
-    /// Keep a certificate there that has more than a third of its life left.
+    /// Keep an existing certificate that has more than a third of its lifetime left.
     #[arg(long)]
     pub if_due: bool,
 }
 
-/// Writes the operator's files.
 pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
     let config =
         Config::load(&args.config).with_context(|| format!("reading {}", args.config.display()))?;
@@ -72,13 +71,12 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is needed of `agent.toml`.
+/// The fields of `agent.toml` that are needed here.
 #[derive(serde::Deserialize)]
 struct AgentFile {
     node_id: String,
 }
 
-/// Replaces the certificates.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let pki = args.dir.join("pki");
     let config = Config::load(&args.dir.join("controller-1/controller.toml"))?;
@@ -119,7 +117,7 @@ mod test {
     #[test]
     fn an_expired_node_gets_a_certificate_and_a_fresh_one_keeps_its_own() {
         let dir = tempfile::tempdir().expect("a directory");
-        let context = dir.path().join("cell");
+        let context = dir.path().join("cluster");
         bootstrap::run(&bootstrap::Args {
             dir: context.clone(),
             controllers: 1,

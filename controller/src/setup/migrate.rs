@@ -75,7 +75,7 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
     install(data, &staging)
 }
 
-/// A controller of the old release and a migrated one would stop at each other's entries.
+/// An old controller and a migrated one would each stop at the other's entries.
 async fn wait_for_peers(config: &Config, state: &State) -> anyhow::Result<()> {
     let tls = Tls::load(config)?;
     for peer in member::present(state).filter(|peer| peer.id != config.id) {

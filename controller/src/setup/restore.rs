@@ -1,7 +1,6 @@
-//! `restore`: a new cluster that begins with a backup. Everything that says who
-//! somebody is gets made anew: cluster id, CA, every certificate; so nothing of
-//! the old cluster can talk to it. What is kept is the secret (guests' host keys
-//! and sealed user-data hang on it) and what the cell knew.
+//! `restore`: creates a new cluster from a backup. The cluster id, the CA and all certificates are
+//! new, so the old cluster cannot connect to it. The state is kept, and so is the cluster secret,
+//! on which guests' SSH host keys and encrypted user-data depend.
 //!
 //! ```text
 //! read and check ─► DIR/restoring: files, seeded logs ─► old ones aside ─► new ones in place
@@ -21,16 +20,15 @@ use crate::setup::backup::Backup;
 use crate::setup::bootstrap::{Cluster, Host};
 use crate::setup::{backup, bootstrap};
 
-/// Everything is made in here first. While it exists the directory is neither
-/// the old cell nor the new one.
+/// The staging directory. While it exists, the restore is incomplete.
 pub const STAGING: &str = "restoring";
-/// Above the terms that the old cell may have reached since the backup: agents
-/// obey no leader of a lower term than the last.
+/// Exceeds any term that the old cluster may have reached since the backup. Agents ignore a leader
+/// with a lower term than the last one.
 const TERM_GAP: u64 = 100_000;
-/// What belongs to one identity of a host; its data is not among it.
+/// The files of a host's identity, which exclude its data.
 const NODE_FILES: [&str; 4] = ["ca.pem", "tls.pem", "tls.key", "agent.toml"];
 
-/// Makes a new cluster that begins with a backup.
+/// Creates a new cluster from a backup.
 #[derive(Debug, clap::Args)]
 // Both types are called `Args`, and clap's groups take a type's name.
 #[group(skip)]
@@ -41,17 +39,17 @@ pub struct Args {
     /// The old cluster's secret: `cluster.secret` of any of its controllers.
     #[arg(long)]
     pub cluster_secret: PathBuf,
-    /// The directory may hold a stopped cluster: its controllers' files are put
-    /// aside, its hosts get new certificates and keep their data.
+    /// Replace a stopped cluster in the directory. Its controllers' files are moved aside. Its
+    /// hosts get new certificates and keep their data.
     #[arg(long)]
     pub replace: bool,
-    /// The new cluster. Hosts of the backup get their directories in any case;
-    /// --nodes counts those to be made when they are not in it.
+    /// The new cluster. Hosts in the backup always get a directory. --nodes creates those of
+    /// `node-1` to `node-N` that the backup lacks.
     #[command(flatten)]
     pub cluster: bootstrap::Args,
 }
 
-/// What a program that starts this one wants to know.
+/// The JSON output of `restore`.
 #[derive(Debug, Serialize)]
 struct Restored {
     cluster_id: String,
@@ -59,7 +57,7 @@ struct Restored {
     state_hash: String,
     /// Where the replaced cluster's files are now.
     aside: Option<PathBuf>,
-    /// Keys that let nobody in before an admin has confirmed them.
+    /// Keys that are suspended until an admin confirms them.
     sleeping_keys: Vec<SleepingKey>,
 }
 
@@ -67,12 +65,12 @@ struct Restored {
 struct SleepingKey {
     id: String,
     principal: String,
-    /// Absent: the cell.
+    /// `None` for cluster scope.
     project: Option<String>,
     role: &'static str,
 }
 
-/// What a restore has brought back; some may have been deleted since the backup.
+/// The suspended keys. Some may have been deleted after the backup was taken.
 fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
     let asleep = state
         .access_keys
@@ -91,7 +89,7 @@ fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
     asleep.map(describe).collect()
 }
 
-/// Shows what a backup holds, as JSON, after checking all of it.
+/// Verifies a backup and prints a summary as JSON.
 pub fn show(file: &Path) -> anyhow::Result<()> {
     let Backup { header, state } = backup::load(file)?;
     let nodes = state.hosts().map(|node| node.facts.name.to_string());
@@ -109,7 +107,6 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the files and the logs.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     args.cluster.check()?;
     let Backup { header, state } = backup::load(&args.backup)?;
@@ -146,8 +143,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The secret's text. A secret of another cell would leave guests whose host
-/// keys nobody can vouch for.
+/// Reads the secret and checks it against the backup. With another cluster's secret, the guests'
+/// SSH host keys would not match.
 fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
     let opened = Secret::load(path)?;
     let foreign = state.instances.iter().find(|instance| {
@@ -155,7 +152,7 @@ fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
     });
     if let Some(instance) = foreign {
         anyhow::bail!(
-            "{}: not the secret of the cell in the backup (host key of {})",
+            "{}: not the secret of the cluster in the backup (host key of {})",
             path.display(),
             instance.id
         );
@@ -163,7 +160,7 @@ fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
     Ok(opened.text())
 }
 
-/// The backup's hosts as they were, and as many new ones as are wanted.
+/// The hosts in the backup, and new ones up to `--nodes`.
 fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
     let known = |node: &nube_state::Node| Host {
         id: node.facts.id,
@@ -175,10 +172,10 @@ fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
         labels: node.facts.labels.clone(),
         installation: node.trust.installation,
     };
-    // Of one that never greeted nothing is known but its name: it joins anew.
-    let greeted = state.hosts().filter(|node| node.facts.agent_epoch > 0);
-    let mut old: Vec<Host> = greeted.map(known).collect();
-    // In the order of their numbers: user ids go by it, as at the bootstrap.
+    // A host that never connected has only a name, and must join again.
+    let connected = state.hosts().filter(|node| node.facts.agent_epoch > 0);
+    let mut old: Vec<Host> = connected.map(known).collect();
+    // The order determines the user id ranges, as in `bootstrap`.
     let mut all = Vec::new();
     for number in 1..=args.nodes {
         let fresh = Host::fresh(args, number);
@@ -189,14 +186,14 @@ fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
     all
 }
 
-/// What the cell knew, under the new identity. Whatever else in the state names
-/// the old cluster's own members goes here, and is left out of the state hash.
+/// Gives the state the new cluster's identity. Anything else that names the old members must be
+/// reset here, and be excluded from the state hash.
 fn renamed(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
     let known = state.cluster.as_mut();
-    let known = known.context("the backup is of a cell before its first entry")?;
+    let known = known.context("the backup is of a cluster before its first entry")?;
     hex::decode_to_slice(&cluster.id, &mut known.id)?;
     known.restored_at = Some(state.index);
-    // Members of the old cluster; the new one's first leader writes its own down.
+    // The new cluster's first leader registers its own members.
     state.members = nube_state::Table::default();
     state.join_tokens = nube_state::Table::default();
     Ok(state)
@@ -227,8 +224,8 @@ fn is_controller(name: &str) -> bool {
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
-/// Moves what made the old cluster into a directory of its own. Image files,
-/// hosts' data and people's keys stay where they are.
+/// Moves the old cluster's files into a new directory. Image blobs, hosts' data and users' keys
+/// stay in place.
 fn put_aside(dir: &Path) -> anyhow::Result<Option<PathBuf>> {
     if !dir.exists() {
         return Ok(None);
@@ -282,9 +279,8 @@ fn install(staging: &Path, dir: &Path, hosts: &[Host], state: &State) -> anyhow:
     Ok(fs::File::open(dir)?.sync_all()?)
 }
 
-/// An agent's lives are numbered, and the state takes nothing from an earlier
-/// one than it has seen: an agent whose data is gone must go on counting.
-/// The file is the agent's journal's (`agent/src/journal.rs`).
+/// The state rejects agent epochs below the one it knows, so an agent that lost its data must
+/// resume from that epoch. The file belongs to the agent's journal.
 fn raise_agent_epoch(home: &Path, host: &Host, state: &State) -> anyhow::Result<()> {
     let Some(node) = state.nodes.get(&host.id) else {
         return Ok(());

@@ -1,5 +1,4 @@
-//! Records to messages. Every field of every message is set here or said to be
-//! input only; a new field is added here first.
+//! Converts state records to API messages. Every field is set here unless it is input only.
 
 mod image;
 mod network;
@@ -27,7 +26,7 @@ pub fn price(state: &State, resource: &str, at: TimestampMs) -> i64 {
     i64::try_from(price).unwrap_or(i64::MAX)
 }
 
-/// As in EUI-48 text.
+/// Formats a MAC address as colon-separated hex.
 pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
@@ -38,7 +37,7 @@ fn fingerprint(public_key: &str) -> String {
         .unwrap_or_default()
 }
 
-/// An instance as its owner sees it; hosts are named to those who run them.
+/// Converts an instance. Its host is named only with `sees_hosts`.
 pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> v1::Instance {
     let node = state.nodes.get(&instance.node);
     let image = state.images.get(&instance.image);
@@ -101,7 +100,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     message
 }
 
-/// A machine or a container, as its image is.
+/// The instance's kind, which its image determines.
 pub fn kind(state: &State, instance: &state::Instance) -> v1::InstanceKind {
     let image = state.images.get(&instance.image);
     match image.map(|image| image.spec.disk_format) {
@@ -114,7 +113,6 @@ pub fn kind(state: &State, instance: &state::Instance) -> v1::InstanceKind {
     }
 }
 
-/// What becomes of it when its host is lost.
 pub fn host_failure(policy: HostFailurePolicy) -> v1::HostFailurePolicy {
     match policy {
         HostFailurePolicy::Keep => v1::HostFailurePolicy::Keep,
@@ -122,7 +120,6 @@ pub fn host_failure(policy: HostFailurePolicy) -> v1::HostFailurePolicy {
     }
 }
 
-/// What the owner wants.
 pub fn desired(desired: DesiredState) -> v1::DesiredState {
     match desired {
         DesiredState::Running => v1::DesiredState::Running,
@@ -156,7 +153,7 @@ fn stage(stage: InstanceStage) -> v1::InstanceStage {
     }
 }
 
-/// A size with today's price.
+/// An instance type with its current price.
 pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceType {
     let hour = price(state, &size.name, state.time);
     let hours = i64::try_from(nube_billing::price::HOURS_PER_MONTH).unwrap_or(i64::MAX);
@@ -172,7 +169,7 @@ pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceT
     }
 }
 
-/// Applications have the types of containers.
+/// Applications use the container types.
 pub fn kind_of_type(size: &state::InstanceType) -> v1::InstanceKind {
     match size.for_containers {
         true => v1::InstanceKind::Container,
@@ -180,8 +177,7 @@ pub fn kind_of_type(size: &state::InstanceType) -> v1::InstanceKind {
     }
 }
 
-/// What an instance costs in an hour while it runs: its type, and what its disk has
-/// beyond the type's.
+/// The hourly price of a running instance: its type, plus any disk beyond the type's size.
 pub fn price_of(state: &State, instance_type: &str, disk: Mib) -> i64 {
     let beyond = resize::disk_beyond(state, instance_type, disk);
     let disk = storage_price(state, nube_billing::DISK, beyond, 1);
@@ -203,7 +199,6 @@ fn storage_price(state: &State, resource: &str, size: Mib, hours: u64) -> i64 {
         .0
 }
 
-/// A snapshot with what is known of its file.
 pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
     let image = state.images.get(&snapshot.image());
     let instance = state.instances.get(&snapshot.instance);
@@ -226,7 +221,6 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
     }
 }
 
-/// A registered key.
 pub fn ssh_key(key: &state::SshKey) -> v1::SshKey {
     v1::SshKey {
         id: key.id.to_string(),
@@ -240,7 +234,6 @@ pub fn ssh_key(key: &state::SshKey) -> v1::SshKey {
     }
 }
 
-/// A host with what is used of it.
 pub fn node(state: &State, node: &state::Node) -> v1::Node {
     let (facts, used) = (&node.facts, state.node_use(node.facts.id));
     let health = if node.reachable {
@@ -249,7 +242,7 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         v1::NodeState::Unreachable
     };
     let isolation = match facts.isolation {
-        // No host says this of its machines.
+        // No host reports `SharedKernel` for its VMs.
         state::Isolation::None | state::Isolation::SharedKernel => v1::IsolationClassOffered::None,
         state::Isolation::Hardware => v1::IsolationClassOffered::Hardware,
     };
@@ -309,7 +302,6 @@ fn quota(quota: &state::Quota) -> v1::Quota {
     }
 }
 
-/// A project with what exists in it.
 pub fn project(state: &State, project: &state::Project) -> v1::Project {
     let used = state.project_use(project.id);
     let keys = state::ssh_key::of_project(state, project.id).count();
@@ -344,7 +336,6 @@ pub fn isolation(min: Option<state::Isolation>) -> v1::IsolationClass {
     }
 }
 
-/// A role as the contract numbers it.
 pub fn role(role: state::AccessRole) -> v1::AccessRole {
     match role {
         state::AccessRole::Viewer => v1::AccessRole::Viewer,
@@ -359,7 +350,7 @@ fn project_name(state: &State, id: Option<ProjectId>) -> String {
     project.map(|p| p.name.to_string()).unwrap_or_default()
 }
 
-/// A principal; `only` leaves out its roles elsewhere.
+/// With `only`, roles in other scopes are omitted.
 pub fn principal(
     state: &State,
     principal: &state::Principal,
@@ -403,8 +394,7 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
     }
 }
 
-/// An audit record. Tenants do not learn which host or controller acted, nor
-/// where operators came from.
+/// Converts an event. Tenants do not see which host or controller acted, or an operator's address.
 pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
     let kind = event.actor.split('/').next().unwrap_or_default();
     let own = sees_hosts || matches!(kind, "user" | "service");
@@ -442,7 +432,7 @@ pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
     }
 }
 
-/// A record as those who watch it see it.
+/// Converts a record for a watch stream.
 #[must_use]
 pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v1::change::Object {
     use nube_state::Watched;

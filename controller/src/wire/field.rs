@@ -1,4 +1,4 @@
-//! Checks of request fields. Each error names the field and the rule.
+//! Validates request fields. Each error names the field and the rule.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -30,7 +30,6 @@ pub fn printable(field: &str, text: &str, bytes_max: usize) -> Result<String, St
     Ok(text.to_owned())
 }
 
-/// Labels within their limits.
 pub fn labels(field: &str, labels: &BTreeMap<String, String>) -> Result<Labels, Status> {
     label::check(labels).map_err(|rule| invalid(field, rule))?;
     Ok(labels.clone())
@@ -48,7 +47,6 @@ pub fn instance_type(text: &str) -> String {
     text.to_ascii_lowercase()
 }
 
-/// A page size, with its default.
 pub fn page_size(size: u32) -> Result<usize, Status> {
     match size {
         0 => Ok(PAGE_SIZE_DEFAULT as usize),
@@ -60,13 +58,12 @@ pub fn page_size(size: u32) -> Result<usize, Status> {
     }
 }
 
-/// A range of addresses; the rule names the text and what was meant.
+/// Parses a CIDR range.
 pub fn prefix<P: FromStr<Err = InvalidPrefix>>(field: &str, text: &str) -> Result<P, Status> {
     text.parse()
         .map_err(|error: InvalidPrefix| invalid(field, error.to_string()))
 }
 
-/// One IPv4 address.
 pub fn ipv4(field: &str, text: &str) -> Result<Ipv4Addr, Status> {
     text.parse().map_err(|_| {
         let shown: String = text.chars().take(60).collect();

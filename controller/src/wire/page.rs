@@ -1,5 +1,5 @@
-//! Pages of lists: ordered by id, cut by a token that holds the last id. The
-//! token is opaque to clients and checked like any other input.
+//! Paginates lists in id order. The page token is opaque to clients, encodes the last id and is
+//! validated like any input.
 
 use std::str::FromStr;
 
@@ -28,8 +28,8 @@ pub fn cut<'a, T: 'a, K: FromStr + Ord + ToString>(
     Ok((page, next))
 }
 
-/// What a token stands behind; `None` for the first page. For tables that can
-/// begin there instead of being read from their start.
+/// The last key of the previous page, or `None` for the first page. Lets a caller seek in a table
+/// instead of scanning it.
 pub fn after<K: FromStr>(token: &str) -> Result<Option<K>, Status> {
     match token {
         "" => Ok(None),

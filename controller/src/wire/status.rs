@@ -1,5 +1,5 @@
-//! The one table from refusals to gRPC: code, reason word and details
-//! (google.rpc.Status). Faults are logged here; their text stays inside.
+//! Maps errors to gRPC statuses with a code, a reason and `google.rpc.Status` details. The causes
+//! of internal faults are logged here and not returned.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub fn invalid(field: &str, rule: impl Into<String>) -> Status {
     with_reason(Code::InvalidArgument, "INVALID_FIELD", text, details)
 }
 
-/// A thing that is absent, or another project's: both look the same.
+/// A resource that does not exist or belongs to another project. Both look the same.
 #[must_use]
 pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
     let shown: String = reference.chars().take(80).collect();
@@ -41,7 +41,7 @@ pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
     with_reason(Code::NotFound, "NOT_FOUND", text, details)
 }
 
-/// Nobody, or not who one says.
+/// Missing or invalid credentials.
 #[must_use]
 pub fn unauthenticated(text: &str) -> Status {
     with_reason(
@@ -52,7 +52,7 @@ pub fn unauthenticated(text: &str) -> Status {
     )
 }
 
-/// Known, and not allowed; the text says what would be needed.
+/// Authenticated but not allowed. The text names the required permission.
 #[must_use]
 pub fn forbidden(text: &str) -> Status {
     with_reason(
@@ -69,7 +69,7 @@ pub fn compacted(text: String) -> Status {
     with_reason(Code::OutOfRange, "COMPACTED", text, ErrorDetails::new())
 }
 
-/// No host fits; the text says what each lacks.
+/// No host fits.
 #[must_use]
 pub fn no_capacity(text: String) -> Status {
     with_reason(
@@ -80,7 +80,7 @@ pub fn no_capacity(text: String) -> Status {
     )
 }
 
-/// The caller holds as many as he may.
+/// The caller has reached a per-caller limit.
 #[must_use]
 pub fn too_many(what: &str) -> Status {
     let text = format!("you hold as many {what} here as one caller may; close some first");
@@ -88,7 +88,7 @@ pub fn too_many(what: &str) -> Status {
     with_reason(Code::ResourceExhausted, "SHARE_USED_UP", text, details)
 }
 
-/// The caller has sent too many requests of late; clients wait as long as the details say.
+/// The caller has exceeded its rate limit. The details carry the retry delay.
 #[must_use]
 pub fn too_fast(wait: Duration) -> Status {
     let text = format!(
@@ -99,7 +99,7 @@ pub fn too_fast(wait: Duration) -> Status {
     with_reason(Code::ResourceExhausted, "TOO_FAST", text, details)
 }
 
-/// No room on a disk; the text says what to do.
+/// Storage is full.
 #[must_use]
 pub fn full(text: String) -> Status {
     with_reason(
@@ -110,13 +110,13 @@ pub fn full(text: String) -> Status {
     )
 }
 
-/// The thing is not in a state for this.
+/// The resource's state does not allow the operation.
 #[must_use]
 pub fn precondition(reason: &str, text: String) -> Status {
     with_reason(Code::FailedPrecondition, reason, text, ErrorDetails::new())
 }
 
-/// Somebody else has it now.
+/// Another client has taken over the stream.
 #[must_use]
 pub fn taken_over(text: &str) -> Status {
     let details = ErrorDetails::new();
@@ -125,7 +125,7 @@ pub fn taken_over(text: &str) -> Status {
 
 const MEMBER_REMOVED: &str = "MEMBER_REMOVED";
 
-/// To a controller that is no member any more.
+/// The response to a controller that was removed.
 #[must_use]
 pub fn member_removed(member: u64) -> Status {
     with_reason(
@@ -136,14 +136,14 @@ pub fn member_removed(member: u64) -> Status {
     )
 }
 
-/// Whether another controller said that.
+/// Whether `status` is from [`member_removed`].
 #[must_use]
 pub fn is_member_removed(status: &Status) -> bool {
     let info = status.get_details_error_info();
     status.code() == Code::PermissionDenied && info.is_some_and(|i| i.reason == MEMBER_REMOVED)
 }
 
-/// Nobody can answer now; asking again is safe.
+/// A temporary failure. Retrying is safe.
 #[must_use]
 pub fn unavailable(cause: &dyn std::error::Error) -> Status {
     with_reason(
@@ -154,7 +154,7 @@ pub fn unavailable(cause: &dyn std::error::Error) -> Status {
     )
 }
 
-/// Something of ours failed. The cause goes to the log, not to the caller.
+/// An internal error. The cause is logged and not returned.
 #[must_use]
 pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
     tracing::error!("{step}: {cause}");
@@ -228,7 +228,7 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
         Refusal::SharesKernel { .. } => plain(Code::FailedPrecondition, "SHARES_KERNEL"),
         Refusal::NoRoom { .. } => no_capacity(text.clone()),
         Refusal::WrongState { .. } => plain(Code::FailedPrecondition, "WRONG_STATE"),
-        // Ours to try again; a client sees it only when trying did not help.
+        // The controller retries these. A client sees one only after all attempts have failed.
         Refusal::StalePlacement { .. } | Refusal::StaleName { .. } | Refusal::IdTaken(_) => {
             plain(Code::Unavailable, "PLACEMENT_CONTENDED")
         }

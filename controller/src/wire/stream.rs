@@ -9,7 +9,7 @@ use tonic::Status;
 
 pub(crate) type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A stored file in pieces that fit a message.
+/// Splits a blob into chunks that fit a message.
 pub(crate) fn chunks<E: std::fmt::Display + Send + 'static>(
     file: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
 ) -> BoxStream<Bytes> {
@@ -22,7 +22,7 @@ pub(crate) fn chunks<E: std::fmt::Display + Send + 'static>(
                 }
                 parts
             }
-            // Where the files are is the operator's business.
+            // The error may reveal storage paths, so it is only logged.
             Err(error) => {
                 tracing::warn!("reading a stored file: {error}");
                 vec![Err(Status::unavailable("reading the file broke off"))]

@@ -1,4 +1,4 @@
-//! A cloud of one controller process and one host that this test plays.
+//! A cluster of one controller process and one host that the test simulates.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,35 +24,35 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_cloud-controller");
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A second address of this machine: the controller listens on two.
+/// A second loopback address, so that the controller listens on two.
 const UNDERLAY: &str = "127.0.0.2";
 
-/// The cloud; its controller ends with it.
+/// Dropping it kills the controller.
 pub struct Cloud {
     dir: tempfile::TempDir,
     controller: Child,
     people: Channel,
-    /// Where it serves figures.
+    /// The metrics endpoint.
     pub metrics: SocketAddr,
     _host: mpsc::Sender<AgentMessage>,
 }
 
 impl Drop for Cloud {
     fn drop(&mut self) {
-        // Ended already when the test went well.
+        // The process has already exited if the test passed.
         let _ = self.controller.kill();
         let _ = self.controller.wait();
     }
 }
 
-/// A port that was free a moment ago.
+/// A port that was just free.
 async fn port() -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
     let address = listener.and_then(|listener| listener.local_addr());
     address.expect("a free port").port()
 }
 
-/// What a plain HTTP server answers.
+/// Returns the raw response to a plain HTTP GET.
 pub async fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
@@ -62,7 +62,7 @@ pub async fn get(address: SocketAddr, path: &str) -> String {
     answer
 }
 
-/// Tries until it works.
+/// Retries until success, for at most `PATIENCE`.
 async fn patiently<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(
     what: &str,
     mut attempt: impl FnMut() -> F,
@@ -120,9 +120,9 @@ fn configure(path: &Path, lines: &str) {
 }
 
 impl Cloud {
-    /// Starts it, with spans to a collector, and waits until its host is ready.
+    /// Starts the controller with trace export, and waits until its host is registered.
     pub async fn start(otlp_endpoint: &str) -> Self {
-        // The library needs one backend in this process too.
+        // rustls needs a provider in this process too.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().expect("a directory");
         let (port, metrics) = (port().await, port().await);
@@ -163,7 +163,7 @@ impl Cloud {
         .await;
     }
 
-    /// One image, one instance; answers the request id of the launch.
+    /// Registers an image and launches an instance. Returns the launch's request id.
     pub async fn launch(&self) -> String {
         let data = vec![7_u8; 4096];
         let blob = Blob {
@@ -206,7 +206,7 @@ impl Cloud {
         request_id
     }
 
-    /// Stops the controller and answers what it said.
+    /// Stops the controller and returns its log.
     pub async fn stop(&mut self) -> String {
         let pid = rustix::process::Pid::from_child(&self.controller);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
@@ -219,8 +219,7 @@ impl Cloud {
     }
 }
 
-/// Plays the agent: greets and reports an empty host. The session lives as long
-/// as its sender.
+/// Simulates an agent with no instances. The session lasts as long as the returned sender.
 async fn host(port: u16, ca: &Path, home: PathBuf) -> mpsc::Sender<AgentMessage> {
     let text = std::fs::read_to_string(home.join("agent.toml")).expect("readable");
     let config: toml::Table = text.parse().expect("TOML");
@@ -262,7 +261,7 @@ async fn host(port: u16, ca: &Path, home: PathBuf) -> mpsc::Sender<AgentMessage>
         }
     })
     .await;
-    // What it is told is read, or the session ends.
+    // The controller closes the session unless its messages are read.
     tokio::spawn(async move { while let Ok(Some(_)) = down.message().await {} });
     let alive = sender.clone();
     tokio::spawn(async move {

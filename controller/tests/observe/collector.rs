@@ -18,7 +18,6 @@ use tonic::{Request, Response, Status};
 /// The batch exporter sends every five seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A span that arrived.
 #[derive(Clone)]
 pub struct Seen(pub Span);
 
@@ -50,7 +49,6 @@ impl TraceService for Spans {
     }
 }
 
-/// A running collector.
 pub struct Collector {
     /// For `otlp_endpoint`.
     pub endpoint: String,
@@ -89,7 +87,6 @@ impl Collector {
         }
     }
 
-    /// A span by its name.
     pub async fn span(&self, name: &str) -> Seen {
         self.find(name, |span| span.name == name).await
     }

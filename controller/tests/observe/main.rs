@@ -1,6 +1,5 @@
-//! One real controller process, watched from outside: its figures are those
-//! that dashboard and rules use, a launch is one line with its fields, and its
-//! spans reach an OTLP collector.
+//! Observes a real controller process: it exports the metrics that the dashboard and alert rules
+//! use, logs a launch as one line, and sends its spans to an OTLP collector.
 
 mod cloud;
 mod collector;
@@ -52,7 +51,7 @@ async fn collect(cloud: &Cloud) {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dashboards");
         let text = std::fs::read_to_string(path.join(file)).expect("readable");
         let used = names::used(&text);
-        // Those of agents are held to an agent, in its own crate.
+        // The agent's metrics are checked in its own crate.
         let used = used.iter().filter(|name| !name.starts_with("nube_agent_"));
         let absent: Vec<_> = used.filter(|name| !exported.contains(*name)).collect();
         assert!(absent.is_empty(), "{file}: {absent:?}\n{page}");
@@ -69,6 +68,6 @@ async fn collect(cloud: &Cloud) {
     ] {
         assert!(page.contains(line), "{line}{page}");
     }
-    // Tenants' names stay inside.
+    // Metrics must not contain tenants' names.
     assert!(!page.contains("secret-name"), "{page}");
 }

@@ -1,4 +1,4 @@
-//! What disks, people and backups do to files.
+//! Kinds of file damage: bit flips, truncation, deletion and stale copies.
 
 use std::path::{Path, PathBuf};
 
@@ -92,13 +92,14 @@ impl Damage {
         Self::all(How::ForeignStore)
     }
 
-    /// Where the reason is the relation of two files, or the directory, it names those.
+    /// Accepts errors that name a directory, or a conflict between files, instead of the damaged
+    /// file.
     pub fn names_itself(&self, reason: &str) -> bool {
         match self.kind {
             Kind::Segment | Kind::Superblock => ["Amnesia", "raft/wal", "holds no log"]
                 .iter()
                 .any(|word| reason.contains(word)),
-            // A spoiled setting is named by what it leads to: another file, another member.
+            // A corrupt setting is reported by its effect, such as another file or member.
             Kind::Identity => self.path.ends_with("controller.toml") && !reason.is_empty(),
             _ => false,
         }
@@ -112,7 +113,7 @@ impl Damage {
         }
     }
 
-    /// The file as a start would find it; `None` when it is not there.
+    /// The damaged contents of a file, or `None` if it is missing.
     pub fn apply(&self, path: &Path, now: Option<&[u8]>, older: Option<&[u8]>) -> Option<Vec<u8>> {
         let log = path.starts_with("data/raft");
         match self.how {
@@ -175,7 +176,7 @@ pub fn damages(directory: &Directory, wanted: Kind) -> Vec<Damage> {
             let edges = (0..EDGE_BYTES).chain(len - EDGE_BYTES..len);
             edges.for_each(|at| add(How::Flip(at * 8 + random.random_range(0..8))));
         }
-        // Zeros that nobody reads are most of a segment: half of the flips go where bytes are.
+        // Most of a segment is unused zeros, so three of four flips target nonzero bytes.
         let used: Vec<u64> = (0..len).filter(|at| bytes[*at as usize] != 0).collect();
         for sample in 0..samples {
             let at = match used.is_empty() || sample % 4 == 0 {

@@ -1,7 +1,7 @@
-//! A real controller's directory, and a start over a damaged copy of it.
+//! Builds a real controller directory and runs recovery on damaged copies of it.
 //!
-//! The log of the copy lies on a simulated disk, which is fast and runs the same
-//! code; sled and the identity need real files.
+//! The copy's log is on a simulated disk, which is fast and runs the same code. sled and the
+//! identity need real files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,18 +31,18 @@ const RAFT: &str = "/data/raft";
 
 pub type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
-/// What a start knows in the end.
+/// The result of a successful recovery.
 #[derive(PartialEq, Eq)]
 pub struct Known {
     pub index: u64,
-    /// The state's canonical bytes: more than its hash says.
+    /// The state's canonical bytes, which cover more than its hash.
     state: Vec<u8>,
-    /// What the identity means to others.
+    /// The CA and the secret.
     identity: Vec<String>,
 }
 
 impl Known {
-    /// What was not looked at is empty.
+    /// Compares the parts that were recovered. The others are empty.
     pub fn is(&self, sound: &Self) -> bool {
         self.index == sound.index
             && (self.state.is_empty() || self.state == sound.state)
@@ -75,10 +75,10 @@ impl Transport for Nobody {
 }
 
 impl Directory {
-    /// A cell of one with a few hundred entries, a snapshot among them.
+    /// A single-member cluster with a few hundred entries and a snapshot.
     pub fn make() -> Self {
         let place = tempfile::tempdir().expect("a directory");
-        let dir = founded(&place.path().join("cell"));
+        let dir = founded(&place.path().join("cluster"));
         let config = config(&dir);
         let [first, second, third] = PHASES;
         live(&config, 0..first, false);
@@ -96,7 +96,7 @@ impl Directory {
         }
     }
 
-    /// Starts over a copy with this damage, up to the recovered state.
+    /// Runs recovery on a copy with this damage.
     pub fn recover(&self, damage: &Damage) -> Result<Known, String> {
         let place = tempfile::tempdir().expect("a directory");
         let disk = SimulatedDisk::new();
@@ -113,7 +113,7 @@ impl Directory {
             };
             if let Ok(log) = path.strip_prefix("data/raft") {
                 disk.put(&Path::new(RAFT).join(log), &bytes);
-                // The start looks at it by its name alone.
+                // Startup checks the real directory only for the superblock's presence.
                 if Kind::of(path) != Kind::Superblock {
                     continue;
                 }
@@ -121,7 +121,7 @@ impl Directory {
             if Kind::of(path) == Kind::Identity && !identity && !path.ends_with("controller.toml") {
                 continue;
             }
-            // A log alone must do as well: the store may be gone any time.
+            // The log alone must suffice, because the store can be lost at any time.
             if path.starts_with("data/store") && !real_store {
                 continue;
             }
@@ -131,7 +131,7 @@ impl Directory {
         }
         let config = damage.path.ends_with("controller.toml");
         if damage.kind == Kind::Identity && !config {
-            // The log is not touched by it, and takes most of the time.
+            // This damage does not affect the log, whose recovery takes most of the time.
             let identity = identity_of(&self::config(place.path()));
             return identity
                 .map_err(|e| format!("{e:#}"))
@@ -145,7 +145,7 @@ impl Directory {
     }
 }
 
-/// The state without a store beside it: what a start rebuilds from snapshot and log.
+/// Rebuilds the state from the snapshot and log, without a store.
 #[derive(Default)]
 struct Rebuilt(State);
 
@@ -177,7 +177,7 @@ impl StateMachine for Rebuilt {
     }
 }
 
-/// What of the identity others see or rest on, after the checks of a start.
+/// Runs the startup checks and returns the identity data that others depend on.
 fn identity_of(config: &Config) -> anyhow::Result<Vec<String>> {
     let (tls, issuer, secret) = server::own_files(config)?;
     let vouched = issuer.vouches_for(&config.certificate)?;
@@ -198,7 +198,7 @@ fn start(
     identity: bool,
 ) -> Result<Known, String> {
     let text = |error: anyhow::Error| format!("{error:#}");
-    // As main says it.
+    // The same error context as in `main`.
     let config = Config::load(&dir.join("controller.toml"));
     let config = config.map_err(|error| format!("reading controller.toml: {error:#}"))?;
     let identity = match identity {
@@ -236,7 +236,7 @@ fn start(
     })
 }
 
-/// As `nube_consensus::start` does it; in a cell of one every entry is committed.
+/// Mirrors `nube_consensus::start`. With a single member, every entry is committed.
 fn replay(
     config: &nube_consensus::Config,
     recovered: Recovered,
@@ -262,7 +262,7 @@ fn replay(
     Ok(())
 }
 
-/// What `cloudctl up` makes of the first controller.
+/// Bootstraps a cluster and returns the first controller's directory.
 fn founded(cluster: &Path) -> PathBuf {
     let address = "127.0.0.1".parse().expect("an address");
     let args = bootstrap::Args {
@@ -298,7 +298,7 @@ fn raft(config: &Config) -> nube_consensus::Config {
     raft
 }
 
-/// One life of the controller's state, consensus and store, through `numbers`.
+/// Starts consensus and the store, commits the entries in `numbers`, and stops.
 fn live(config: &Config, numbers: std::ops::Range<u64>, snapshot: bool) -> u64 {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     std::fs::create_dir_all(&config.data_dir).expect("made");
@@ -326,7 +326,7 @@ fn live(config: &Config, numbers: std::ops::Range<u64>, snapshot: bool) -> u64 {
         }
         handle.shutdown().await;
     });
-    // The store writes behind; it has everything once its last batch is in.
+    // Wait for the write-behind store to flush its last batch.
     std::thread::sleep(std::time::Duration::from_millis(700));
     let state = views.now();
     let replay = nube_consensus::replay(&config.data_dir.join("raft")).expect("readable");
@@ -362,7 +362,7 @@ fn entry(cluster_id: [u8; 16], number: u64) -> Envelope {
     }
 }
 
-/// Every file below `dir`, by its path from there.
+/// All files below `dir`, by relative path.
 fn read(dir: &Path) -> Tree {
     let mut tree = Tree::new();
     let mut open = vec![dir.to_owned()];
@@ -377,7 +377,7 @@ fn read(dir: &Path) -> Tree {
             }
         }
     }
-    // Gone once the first start is through; a test directory has no such start.
+    // A real first start removes this marker.
     tree.remove(Path::new("first-start"));
     tree
 }

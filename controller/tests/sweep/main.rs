@@ -1,8 +1,7 @@
-//! Every file of a controller, damaged in every way a disk knows: a start either
-//! refuses and says why, or knows exactly what was known before (B1, B4, B5).
+//! Damages every file of a controller in many ways. Startup must either fail with a reason or
+//! recover exactly the previous state (B1, B4, B5).
 //!
-//! `directory` makes a real directory with real code; `damage` is what is done to
-//! it. Nothing here may end in a third way: a start that serves something else.
+//! `directory` builds the data with production code, and `damage` corrupts it.
 
 mod damage;
 mod directory;
@@ -12,8 +11,7 @@ use std::collections::BTreeMap;
 use damage::{Damage, Kind, damages};
 use directory::{Directory, Known};
 
-/// By kind of file and damage: how often a start refused, and how often it knew
-/// all that was known.
+/// Counts of refused and recovered starts, by kind of file and damage.
 #[derive(Default)]
 struct Outcomes(BTreeMap<(Kind, &'static str), [u32; 2]>);
 

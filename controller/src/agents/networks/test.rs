@@ -1,4 +1,4 @@
-//! What hosts are told of networks, on states that came about by commands.
+//! Tests of the network configuration sent to hosts, on states built by applying commands.
 
 use nube_state::Command;
 use nube_state::security_group::Peer;

@@ -1,5 +1,4 @@
-//! Talks as tables: what is said and done, as words. Consensus and the leader's
-//! clock are played by the test.
+//! Tests of `AgentSession` with simulated consensus and clock. Outputs are compared as strings.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +14,7 @@ use crate::fixture::{self, Town};
 
 const NODE: NodeId = NodeId(1);
 
-/// A cell of one host and one session, with consensus played by the test.
+/// A cluster with one host and one session.
 struct Cloud {
     state: State,
     leads: bool,
@@ -56,7 +55,7 @@ fn up(message: Up) -> AgentMessage {
     }
 }
 
-/// An output as a word, so that a test reads like a talk.
+/// A short description of an output, for assertions.
 fn word(output: &Output) -> String {
     match output {
         Output::Down(Down::Leadership(l)) => format!("leadership {} {}", l.leader, l.term),
@@ -69,7 +68,7 @@ fn word(output: &Output) -> String {
         },
         Output::Down(Down::OpenStream(_)) => "stream".to_owned(),
         Output::Heard { is_known: true } => "heard".to_owned(),
-        Output::Heard { is_known: false } => "heard anew".to_owned(),
+        Output::Heard { is_known: false } => "heard new".to_owned(),
         Output::Propose(command) => match command.as_ref() {
             Command::RegisterNode(_) => "register".to_owned(),
             Command::ReportInstances(r) => format!("report {}", r.sequence),
@@ -101,7 +100,7 @@ impl Cloud {
         cloud
     }
 
-    /// With a host that is known and told what it should have.
+    /// A cluster whose host is registered and has received its desired state.
     fn settled() -> Self {
         let mut cloud = Self::new(true);
         cloud.look();
@@ -143,7 +142,7 @@ impl Cloud {
         self.handle(Input::Up(Box::new(message)))
     }
 
-    /// Commits a registration of the host as `hello(1)` tells it.
+    /// Commits the registration of the facts from the last `Hello`.
     fn commit(&mut self) -> Vec<String> {
         let facts = self.agent_session.facts.clone().expect("a hello");
         let outcome = self.apply(Command::RegisterNode(facts));
@@ -168,11 +167,11 @@ impl Cloud {
 }
 
 #[test]
-fn leadership_is_said_once_per_change_and_requests_to_a_known_host() {
+fn leadership_and_desired_state_are_sent_once_per_change() {
     let mut cloud = Cloud::new(false);
     assert_eq!(cloud.look(), ["leadership false 3"]);
     assert_eq!(cloud.look(), [""; 0]);
-    assert_eq!(cloud.says(hello(1)), ["heard anew"]);
+    assert_eq!(cloud.says(hello(1)), ["heard new"]);
     (cloud.leads, cloud.term) = (true, 4);
     assert_eq!(cloud.look(), ["leadership true 4", "register"]);
     assert_eq!(cloud.look(), [""; 0], "one proposal at a time");
@@ -192,20 +191,20 @@ fn an_empty_cluster_has_no_leader_yet() {
     let mut cloud = Cloud::new(true);
     cloud.state = State::default();
     assert_eq!(cloud.look(), ["leadership false 3"]);
-    assert_eq!(cloud.says(hello(1)), ["heard anew"]);
+    assert_eq!(cloud.says(hello(1)), ["heard new"]);
 }
 
 #[test]
 fn changed_facts_are_registered_and_older_agents_are_not_heard() {
     let mut cloud = Cloud::settled();
     assert_eq!(cloud.says(hello(1)), ["heard"], "nothing new");
-    assert_eq!(cloud.says(hello(2)), ["heard anew", "register"]);
+    assert_eq!(cloud.says(hello(2)), ["heard new", "register"]);
     cloud.commit();
     assert_eq!(cloud.says(hello(1)), ["end FailedPrecondition"]);
 }
 
 #[test]
-fn only_a_word_proves_a_silent_host_alive() {
+fn only_a_message_proves_a_silent_host_alive() {
     let mut cloud = Cloud::settled();
     cloud
         .state
@@ -219,7 +218,7 @@ fn only_a_word_proves_a_silent_host_alive() {
 fn reports_are_acknowledged_after_their_commit_one_at_a_time() {
     let mut cloud = Cloud::settled();
     assert_eq!(cloud.says(report(1)), ["heard", "report 1"]);
-    // The agent grows impatient: the newest is enough.
+    // Of the reports that arrive meanwhile, only the newest is proposed.
     assert_eq!(cloud.says(report(2)), ["heard"]);
     assert_eq!(cloud.says(report(3)), ["heard"]);
     assert_eq!(cloud.done(), ["report ack 1", "report 3"]);
@@ -231,8 +230,8 @@ fn reports_are_acknowledged_after_their_commit_one_at_a_time() {
 #[test]
 fn reports_wait_for_the_registration_and_are_not_taken_by_followers() {
     let mut cloud = Cloud::settled();
-    assert_eq!(cloud.says(hello(2)), ["heard anew", "register"]);
-    assert_eq!(cloud.says(report(1)), ["heard anew"]);
+    assert_eq!(cloud.says(hello(2)), ["heard new", "register"]);
+    assert_eq!(cloud.says(report(1)), ["heard new"]);
     assert_eq!(cloud.commit(), ["report 1"]);
     cloud.leads = false;
     cloud.done();
@@ -269,8 +268,8 @@ fn the_first_message_must_be_hello() {
 fn a_lease_needs_a_confirmation_that_began_after_the_heartbeat() {
     let mut cloud = Cloud::settled();
     assert_eq!(cloud.says(beat(1)), ["confirm", "heard"]);
-    // These two came after the round began: it says nothing for them, and the
-    // newer one is enough to ask again for.
+    // These two arrive after the ReadIndex started, so it does not cover them. Only the newer one
+    // needs another confirmation.
     assert_eq!(cloud.says(beat(2)), ["heard"]);
     assert_eq!(cloud.says(beat(3)), ["beat ack 2", "heard"]);
     assert_eq!(cloud.confirmed(true), ["beat ack 1 fence 0", "confirm"]);
@@ -279,7 +278,7 @@ fn a_lease_needs_a_confirmation_that_began_after_the_heartbeat() {
 }
 
 #[test]
-fn without_proof_of_leadership_a_beat_proves_life_and_nothing_else() {
+fn a_heartbeat_gets_no_lease_without_confirmed_leadership() {
     let mut cloud = Cloud::settled();
     cloud.says(beat(1));
     assert_eq!(cloud.confirmed(false), ["beat ack 1"]);
@@ -302,7 +301,7 @@ fn a_lease_never_passes_the_list_it_belongs_to() {
     cloud.says(beat(1));
     cloud.state.derived.desired_revision.insert(NODE, 99);
     assert_eq!(cloud.confirmed(true), ["desired", "beat ack 1 fence 0"]);
-    // Its facts are not committed yet, so it was told nothing.
+    // The new facts are not committed yet, so the desired state was not sent.
     cloud.says(beat(2));
     cloud.says(hello(2));
     cloud.state.derived.desired_revision.insert(NODE, 100);
@@ -335,7 +334,7 @@ fn a_host_under_a_pending_fence_gets_no_lease() {
     assert_eq!(cloud.confirmed(true), ["beat ack 1"]);
 }
 
-/// The session of a host with one guest, `web`, target of a load balancer.
+/// The session of a host with one instance, `web`, which is a load balancer target.
 fn serving() -> (Cloud, InstanceId, LoadBalancerId) {
     let mut town = Town::new();
     let web = town.launch("web", 1, fixture::NETWORK, &[]);
@@ -384,7 +383,7 @@ fn totals_become_an_entry_only_when_they_grew() {
     );
     assert_eq!(cloud.says(traffic(InstanceId(7), 1, 9)), ["heard"]);
     assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard", "traffic 1"]);
-    // Repetitions wait for the one under way; the newest is enough.
+    // Only the newest report waits for the proposal in flight.
     assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard"]);
     assert_eq!(cloud.says(traffic(web, 1, 12)), ["heard"]);
     assert_eq!(cloud.says(report(9_999)), ["heard"]);
@@ -399,7 +398,7 @@ fn totals_become_an_entry_only_when_they_grew() {
     }));
     assert_eq!(cloud.done(), ["report 9999"], "reports come first");
     assert_eq!(cloud.done(), ["report ack 9999", "traffic 1"]);
-    // It was lost: the agent says it again by itself.
+    // After a lost proposal the agent resends the totals.
     assert_eq!(cloud.handle(Input::Proposed(Proposed::Lost)), [""; 0]);
     assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard"], "known already");
     assert_eq!(cloud.says(traffic(web, 1, 12)), ["heard", "traffic 1"]);

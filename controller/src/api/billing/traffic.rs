@@ -1,4 +1,4 @@
-//! Traffic in the ledger: its rows for rating, and their check against the hosts' totals.
+//! Converts traffic rows for rating and verifies them against the totals that hosts reported.
 
 use std::collections::BTreeMap;
 
@@ -20,18 +20,16 @@ pub fn row(usage: &TrafficUsage) -> TrafficRow {
     }
 }
 
-/// What was compared.
 pub struct Verified {
     /// Summed over the ledger's rows.
     pub bytes_ledger: u64,
     /// Summed over what hosts reported.
     pub bytes_recomputed: u64,
-    /// What differs.
     pub findings: Vec<String>,
 }
 
-/// The rows of each instance must add up to its reported totals, and each amount
-/// must come out again by other arithmetic.
+/// Checks that each instance's rows add up to its reported totals, and recomputes each amount
+/// independently.
 pub fn verify(state: &State, only: Option<ProjectId>) -> Verified {
     let mut sums: BTreeMap<InstanceId, (u64, u64)> = BTreeMap::new();
     let mine = |usage: &&TrafficUsage| only.is_none_or(|only| only == usage.project);
@@ -47,7 +45,7 @@ pub fn verify(state: &State, only: Option<ProjectId>) -> Verified {
     };
     for (instance, (out, received)) in &sums {
         let counter = state.traffic_counters.get(instance);
-        // Forgotten with its instance: what is left of it is the ledger.
+        // The counter is removed with its instance, which leaves only the ledger.
         let totals = counter.map_or((*out, *received), |counter| {
             (counter.bytes_out, counter.bytes_in)
         });

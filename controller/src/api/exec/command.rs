@@ -1,4 +1,4 @@
-//! What a client may ask a guest to run.
+//! Validates exec and copy requests.
 
 use nube_proto::v1::{CopyFiles, ExecCommand, TerminalSize};
 use nube_types::limits::{CONTAINER_UIDS, EXEC_COMMAND_BYTES_MAX};
@@ -6,10 +6,9 @@ use tonic::Status;
 
 use crate::wire::status::invalid;
 
-/// The kernel opens no longer one.
+/// The kernel's `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// Checks every field of a command.
 pub fn check(command: &ExecCommand) -> Result<(), Status> {
     if command.arguments.first().is_none_or(String::is_empty) {
         let rule = "required: a program, and then its arguments";
@@ -48,7 +47,6 @@ pub fn check(command: &ExecCommand) -> Result<(), Status> {
     command.terminal_size.as_ref().map_or(Ok(()), check_size)
 }
 
-/// The same of files to copy.
 pub fn check_copy(copy: &CopyFiles) -> Result<(), Status> {
     let path = &copy.path;
     if !path.starts_with('/') || path.contains('\0') || path.len() > PATH_BYTES_MAX {
@@ -58,7 +56,6 @@ pub fn check_copy(copy: &CopyFiles) -> Result<(), Status> {
     Ok(())
 }
 
-/// The same of a terminal's size.
 pub fn check_size(size: &TerminalSize) -> Result<(), Status> {
     for (field, count) in [("columns", size.columns), ("rows", size.rows)] {
         if !(1..=u32::from(u16::MAX)).contains(&count) {
@@ -75,7 +72,7 @@ mod test {
 
     use super::*;
 
-    /// Makes one field of a command wrong.
+    /// Makes one field of a command invalid.
     type Spoil<'a> = &'a dyn Fn(&mut ExecCommand);
 
     fn command() -> ExecCommand {

@@ -1,8 +1,8 @@
-//! An image of an instance's disk. Its host copies the disk and sends the copy over
-//! the way that tunnels take; the file is stored, and one log entry names it.
+//! Creates an image from an instance's disk. The host copies the disk and sends it over an agent
+//! stream. The controller stores the blob and commits one log entry.
 //!
-//! Before that entry there is nothing to clean up: whoever dies on the way (host,
-//! controller, client), the stream ends, and with it what each side had begun.
+//! Nothing needs cleanup before that entry. If the host, controller or client fails, the stream
+//! closes and each side discards its partial work.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::auth::{Caller, Permit, guarded};
 use crate::context::SharedContext;
 use crate::wire::{field, status};
 
-/// Makes the image, or recalls the outcome of the same request.
+/// Creates the image, or returns the stored outcome of a retried request.
 pub(super) async fn create(
     context: &SharedContext,
     permit: &Permit,
@@ -34,7 +34,7 @@ pub(super) async fn create(
         &change.version,
         nube_proto::image::VERSION_BYTES_MAX,
     )?;
-    // Before a disk is copied in vain.
+    // Do not copy the disk for a retried request.
     if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
@@ -55,7 +55,7 @@ pub(super) async fn create(
     mutate(context, change, permit, register).await
 }
 
-/// Copies the disk; the image that it would be. It boots as the instance's own.
+/// Copies the disk and describes it as an image with the boot settings of the instance's image.
 pub(in crate::api) async fn of_disk(
     context: &SharedContext,
     state: &State,
@@ -64,15 +64,15 @@ pub(in crate::api) async fn of_disk(
 ) -> Result<RegisterImage, Status> {
     let source = check(state, &instance)?;
     let project = instance.project;
-    // It is a file on its way in, as an upload is.
+    // Counts against the caller's limit on concurrent uploads.
     let share = context.blobs.uploads.take(caller.actor.clone());
     let _share = share.ok_or_else(|| status::too_many("uploads"))?;
-    // Copying may take long, and meanwhile the owner may delete the instance and its image.
+    // Keep the kernel and initrd: the owner may delete the instance and its image during the copy.
     for file in source.spec.kernel.iter().chain(&source.spec.initrd) {
         upload::note(context, &caller, file, false).await?;
     }
     let copying = copied_disk(Arc::clone(context), caller.clone(), instance).into_stream();
-    // It may take long: the right to it is looked at all the while.
+    // The copy may take long, so the permission is checked throughout.
     let (disk, virtual_size_bytes, disk_use) =
         guarded(Arc::clone(context), caller, copying.boxed())
             .next()
@@ -83,7 +83,7 @@ pub(in crate::api) async fn of_disk(
         project,
         disk,
         disk_format: match source.is_for_containers() {
-            // Its archive is as that of the image which the container began with.
+            // The archive has the same format as the container's original image.
             true => source.spec.disk_format,
             false => DiskFormat::Qcow2,
         },
@@ -95,7 +95,7 @@ pub(in crate::api) async fn of_disk(
     })
 }
 
-/// What would be refused at the end is refused before anything is copied.
+/// Fails before the copy if the operation cannot succeed.
 fn check(state: &State, instance: &Instance) -> Result<Image, Status> {
     let node = state.nodes.get(&instance.node);
     if !node.is_some_and(|node| node.reachable) {
@@ -113,8 +113,8 @@ pub(in crate::api) fn lost() -> Status {
     Status::unavailable("the instance's host was lost; try again")
 }
 
-/// Has the disk copied and stores the copy. Returns with it the size as the guest sees it, and
-/// what that did with the disk.
+/// Has the host copy the disk, and stores the copy. Also returns the virtual size and how the guest
+/// was using the disk.
 async fn copied_disk(
     context: SharedContext,
     caller: Caller,
@@ -123,7 +123,7 @@ async fn copied_disk(
     let kind = open_stream::Kind::Disk(DiskTarget {
         placement_epoch: instance.epoch.0,
     });
-    // Held to the end: the host gives up when nobody listens.
+    // Keep `down` until the end: the host aborts the copy when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
     let copied = match up.next().await.transpose()? {
         Some(FromGuest::Copied(copied)) => copied,
@@ -141,7 +141,7 @@ async fn copied_disk(
         let text = format!("an image file has at most {IMAGE_FILE_BYTES_MAX} bytes");
         return Err(status::precondition("DISK_NOT_COPIED", text));
     }
-    // It counts towards the project's share before its bytes come, as an upload does.
+    // Like an upload, the blob counts against the project's quota before its data arrives.
     let data = up.map(|part| match part? {
         FromGuest::Data(data) => Ok(data),
         _ => Err(lost()),
@@ -149,7 +149,7 @@ async fn copied_disk(
     upload::take(&context, &caller, &blob, data).await?;
     drop(down);
     let disk_use = match copied.disk_use() {
-        // An older agent does not say it.
+        // Older agents do not report it.
         v1::DiskUse::Unspecified => DiskUse::Unknown,
         v1::DiskUse::AtRest => DiskUse::AtRest,
         v1::DiskUse::WrittenTo => DiskUse::WrittenTo,

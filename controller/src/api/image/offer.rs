@@ -1,4 +1,4 @@
-//! Images that other projects may launch from.
+//! Shares images with other projects or makes them public.
 
 use nube_state::image::OfferImage;
 use nube_state::{Command, State};
@@ -10,18 +10,17 @@ use crate::api::resolve;
 use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
 
-/// What a message asks for.
 pub(super) struct Offer<'a> {
     /// Name or id; a name may have a version, as `debian@12`.
     pub image: &'a str,
-    /// A project; absent: all of them.
+    /// The project to share with, or `None` for all projects.
     pub with: Option<Name>,
-    /// False: the offer ends.
+    /// False withdraws the offer.
     pub offered: bool,
 }
 
-/// Offers one version: the newest, unless another one is named. An offer ends for all of
-/// them, unless one is named: who takes a name back does not mean to leave an older version.
+/// Shares the named version, or the newest. Withdrawing by plain name applies to all versions, so
+/// that no older version stays shared by accident.
 pub(super) async fn change<T: Sync>(
     context: &SharedContext,
     permit: &Permit,
@@ -42,8 +41,8 @@ pub(super) async fn change<T: Sync>(
     mutate(context, change, permit, command).await
 }
 
-/// A plain name means the newest version, and an older state would not refuse it but mean
-/// another one.
+/// A plain name means the newest version. A stale view would silently resolve it to another one, so
+/// catch up first.
 pub(super) async fn read_newest(context: &Context, image: &str) -> Result<(), Status> {
     if !names_version(image) {
         context.read().await?;
@@ -51,7 +50,7 @@ pub(super) async fn read_newest(context: &Context, image: &str) -> Result<(), St
     Ok(())
 }
 
-/// The reference means one version, now and later.
+/// Whether the reference pins one version.
 pub(super) fn names_version(image: &str) -> bool {
     resolve::image_reference(image).contains('@') || image.parse::<ImageId>().is_ok()
 }

@@ -1,5 +1,5 @@
-//! Spending a join token. The state decides who the newcomer is; the certificate
-//! says it. A lost answer may be asked for again with the same key.
+//! Redeems a join token. The state machine assigns the identity, which goes into the certificate.
+//! If the response is lost, the caller can retry with the same key.
 
 use nube_proto::v1;
 use nube_state::join_token::RedeemJoinToken;
@@ -18,23 +18,21 @@ use crate::auth::pki::CsrError;
 use crate::context::Context;
 use crate::wire::{field, status};
 
-/// Ids are drawn again when one is taken; twice in a row does not happen.
+/// Attempts to generate an unused id. Repeated collisions are practically impossible.
 const DRAWS: usize = 3;
 
-/// `JoinService.Join`.
 pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
     let hash = token::hash_of(&request.token, &context.issuer.fingerprint());
     let hash = hash.ok_or_else(refused)?;
     if !is_known(&context.views.now(), &hash) {
-        // This controller may be a moment behind the one that made the token. Whoever
-        // made it up costs a question to the others, and no log entry.
+        // This controller may lag behind the one that created the token. A forged token costs one
+        // linearizable read and no log entry.
         let state = context.read().await?;
         is_known(&state, &hash).then_some(()).ok_or_else(refused)?;
     }
     let csr = &request.certificate_signing_request;
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
-    // Signed under a name that is nobody's first: a request that cannot be
-    // certified must not spend the token.
+    // Sign under a dummy name first, so that an invalid CSR does not use up the token.
     let trial = context
         .issuer
         .issue(&context.config.cluster_id, Role::Agent, "trial", csr);
@@ -57,8 +55,8 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
     Ok(answer(context, &context.views.now(), joined, certificate))
 }
 
-/// Callers without any credential reach this: nothing is proposed, and nothing signed,
-/// for a token that was never given out.
+/// Unauthenticated callers reach this check. Nothing is proposed or signed for an unknown or
+/// expired token.
 fn is_known(state: &State, hash: &[u8; 32]) -> bool {
     let token = state.join_tokens.get(hash);
     token.is_some_and(|token| state.time < token.expires_at)
@@ -72,7 +70,7 @@ fn unfit(error: &CsrError) -> Status {
     status::invalid("certificate_signing_request", error.to_string())
 }
 
-/// SHA-256 of the public key with its kind.
+/// SHA-256 of the CSR's `SubjectPublicKeyInfo`.
 fn key_hash(csr: &[u8]) -> Option<[u8; 32]> {
     let (_, request) = X509CertificationRequest::from_der(csr).ok()?;
     let key = request.certification_request_info.subject_pki.raw;
@@ -103,7 +101,7 @@ async fn redeem(
             other => return Err(status::fault("joining", &format!("outcome {other:?}"))),
         }
     }
-    Err(status::fault("joining", &"no free id was drawn"))
+    Err(status::fault("joining", &"could not generate an unused id"))
 }
 
 fn answer(
@@ -147,7 +145,7 @@ fn answer(
     }
 }
 
-/// Where newcomers of a role reach the controllers.
+/// The controller addresses that a joining host or controller should use.
 #[must_use]
 pub fn addresses(state: &State, role: v1::JoinRole) -> Vec<String> {
     let address = |member: &nube_state::Member| match role {

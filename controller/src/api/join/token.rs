@@ -1,12 +1,12 @@
-//! The text of a join token: what an operator carries to the newcomer. It pins
-//! the cluster's CA, so that the newcomer knows whom it gives its secret to.
+//! The text format of join tokens. A token pins the cluster's CA, so the joining host can
+//! authenticate the controller before it sends the secret.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 
 const PREFIX: &str = "nubejoin1";
-/// Longer texts are not looked into.
+/// Longer tokens are rejected without parsing.
 const BYTES_MAX: usize = 200;
 
 /// `nubejoin1.<CA fingerprint>.<secret>`.
@@ -15,14 +15,13 @@ pub fn text(fingerprint: &str, secret: &[u8; 32]) -> String {
     format!("{PREFIX}.{fingerprint}.{}", URL_SAFE_NO_PAD.encode(secret))
 }
 
-/// The hash that the cloud keeps of a secret.
+/// The hash under which the state stores a token.
 #[must_use]
 pub fn hash(secret: &[u8]) -> [u8; 32] {
     Sha256::digest(secret).into()
 }
 
-/// The hash of the secret in a text of this cluster; what is anything else has no
-/// hash that was ever kept.
+/// The hash of the token's secret, or `None` if the token is malformed or for another CA.
 #[must_use]
 pub fn hash_of(text: &str, fingerprint: &str) -> Option<[u8; 32]> {
     let parts = || text.split('.');

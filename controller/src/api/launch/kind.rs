@@ -1,5 +1,4 @@
-//! One name for a system, whether it runs as a machine or as a container: which of its
-//! versions a launch takes.
+//! Chooses the image version for a launch when one name has both VM and container versions.
 
 use nube_proto::v1;
 use nube_state::{Image, State, image};
@@ -9,10 +8,10 @@ use tonic::Status;
 use crate::api::resolve;
 use crate::wire::{field, status};
 
-/// The image that a launch means.
+/// Resolves the image of a launch.
 ///
-/// Who names no kind may have said it by the type. Otherwise machines come first, also when
-/// there is a newer version for containers: nobody gets a container by accident.
+/// Without an explicit kind, the instance type decides. Otherwise VM versions are preferred, even
+/// over newer container versions, so that no caller gets a container by accident.
 pub fn image<'a>(
     state: &'a State,
     project: ProjectId,
@@ -35,14 +34,14 @@ pub fn image<'a>(
         .filter(|image| image.is_for_containers() == wanted)
         .max_by_key(|image| (image.spec.project == project, image.edition));
     match (fitting, asked) {
-        // Another project's image does not take the place of an own one unasked.
+        // Without an explicit kind, do not switch to an image of another project.
         (Some(image), None) if image.spec.project != found.spec.project => Ok(found),
         (Some(image), _) => Ok(image),
         (None, None) => Ok(found),
         (None, Some(_)) => {
             let (has, lacks) = match wanted {
-                true => ("machines", "containers"),
-                false => ("containers", "machines"),
+                true => ("VMs", "containers"),
+                false => ("containers", "VMs"),
             };
             let rule = format!("image `{named}` is for {has}, and has no version for {lacks}");
             Err(status::invalid("kind", rule))
@@ -50,8 +49,8 @@ pub fn image<'a>(
     }
 }
 
-/// By what name the launch is checked again when it is applied: the caller's, or one that
-/// means this version where his would mean another one.
+/// The name that `apply` resolves again: the caller's, or a fully qualified one if the caller's
+/// would resolve to another version.
 pub(super) fn reference(
     state: &State,
     project: ProjectId,
@@ -78,7 +77,7 @@ mod test {
     use super::*;
     use crate::fixture::{PROJECT, Town};
 
-    /// A town whose image `micro` has versions for machines and for containers.
+    /// A fixture whose image `micro` has VM and container versions.
     fn town() -> Town {
         let mut town = Town::new();
         let first = town.state.images.iter().next().expect("an image");
@@ -107,12 +106,12 @@ mod test {
     }
 
     #[test]
-    fn kind_or_type_chooses_and_machines_come_first() {
+    fn kind_or_type_chooses_and_vms_come_first() {
         use v1::InstanceKind::{Application, Container, Machine, Unspecified};
         let town = town();
         let means = |image: &str, kind, size: &str| {
             let found = super::image(&town.state, PROJECT, &launch(image, kind, size))?;
-            // What is applied means the same.
+            // `apply` must resolve the reference to the same image.
             let named = reference(&town.state, PROJECT, image, found);
             let named = named.expect("a name, not an id");
             let applied = image::find(&town.state, PROJECT, &named).map(|image| image.id);
@@ -131,8 +130,8 @@ mod test {
             let found = means(name, kind, size).expect(name);
             assert_eq!(found, id, "{name} {kind:?} {size}");
         }
-        let refused = means("micro@2", Container, "").expect_err("for machines");
-        assert!(refused.message().contains("is for machines"), "{refused}");
+        let refused = means("micro@2", Container, "").expect_err("for VMs");
+        assert!(refused.message().contains("is for VMs"), "{refused}");
         let refused = means("micro@2+container", Machine, "").expect_err("for containers");
         assert!(refused.message().contains("is for containers"), "{refused}");
         assert!(means("micro", Application, "").is_err());

@@ -1,4 +1,4 @@
-//! Everything that is in networks, at one revision, ready to be drawn.
+//! Builds the map of networks, with their ports and load balancers, at one revision.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,7 +11,7 @@ use nube_types::{NodeId, net};
 
 use crate::wire::convert;
 
-/// What hosts are called to those who may not know their names.
+/// Host names, anonymized for callers that may not see them.
 struct Hosts {
     nodes: Vec<NodeId>,
     named: bool,
@@ -39,7 +39,6 @@ impl Hosts {
     }
 }
 
-/// The map of these networks.
 pub fn draw(state: &State, networks: &[&Network], sees_hosts: bool) -> v1::NetworkMap {
     let hosts = Hosts::of(state, networks, sees_hosts);
     let drawn = networks.iter().map(|one| {

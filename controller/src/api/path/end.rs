@@ -1,4 +1,4 @@
-//! The two ends of a path, as they were named, found on a view.
+//! Resolves the source and destination of a path.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,33 +14,30 @@ use crate::wire::status;
 const INTERNET: &str = "internet";
 const RULE: &str = "an instance (name or id), an address, or `internet`";
 
-/// Where a packet begins.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum From<'a> {
     Port(&'a Instance),
-    /// Absent: anybody.
+    /// `None` means any address.
     Internet(Option<Ipv4Addr>),
 }
 
-/// Where it shall go.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum To<'a> {
-    /// A guest's own address, of either family.
+    /// A guest's private IPv4 or IPv6 address.
     Port(&'a Instance, IpAddr),
-    /// An instance, from outside: by its elastic address, if it has one.
+    /// An instance reached from outside, with its elastic address if it has one.
     Outside(&'a Instance, Option<&'a Address>),
     /// The load balancer's address in its network.
     Balancer(&'a LoadBalancer),
     Elastic(&'a Address),
-    /// Absent: any address there.
+    /// `None` means any address.
     Internet(Option<Ipv4Addr>),
-    /// The hosts answer it themselves.
+    /// The metadata service or DNS resolver, which each host serves locally.
     Service(IpAddr),
-    /// In the network's ranges, and nobody's; or of no network.
+    /// An unassigned or unroutable address.
     Nobody(IpAddr),
 }
 
-/// An instance's address in its network.
 pub(super) fn own_address(instance: &Instance) -> Ipv4Addr {
     Ipv4Addr::from_bits(instance.address)
 }
@@ -49,7 +46,7 @@ fn own_address_v6(instance: &Instance) -> IpAddr {
     net::address_v6(instance.network, own_address(instance)).into()
 }
 
-/// The project's living instances that have an address.
+/// The project's live instances that have this address.
 fn holders(state: &State, project: ProjectId, address: IpAddr) -> Vec<&Instance> {
     let all = state.instances_of(project, None);
     all.filter(|one| one.state != InstanceState::Deleted)
@@ -140,7 +137,7 @@ impl<'a> To<'a> {
         }
     }
 
-    /// What an address means inside of a guest's network.
+    /// Resolves an address within the network of `from`.
     fn from_port(state: &'a State, from: &Instance, address: IpAddr) -> Self {
         let Some(place) = state.networks.get(&from.network) else {
             return Self::Nobody(address);
@@ -188,7 +185,7 @@ impl<'a> To<'a> {
         }
     }
 
-    /// Another project's addresses are the internet like any other.
+    /// Elastic addresses of other projects count as internet addresses.
     fn elastic(state: &'a State, project: ProjectId, address: Ipv4Addr) -> Option<&'a Address> {
         address::by_number(state, address.to_bits()).filter(|held| held.project == project)
     }

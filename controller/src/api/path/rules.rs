@@ -1,5 +1,5 @@
-//! Rules of security groups against one packet: which one lets it pass, or why
-//! each does not.
+//! Matches a packet against security group rules, and reports the rule that allows it or why each
+//! rule does not.
 
 use std::net::IpAddr;
 
@@ -10,14 +10,14 @@ use nube_types::SecurityGroupId;
 use super::Packet;
 use crate::wire::convert;
 
-/// Rules that are told one by one; the rest is counted.
+/// Mismatches listed individually. The rest are only counted.
 const TOLD_MAX: usize = 8;
 
-/// The other side of the packet, as a rule sees it.
+/// The peer that a rule is matched against.
 pub(super) struct Other {
-    /// Absent: any address of the internet.
+    /// `None` means any internet address.
     pub address: Option<IpAddr>,
-    /// Those of a port of the same network.
+    /// The peer's security groups, if it is in the same network.
     pub groups: Vec<SecurityGroupId>,
 }
 
@@ -46,13 +46,12 @@ impl Other {
     }
 }
 
-/// What the rules of some groups say.
 pub(super) struct Judgement {
     pub passes: bool,
     pub detail: String,
 }
 
-/// Asks every rule of one direction.
+/// Evaluates the rules of one direction.
 pub(super) fn check(
     groups: &[SecurityGroup],
     direction: Direction,
@@ -123,7 +122,7 @@ fn words(rule: &SecurityRule, groups: &[SecurityGroup]) -> String {
     format!("{protocol}{ports} {} {peer}", towards(rule.direction))
 }
 
-/// Why a rule is not about this packet.
+/// Why the rule does not match the packet, or `None` if it does.
 fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'static str> {
     if rule.protocol != Protocol::Any && rule.protocol != packet.protocol {
         return Some("another protocol");
@@ -134,7 +133,7 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
     }
     match (rule.peer, other.address) {
         (Peer::Range(range), Some(address)) if range.has(address) => None,
-        // Any address of the internet: only a rule for all of them is sure.
+        // Only `0.0.0.0/0` matches every internet address.
         (Peer::Range(range), None) if range.length() == 0 && range.address().is_ipv4() => None,
         (Peer::Range(range), Some(address)) if range.address().is_ipv4() != address.is_ipv4() => {
             Some("another family")

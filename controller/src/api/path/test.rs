@@ -1,5 +1,4 @@
-//! Paths as tables: each stage that may say no does so once, and everything that
-//! should pass passes.
+//! Tests that each stage can block a path and that permitted paths pass.
 
 use nube_state::security_group::{self, Peer};
 use nube_state::{Command, InstanceState};
@@ -22,7 +21,7 @@ fn explained(town: &Town, from: &str, to: &str, what: &str) -> v1::PathExplanati
     explain(&town.state, PROJECT, &ask(from, to, what)).expect("an answer")
 }
 
-/// `yes`, or `no` with the stage that said it.
+/// `yes`, or `no` with the blocking stage.
 fn told(town: &Town, from: &str, to: &str, what: &str) -> String {
     let answer = explained(town, from, to, what);
     let last = answer.steps.last().expect("a step");
@@ -39,7 +38,7 @@ fn everywhere() -> Peer {
     Peer::Range("0.0.0.0/0".parse().expect("a range"))
 }
 
-/// Two in the default group on two hosts.
+/// Two instances in the default group, on different hosts.
 fn pair() -> (Town, InstanceId, InstanceId) {
     let mut town = Town::new();
     let web = town.launch("web", 1, NETWORK, &[]);

@@ -1,4 +1,4 @@
-//! The walk from stage to stage, up to the first no.
+//! Follows a packet through the stages of its path, up to the first that blocks it.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,17 +14,16 @@ use super::end::{From, To, own_address};
 use super::rules::{self, Other};
 use super::{Packet, convert};
 
-/// A stage said no: the walk is over.
+/// A stage blocked the packet.
 pub(super) struct Blocked;
 
 type Step<T = ()> = Result<T, Blocked>;
 
-/// What was met so far.
 pub(super) struct Walk<'a> {
     state: &'a State,
     packet: Packet,
     steps: Vec<v1::PathStep>,
-    /// After a no: what to do so that it passes.
+    /// How to unblock the path.
     advice: Option<String>,
 }
 
@@ -42,7 +41,6 @@ impl<'a> Walk<'a> {
         (self.steps, self.advice)
     }
 
-    /// All of it.
     pub(super) fn go(&mut self, from: From<'_>, to: To<'_>) -> Step {
         match from {
             From::Port(instance) => self.guest_sends(instance, to),
@@ -91,7 +89,7 @@ impl<'a> Walk<'a> {
                 self.arrive(held, leaves)
             }
             To::Internet(address) => self.leave(from, address).map(drop),
-            // From inside an instance is named by its own address.
+            // From inside, an instance is reached by its private address.
             To::Outside(to, _) => self.guest_receives(from, to, own_address(to).into()),
             To::Service(address) => {
                 let detail = format!("{address} is answered by {}'s own host", from.name);
@@ -100,7 +98,7 @@ impl<'a> Walk<'a> {
             }
             To::Nobody(address) => {
                 let detail = format!("no instance of the network has {address}");
-                self.no("route", detail, "nobody has that address")
+                self.no("route", detail, "that address is not in use")
             }
         }
     }
@@ -145,7 +143,7 @@ impl<'a> Walk<'a> {
             To::Internet(_) => Ok(()),
             To::Service(address) | To::Nobody(address) => {
                 let detail = format!("{address} is no elastic address of this project");
-                self.no(STAGE, detail, "nobody here has that address")
+                self.no(STAGE, detail, "that address is not in use here")
             }
         }
     }
@@ -205,7 +203,7 @@ impl<'a> Walk<'a> {
         self.no(&stage, checked.detail, advice)
     }
 
-    /// Between two guests: one network, and a way between their hosts.
+    /// Two guests need a common network and an overlay between their hosts.
     fn route(&mut self, from: &Instance, to: &Instance) -> Step {
         const STAGE: &str = "route";
         let (here, there) = (
@@ -245,7 +243,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Out of a network; answers the address that others see.
+    /// Leaves the network. Returns the elastic address used as the source, if any.
     fn leave(&mut self, from: &Instance, to: Option<Ipv4Addr>) -> Step<Option<Ipv4Addr>> {
         let other = Other::internet(to.map(IpAddr::from));
         self.egress(from, self.packet, &other)?;
@@ -271,7 +269,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// In by an elastic address.
+    /// Enters a network through an elastic address.
     fn arrive(&mut self, held: &Address, source: Option<Ipv4Addr>) -> Step {
         const STAGE: &str = "elastic address";
         let address = Ipv4Addr::from_bits(held.address);
@@ -300,8 +298,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The target that a new connection may get, and the packet that it sees.
-    /// Targets let what a load balancer sends pass, whatever their rules.
+    /// Returns a possible target of a new connection and the packet that it receives. Load balancer
+    /// traffic bypasses the target's ingress rules.
     fn balancer(&mut self, balancer: &LoadBalancer) -> Step<(nube_types::InstanceId, Packet)> {
         const STAGE: &str = "load balancer";
         let (name, packet) = (&balancer.name, self.packet);
@@ -347,7 +345,7 @@ impl<'a> Walk<'a> {
         let node = self.state.nodes.get(&to.node);
         if !node.is_some_and(|node| node.reachable) {
             let detail = format!("{name} was {word}, and its host is silent");
-            return self.no(STAGE, detail, "nobody can tell whether it still runs");
+            return self.no(STAGE, detail, "it is unknown whether it still runs");
         }
         self.yes(STAGE, format!("{name} is {word}"));
         Ok(())

@@ -1,4 +1,4 @@
-//! Rules as people get them wrong: each is refused by field and rule.
+//! Tests that errors for invalid rules name the field and the constraint.
 
 use super::*;
 

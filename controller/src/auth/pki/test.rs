@@ -1,5 +1,4 @@
-//! Requests of every kind meet the issuer: what comes out carries the caller's
-//! identity or nothing.
+//! Tests that the issuer either certifies the identity it was given or rejects the CSR.
 
 use rcgen::{PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 use x509_parser::extensions::GeneralName;
@@ -12,7 +11,7 @@ fn issuer() -> Issuer {
     Issuer::generate(CLUSTER).expect("a CA")
 }
 
-/// A request that claims to be somebody.
+/// A CSR that claims to be an operator, a server and a CA.
 fn forged(key: &KeyPair) -> Vec<u8> {
     let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).expect("names");
     let uri = identity::uri(CLUSTER, Role::Operator, "admin");

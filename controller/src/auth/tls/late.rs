@@ -1,5 +1,5 @@
-//! Lets an agent through the handshake whose certificate expired while its host was switched
-//! off. `authorise` allows such a caller one method, the renewal.
+//! Accepts the certificate of an agent that expired while its host was off. The authorization layer
+//! lets such a caller only renew it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use crate::auth::identity;
 use crate::auth::identity::Role;
 
-/// How long after its expiry. Longer: a key on a discarded disk stays useful for longer.
+/// Grace period after expiry. A longer one keeps the key on a discarded disk usable for longer.
 const LATE_S_MAX: u64 = 400 * 86_400;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl ClientCertVerifier for LateAgents {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // The name is not verified yet, but only chooses the time at which all of it is.
+        // The identity is unverified here. It only selects the time used for verification.
         let agent = identity::from_certificate(leaf, &self.cluster_id);
         let agent = agent.filter(|claimed| claimed.role == Role::Agent);
         let is_late =

@@ -1,4 +1,4 @@
-//! A bucket of an S3-compatible service, with the image files of all controllers.
+//! Stores the image blobs of all controllers in an S3-compatible bucket.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -11,31 +11,30 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use serde::{Deserialize, Serialize};
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// A service that sends nothing for so long is asked again.
+/// A request is retried after this long without data.
 const SILENCE: Duration = Duration::from_secs(30);
 /// reqwest's read timeout includes sending the request. Two parts of 5 MiB share the link, so
 /// this allows 140 kbit/s. TCP's own timeouts notice a service that is gone.
 const PART_MAX: Duration = Duration::from_secs(600);
-/// An upload waits so long for a service that restarts: it would begin anew. Whoever reads
-/// goes on where it ended, so the crate's own patience of some seconds is enough there.
+/// How long an upload retries while the service restarts, since it would have to start over. Reads
+/// resume at their offset, so the crate's default of a few seconds is enough for them.
 const AWAY_MAX: Duration = Duration::from_secs(30);
-/// Between two attempts of an upload, at most.
+/// Maximum backoff between upload attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Where the bucket is, and who asks.
+/// The `image_bucket` configuration.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bucket {
     /// `https://HOST[:PORT]` of the service; `http://` where its network is trusted.
     pub endpoint: String,
-    /// The bucket's name. It belongs to this cell alone: files that the cell does not
-    /// refer to are deleted.
+    /// The bucket must be exclusive to this cluster: unreferenced blobs are deleted.
     pub name: String,
     /// The region that requests are signed for.
     #[serde(default = "region_default")]
     pub region: String,
-    /// File of mode 0600 with `access_key_id = "…"` and `secret_access_key = "…"`. Absent:
-    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` of the environment.
+    /// File of mode 0600 with `access_key_id = "…"` and `secret_access_key = "…"`. If omitted,
+    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` are read from the environment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
 }
@@ -44,7 +43,7 @@ fn region_default() -> String {
     "us-east-1".to_owned()
 }
 
-/// It has no `Debug`, so that no log gets it.
+/// Does not implement `Debug`, so it cannot be logged.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Credentials {
@@ -80,7 +79,7 @@ impl Credentials {
     }
 }
 
-/// The client with this program's cryptography, which trusts whom the system trusts.
+/// An HTTP client that uses the `ring` provider and the system's trust roots.
 #[derive(Debug)]
 struct Client {
     read_timeout: Duration,
@@ -88,7 +87,7 @@ struct Client {
 
 impl HttpConnector for Client {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        // Another part of the program may have done so before.
+        // A provider may already be installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder()
             .connect_timeout(CONNECT_MAX)
@@ -103,7 +102,7 @@ impl HttpConnector for Client {
     }
 }
 
-/// The time alone ends it, not the number of attempts.
+/// Retries are limited by time, and in practice not by their number.
 fn patient() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
@@ -116,8 +115,8 @@ fn patient() -> RetryConfig {
 }
 
 impl Bucket {
-    /// Reads the credentials; asks the service nothing yet. One client is for reading,
-    /// the other one for uploads.
+    /// Loads the credentials and returns one client for reads and one for uploads. Sends no
+    /// request.
     pub(super) fn open(&self) -> anyhow::Result<(AmazonS3, AmazonS3)> {
         let is_plain = self.endpoint.starts_with("http://");
         ensure!(

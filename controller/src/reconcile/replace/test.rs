@@ -1,4 +1,4 @@
-//! Plans for lost hosts, on states that came about by commands.
+//! Tests of fencing and replacement plans, on states built by applying commands.
 
 use nube_state::command::{
     ChangeInstance, InitCluster, LaunchInstances, NewInstance, PowerAction, RegisterImage,
@@ -19,7 +19,7 @@ const IMAGE: ImageId = ImageId(1);
 const LOST: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
-/// A cell of two hosts, each with room for three small instances.
+/// A cluster of two hosts, each with capacity for three small instances.
 struct TestCluster {
     state: State,
     hosts: Hosts,
@@ -255,7 +255,7 @@ fn each_new_place_counts_for_the_next_and_the_rest_waits() {
     assert_eq!((moved.node, moved.epoch), (OTHER, PlacementEpoch(2)));
     let why = cluster.state.placements.get(&moved.id).expect("explained");
     assert_eq!(why.explanation.hosts[0].node, OTHER);
-    // A host more, and it goes on.
+    // Another host lets the last instance move.
     cluster.done(Command::RegisterNode(facts(NodeId(3), "b")));
     assert_eq!(cluster.moves(), [(3, NodeId(3))]);
 }

@@ -1,52 +1,50 @@
-//! The cell's clock: replicated time that goes on by the leader's monotonic clock
-//! and is pulled towards what a quorum of wall clocks agrees on (D4). Pure: every
-//! reading of a clock comes in as an argument, so a simulator runs the same code.
+//! The cluster clock: replicated time that advances with the leader's monotonic clock and is slewed
+//! towards the time that a quorum of wall clocks agrees on (D4). All clock readings are arguments,
+//! so the simulator runs the same code.
 //!
 //! ```text
 //!  wall clocks of voters ─ sample ─► agreement of a quorum ─┐ pull: 500 ms per second
 //!  newest committed entry ─ observe ─► anchor ── now(mono) ◄┘
 //! ```
 //!
-//! - Clocks *agree* when they lie within [`AGREE_MS`]; a majority of the voters must.
-//!   One clock that jumps, runs or stands still is outvoted and moves nothing; where
-//!   no majority agrees, time goes on by the monotonic clock alone.
-//! - Time follows readings of about the same moment ([`FRESH_MS`]) only. Otherwise the
-//!   old reading of a clock that was put right since would agree with one that has
-//!   gone wrong as far, although a majority was right all the time.
-//! - Time never stands still longer than it runs: the pull changes its rate to
-//!   between a half and one and a half, so bills are off by no more than that.
-//! - One step is allowed, forward, to what a quorum agrees on: at a process's first
-//!   leadership, because nobody counted while the whole cell was down.
+//! - Clocks *agree* when they are within [`AGREE_MS`], and a majority of the voters must. A single
+//!   clock that jumps, drifts or stops has no effect. Without a majority, only the monotonic clock
+//!   advances time.
+//! - Only recent samples ([`FRESH_MS`]) steer time. Otherwise an old sample of a clock that has
+//!   since been corrected could agree with one that now has the same error, although a majority was
+//!   correct throughout.
+//! - Slewing keeps the rate between 0.5 and 1.5, which bounds the error of a bill.
+//! - One forward step to the quorum's time is allowed, when a process first leads, because time did
+//!   not advance while the whole cluster was down.
 
 use std::collections::BTreeMap;
 
 use nube_types::TimestampMs;
 
-/// Clocks that lie closer together than this agree. Larger: a bad clock is believed
-/// further away from good ones. Smaller: a slow network looks like a disagreement.
+/// Clocks within this distance agree. A larger value trusts a worse clock. A smaller one makes a
+/// slow network look like disagreement.
 pub const AGREE_MS: i64 = 500;
-/// Pull per second of the monotonic clock. Larger: a bill may be off further while a
-/// quorum's clocks are put right. Smaller: it takes longer until time is right.
+/// Slew per second of monotonic time. A larger value distorts bills more while the clocks are
+/// corrected. A smaller one converges more slowly.
 pub const PULL_MS_PER_SECOND: u64 = 500;
-/// A reading that took longer says too little about the moment it was taken.
+/// Samples with a longer round trip are too imprecise and are dropped.
 pub const ROUND_TRIP_MS_MAX: u64 = 500;
-/// A clock is compared with the others for so long after it was read: a few rounds of
-/// a follower's looks.
+/// How long a sample is used for comparisons: a few of a follower's sampling rounds.
 pub const SAMPLE_LIFE_MS: u64 = 15_000;
-/// Time follows a reading for so long. Larger: a clock is believed for longer after it
-/// changed. Smaller than a leader's round and its limit: time is not pulled all along.
+/// How long a sample steers time. A larger value trusts a clock longer after it has changed. It
+/// must cover a leader's round and its timeout, or slewing is interrupted.
 pub const FRESH_MS: u64 = 2_000;
-/// Smaller gaps after a restart are pulled instead of stepped over.
+/// Smaller gaps after a restart are slewed instead of stepped.
 pub const STEP_MS_MIN: i64 = 5_000;
-/// A follower's guess of replicated time may lie so far ahead of the newest entry: a
-/// tick, an election, and room for monotonic clocks that drift.
+/// How far a follower's estimate may be ahead of the newest entry: a tick, an election and a margin
+/// for clock drift.
 const FOLLOWER_AHEAD_MS_MAX: u64 = 5_000;
 
-/// Whose wall clocks a controller reads: the voters'.
+/// The members whose wall clocks to sample: the voters.
 ///
-/// A newcomer that no leader has reached yet knows of no voters. It asks the members that it was
-/// told of when it joined, because it may have been removed again before anybody spoke to it. Their
-/// refusal is then the only way in which it learns that, and ends.
+/// A new member that no leader has contacted yet knows no voters, and uses the members from its
+/// join response. If it was removed in the meantime, their rejection is its only way to learn that
+/// and exit.
 #[must_use]
 pub fn whom_to_ask(voters: &[u64], told_of: &[u64]) -> Vec<u64> {
     let asked = if voters.is_empty() { told_of } else { voters };
@@ -56,16 +54,16 @@ pub fn whom_to_ask(voters: &[u64], told_of: &[u64]) -> Vec<u64> {
 /// One reading of a member's wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// Its wall clock minus the own monotonic clock at the middle of the round trip.
+    /// The member's wall clock minus the local monotonic clock, at the middle of the round trip.
     pub offset_ms: i64,
-    /// Own monotonic clock when the answer came.
+    /// Local monotonic time of the response.
     pub taken_ms: u64,
-    /// How long the answer took; zero for the own clock.
+    /// Zero for the local clock.
     pub round_trip_ms: u64,
 }
 
 impl Sample {
-    /// A wall clock that was asked for at one monotonic instant and answered at another.
+    /// `asked_ms` and `answered_ms` are the monotonic times of the request and the response.
     #[must_use]
     pub fn new(wall: TimestampMs, asked_ms: u64, answered_ms: u64) -> Self {
         let round_trip_ms = answered_ms.saturating_sub(asked_ms);
@@ -82,25 +80,25 @@ impl Sample {
     }
 }
 
-/// What a majority's clocks say.
+/// The time that a majority of the clocks agrees on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Agreement {
-    /// Median of the wall clocks that agree, minus the own monotonic clock.
+    /// Median of the agreeing wall clocks, minus the local monotonic clock.
     pub offset_ms: i64,
-    /// How many agree.
+    /// Number of agreeing clocks.
     pub members: usize,
-    /// The first reading that it rests on expires.
+    /// When the oldest of its samples expires.
     pub until_ms: u64,
 }
 
 /// What [`ClusterClock::steer`] did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Steered {
-    /// No majority agrees: the monotonic clock alone.
+    /// No majority agrees, so only the monotonic clock is used.
     Free,
-    /// So far away from what a majority says; positive: behind it.
+    /// Slewing. The value is how many milliseconds time is behind the majority.
     Pulled(i64),
-    /// Stepped forward by so much, once.
+    /// Stepped forward by this many milliseconds.
     Stepped(i64),
 }
 
@@ -110,25 +108,24 @@ struct Pull {
     until_ms: u64,
 }
 
-/// See the head of this file.
 #[derive(Debug, Clone)]
 pub struct ClusterClock {
     samples: BTreeMap<u64, Sample>,
-    /// Replicated time at an instant of the monotonic clock.
+    /// A monotonic instant, and the replicated time at that instant.
     anchor: (u64, u64),
     pull: Option<Pull>,
-    /// Of all readings, to compare single clocks with.
+    /// From all valid samples. Used to compare individual clocks.
     agreement: Option<Agreement>,
-    /// Of fresh readings, for time to follow.
+    /// From fresh samples only. Used to steer.
     guide: Option<Agreement>,
-    /// Nothing was counted before this process began.
+    /// The one forward step of this process is still available.
     may_step: bool,
     leading: bool,
     is_set: bool,
 }
 
 impl ClusterClock {
-    /// Goes on from the newest entry that is known; zero for a new cell.
+    /// Starts from the time of the newest known entry, which is zero in a new cluster.
     #[must_use]
     pub fn new(mono_ms: u64, replicated: TimestampMs) -> Self {
         Self {
@@ -158,21 +155,21 @@ impl ClusterClock {
         TimestampMs(free.saturating_add_signed(pulled))
     }
 
-    /// False in a new cell until a quorum's clocks agreed: its first entry must not be
-    /// stamped before.
+    /// False in a new cluster until a quorum of clocks has agreed. The first entry must wait for
+    /// it.
     #[must_use]
     pub fn is_set(&self) -> bool {
         self.is_set
     }
 
-    /// A member's wall clock was read.
+    /// Records a sample, unless its round trip was too slow.
     pub fn sample(&mut self, member: u64, sample: Sample) {
         if sample.round_trip_ms <= ROUND_TRIP_MS_MAX {
             self.samples.insert(member, sample);
         }
     }
 
-    /// An entry of this time was applied here.
+    /// Records the timestamp of an applied entry.
     pub fn observe(&mut self, mono_ms: u64, replicated: TimestampMs) {
         let guess = self.now(mono_ms).0;
         let far_ahead = guess.saturating_sub(replicated.0) > FOLLOWER_AHEAD_MS_MAX;
@@ -183,8 +180,7 @@ impl ClusterClock {
         }
     }
 
-    /// Looks at the readings anew. Call about once a second, and when this member
-    /// begins or ceases to lead.
+    /// Reevaluates the samples. Call it about once a second, and on every change of leadership.
     pub fn steer(&mut self, mono_ms: u64, voters: &[u64], leading: bool) -> Steered {
         self.anchor = (mono_ms, self.now(mono_ms).0);
         self.leading = leading;
@@ -218,7 +214,7 @@ impl ClusterClock {
         });
     }
 
-    /// What a majority's clocks say, if their readings still count.
+    /// The majority's time, if its samples are still valid.
     #[must_use]
     pub fn agreement(&self, mono_ms: u64) -> Option<Agreement> {
         self.agreement.filter(|known| mono_ms < known.until_ms)
@@ -234,8 +230,8 @@ impl ClusterClock {
     }
 }
 
-/// The largest group of clocks that lie within [`AGREE_MS`], if it is a majority of
-/// the voters; of two such groups the closer one. Readings count for `life_ms`.
+/// The largest group of clocks within [`AGREE_MS`], if it is a majority of the voters. A tie goes
+/// to the tighter group. Samples are valid for `life_ms`.
 fn agreement(
     samples: &BTreeMap<u64, Sample>,
     voters: &[u64],

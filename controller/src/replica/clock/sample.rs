@@ -1,6 +1,6 @@
-//! Asks the other voters for their wall clocks and steers the cell's clock: about
-//! once a second while this controller leads, less often otherwise. Says so when a
-//! clock is wrong. A member that was removed learns it from the answer.
+//! Samples the other voters' wall clocks and steers the cluster clock: about once a second on the
+//! leader, and less often on followers. Warns about wrong clocks. A removed member learns of its
+//! removal from the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::cluster::{AGREE_MS, ROUND_TRIP_MS_MAX, Steered, whom_to_ask};
 use super::{Comparison, mono_ms};
 use crate::context::{Context, SharedContext};
 
-/// Between two rounds of a leader.
+/// Sampling interval of the leader.
 const LEADING: Duration = Duration::from_secs(1);
-/// Between two rounds of anybody else, who only wants to know about its own clock; a
-/// third of a reading's life.
+/// Sampling interval of other members, which only check their own clock. A third of
+/// `SAMPLE_LIFE_MS`.
 const FOLLOWING: Duration = Duration::from_secs(5);
-/// Between two warnings about the same thing.
+/// Minimum interval between warnings.
 const WARNING: Duration = Duration::from_secs(60);
 
 /// Runs for the life of the controller.
@@ -36,7 +36,7 @@ pub async fn run(context: SharedContext) {
             .map(|member| member.id)
             .collect();
         let leading = status.is_leader();
-        // Before the round too: time must not wait for a peer that does not answer.
+        // Also steer before sampling, so that an unresponsive peer does not delay it.
         steer(&context, &voters, leading);
         ask(&context, &whom_to_ask(&voters, &context.peers.ids())).await;
         steer(&context, &voters, leading);
@@ -64,7 +64,7 @@ fn steer(context: &Context, voters: &[u64], leading: bool) {
     }
 }
 
-/// All at once: one that hangs costs a round trip's limit and nobody else's reading.
+/// Samples concurrently, so a hung peer costs one timeout and does not affect the others.
 async fn ask(context: &SharedContext, voters: &[u64]) {
     let mut asked = JoinSet::new();
     for id in voters.iter().copied().filter(|id| *id != context.config.id) {
@@ -81,7 +81,7 @@ async fn ask(context: &SharedContext, voters: &[u64]) {
                     let wall = TimestampMs(answer.into_inner().wall_ms);
                     context.clock.sample(id, wall, began_ms);
                 }
-                // An older version, one that is gone, or one that says that this member was removed.
+                // The peer is older or down, or reports that this member was removed.
                 Ok(Err(status)) => {
                     tracing::debug!(peer = id, "clock not read: {status}");
                     context.peers.refused_by(id, &status);
@@ -93,7 +93,7 @@ async fn ask(context: &SharedContext, voters: &[u64]) {
     while asked.join_next().await.is_some() {}
 }
 
-/// What is to be said of a comparison.
+/// The warning for a comparison, if any.
 fn complaint(now: Comparison, voters: usize) -> Option<String> {
     match now.own_error_ms {
         Some(ms) if ms.abs() > AGREE_MS => Some(format!(

@@ -1,6 +1,6 @@
-//! Who the other controllers are and where: read from the members table, from
-//! the config before there is one, and from what a newcomer says of itself while
-//! this replica lags behind. Pure; `transport` acts on it.
+//! Determines the addresses of the other controllers: from the members table, from the
+//! configuration until the table exists, and from a new member's handshake while this replica lags.
+//! No I/O: `transport` acts on the result.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use nube_state::{State, member};
 
 use crate::config;
 
-/// Introductions kept at once: more than a cell has members.
+/// Limit on the addresses learned from handshakes. More than a cluster has members.
 const INTRODUCED_MAX: usize = 32;
 
-/// What is known besides the state.
+/// Peer addresses that are not in the state.
 #[derive(Debug, Default)]
 pub struct Directory {
     /// This controller, which is not its own peer.
@@ -23,7 +23,6 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Starts with the config's members.
     #[must_use]
     pub fn new(own: u64, seeds: Vec<config::Member>) -> Self {
         Self {
@@ -33,8 +32,7 @@ impl Directory {
         }
     }
 
-    /// Notes where a peer says it is; its certificate proved who it is. True when
-    /// that is news.
+    /// Records the address that an authenticated peer reports. Returns true if it is new.
     pub fn introduce(&mut self, id: u64, address: &str) -> bool {
         let known = self
             .introduced
@@ -48,8 +46,8 @@ impl Directory {
         true
     }
 
-    /// Every peer to talk with. A member that was removed is still one until
-    /// consensus has let it go: its vote may be needed for that.
+    /// All peers. A removed member stays a peer until it has left the Raft configuration, because
+    /// that change may need its vote.
     #[must_use]
     pub fn peers(&self, state: &State, raft: &Status) -> BTreeMap<u64, String> {
         let mut peers = BTreeMap::new();
@@ -72,14 +70,14 @@ impl Directory {
     }
 }
 
-/// This member was removed: the state says so, and consensus has let it go. Until
-/// both are true it is heard.
+/// Whether the member is removed both in the state and from the Raft configuration. Until then its
+/// messages are accepted.
 #[must_use]
 pub fn is_out(state: &State, raft: &Status, id: u64) -> bool {
     member::is_removed(state, id) && !raft.is_member(id)
 }
 
-/// This controller was removed, and nobody needs its vote any more.
+/// Whether this controller was removed and its vote is no longer needed.
 #[must_use]
 pub fn may_end(state: &State, raft: &Status) -> bool {
     member::is_removed(state, raft.id) && raft.let_go
@@ -146,7 +144,7 @@ mod test {
         assert!(!is_out(&state, &raft(&[1, 2, 3]), 2));
         assert!(!directory.peers(&state, &raft(&[1, 3])).contains_key(&2));
         assert!(is_out(&state, &raft(&[1, 3]), 2));
-        // It may still say where it is: nobody calls back.
+        // A handshake does not make a removed member a peer again.
         directory.introduce(2, "c2:7000");
         assert!(!directory.peers(&state, &raft(&[1, 3])).contains_key(&2));
     }

@@ -1,5 +1,5 @@
-//! The service that other controllers call. The sender is the certificate's
-//! member, and its greeting must say the same.
+//! The gRPC service for other controllers. The member id in the handshake must match the
+//! certificate.
 
 use futures::StreamExt;
 use nube_consensus::PeerHello;
@@ -19,7 +19,6 @@ use crate::replica::peer::directory;
 use crate::replica::{clock, propose};
 use crate::wire::{field, status};
 
-/// Handlers.
 pub struct Service(pub SharedContext);
 
 fn member_of<T>(request: &Request<T>) -> Result<u64, Status> {
@@ -47,8 +46,8 @@ impl Service {
         Ok(hello)
     }
 
-    /// Refuses a member that was removed: an old log must not vote again. Who is
-    /// merely unknown is heard, for this replica may lag behind.
+    /// Rejects a removed member, whose old log must not vote again. An unknown member is accepted,
+    /// because this replica may lag.
     fn check_removed(&self, member: u64) -> Result<(), Status> {
         let (state, raft) = (self.0.views.now(), self.0.raft.status());
         if directory::is_out(&state, &raft, member) {
@@ -77,7 +76,7 @@ impl PeerService for Service {
                     self.0.peers.introduce(member, &frame.address);
                     known
                 }
-                // A newer life of the peer may have spoken since.
+                // A newer incarnation of the peer may have connected since.
                 Some(known) => {
                     let known: &PeerHello = known;
                     self.0
@@ -145,7 +144,7 @@ impl PeerService for Service {
         self.check_removed(member_of(&request)?)?;
         let message = request.into_inner();
         let sha256 = field::sha256("sha256", &message.sha256)?;
-        // Only what is here: two that lack a file would ask each other for ever.
+        // Serve only local blobs, or two controllers that lack one would ask each other forever.
         let file = self.0.blobs.read(&sha256, message.offset_bytes).await;
         let file = file.map_err(|error| Status::not_found(error.to_string()))?;
         let chunks =
@@ -173,8 +172,7 @@ impl PeerService for Service {
         request: Request<ProposeRequest>,
     ) -> Result<Response<ProposeResponse>, Status> {
         self.check_removed(member_of(&request)?)?;
-        // Decoded before it enters the log: an entry that nobody can read would
-        // stop every replica.
+        // Decode first: an unreadable entry in the log would stop every replica.
         let envelope = codec::decode_envelope(&request.get_ref().envelope)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         match self.0.proposer.append(envelope).await {

@@ -1,6 +1,5 @@
-//! Carries raft's messages to the other members: one task, one stream and one
-//! bounded queue for each. A full queue drops: raft sends again. Who the others
-//! are follows the members table.
+//! Sends Raft messages to the other members, with one task, stream and bounded queue for each. A
+//! full queue drops messages, which Raft resends. The set of peers follows the members table.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -21,27 +20,25 @@ use crate::config::Config;
 use crate::replica::view::Views;
 use crate::wire::status;
 
-/// Batches that may wait for one peer. More: memory and older messages behind a
-/// slow link. Fewer: drops under a burst, which raft repeats at a cost.
+/// Batches queued per peer. More would hold memory and stale messages on a slow link. Fewer would
+/// drop messages in a burst, which Raft must resend.
 const QUEUE: usize = 1_024;
-/// Between two attempts to reach a peer: a fraction of an election timeout.
+/// Reconnect delay: a fraction of the election timeout.
 const RECONNECT: Duration = Duration::from_millis(100);
-/// Messages of one frame together; far below the decode limit.
+/// Total size of the messages in one frame, far below the decoding limit.
 const FRAME_BYTES_MAX: usize = 2 << 20;
 
-/// One other member.
 struct Peer {
     address: String,
     channel: Channel,
     queue: mpsc::Sender<Vec<Bytes>>,
 }
 
-/// What the tasks of all peers share.
 struct Shared {
     own_address: String,
     /// The handle exists only after consensus was started with this transport.
     handle: OnceLock<Handle<Outcome>>,
-    /// Set once, when this controller has learned that it is no member any more.
+    /// Set when this controller learns that it was removed.
     removed: watch::Sender<bool>,
 }
 
@@ -54,7 +51,7 @@ impl Shared {
     }
 }
 
-/// Queues towards every other member.
+/// Connections and queues to the other members.
 pub struct Peers {
     tls: Tls,
     peers: RwLock<BTreeMap<u64, Peer>>,
@@ -65,7 +62,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Knows the config's members and talks to nobody yet. Call within a runtime.
+    /// Opens no connection yet. Must be called within a Tokio runtime.
     #[must_use]
     pub fn new(config: &Config, tls: Tls) -> Self {
         let own = config.members.iter().find(|member| member.id == config.id);
@@ -83,10 +80,9 @@ impl Peers {
         }
     }
 
-    /// Lets the tasks speak in the name of a member, and follows the members
-    /// table from here on.
+    /// Supplies the Raft handle and starts following the members table.
     pub fn attach(self: &Arc<Self>, handle: Handle<Outcome>, views: Views) {
-        // Called once, by the composition root.
+        // Called once, at startup.
         let _ = self.shared.handle.set(handle.clone());
         self.look(&handle, &views);
         tokio::spawn(Arc::clone(self).follow(handle, views));
@@ -132,7 +128,7 @@ impl Peers {
         )
     }
 
-    /// A peer says where it is.
+    /// Records the address from a peer's handshake.
     pub fn introduce(&self, id: u64, address: &str) {
         if self.directory(|directory| directory.introduce(id, address)) {
             self.introduced.notify_one();
@@ -171,15 +167,14 @@ impl Peers {
         }
     }
 
-    /// The connection to a member, to carry commands.
+    /// The shared connection to a member.
     #[must_use]
     pub fn channel(&self, id: u64) -> Option<Channel> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.get(&id).map(|peer| peer.channel.clone())
     }
 
-    /// A new connection to a member, for large files: an answer to a command must not wait
-    /// behind them.
+    /// A new connection to a member, so that large blobs do not delay commands.
     #[must_use]
     pub fn dial(&self, id: u64) -> Option<Channel> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
@@ -193,7 +188,7 @@ impl Peers {
         peers.keys().copied().collect()
     }
 
-    /// Looks whether a peer refused a call because this controller was removed.
+    /// Checks whether a peer rejected a call because this controller was removed.
     pub fn refused_by(&self, peer: u64, status: &tonic::Status) {
         self.shared.refused_by(peer, status);
     }
@@ -250,7 +245,7 @@ async fn run(
         }
         handle.report_unreachable(peer);
         tokio::time::sleep(RECONNECT).await;
-        // What waited meanwhile is stale: raft repeats what still matters.
+        // Discard stale messages. Raft resends what is still needed.
         while queue.try_recv().is_ok() {}
     }
 }
@@ -294,7 +289,7 @@ async fn stream(
     }
 }
 
-/// Why a peer ended a stream that only this side should end.
+/// The error for a stream that the peer closed. Only this side should close it.
 fn why<T>(answer: Result<Result<T, tonic::Status>, tokio::task::JoinError>) -> tonic::Status {
     match answer {
         Ok(Err(status)) => status,
@@ -302,8 +297,8 @@ fn why<T>(answer: Result<Result<T, tonic::Status>, tokio::task::JoinError>) -> t
     }
 }
 
-/// What waits, up to a frame's size: fewer, larger writes under load, and never
-/// a frame that the receiver must refuse.
+/// Batches queued messages up to the frame size, for fewer writes under load without exceeding the
+/// receiver's limit.
 fn frame(waiting: &mut VecDeque<Bytes>, queue: &mut mpsc::Receiver<Vec<Bytes>>) -> Vec<Bytes> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
     loop {
@@ -370,7 +365,7 @@ mod test {
             seen.extend(messages.iter().map(|m| m[0]));
         }
         assert_eq!(seen, [0, 1, 2, 3, 4, 5]);
-        // One that is larger than a frame travels alone.
+        // A message larger than a frame is sent alone.
         waiting.push_back(Bytes::from(vec![9; 3 << 20]));
         waiting.push_back(message(1));
         assert_eq!(frame(&mut waiting, &mut queue).len(), 1);

@@ -1,5 +1,4 @@
-//! Asks the other controllers which program they run, for the cluster version and for
-//! `cloudctl status`.
+//! Polls the versions of the other controllers, for the cluster version and `cloudctl status`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,15 +13,15 @@ use tonic::transport::Channel;
 use crate::context::{Context, SharedContext};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// What both releases without `GetVersion` call themselves.
+/// The version string of both releases that lack `GetVersion`.
 const FIRST_RELEASES: &str = "0.1.0";
 
-/// The answers of the last round. A silent controller has none: it may come back with an
-/// older program.
+/// The responses of the last round. An unresponsive controller has none, because it may come back
+/// with an older binary.
 #[derive(Debug, Default)]
 pub struct Versions(Mutex<BTreeMap<u64, GetVersionResponse>>);
 
-/// This program's answer.
+/// The version of this binary.
 #[must_use]
 pub fn own() -> GetVersionResponse {
     GetVersionResponse {
@@ -55,7 +54,6 @@ fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item =
     all.collect::<std::collections::BTreeSet<_>>().into_iter()
 }
 
-/// Runs for the life of the controller.
 pub async fn run(context: SharedContext) {
     loop {
         let ids: Vec<u64> = members(&context.views.now(), &context.raft.status()).collect();

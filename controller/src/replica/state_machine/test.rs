@@ -1,4 +1,4 @@
-//! What ends a replica, with its reason.
+//! Tests of the conditions that stop a replica, and of snapshot restore.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -40,7 +40,7 @@ impl Replica {
         self.machine.applied(index);
     }
 
-    /// The reason with which it ends at an entry.
+    /// Applies an entry that must panic, and returns the message.
     fn end(&mut self, entry: &[u8]) -> String {
         let applied = catch_unwind(AssertUnwindSafe(|| self.machine.apply(9_999, 1, entry)));
         let reason = applied.expect_err("it must end");
@@ -103,7 +103,7 @@ fn a2_a_replica_restored_at_an_entry_of_raft_has_the_revision_of_the_others() {
     let (mut old, mut joined) = (Replica::new(), Replica::new());
     old.apply(2, init());
     old.apply(3, tick());
-    // Entry 4 adds the newcomer. It is raft's own, and the newcomer's snapshot stands there.
+    // Entry 4 is the Raft entry that adds the new member, and the snapshot is taken there.
     old.machine.applied(4);
     let body = old.machine.snapshot()();
     joined.machine.restore(4, &body).expect("restored");

@@ -1,11 +1,9 @@
-//! Makes sled's `flush()` mean what it says.
+//! Makes sled's `flush()` durable.
 //!
-//! sled 0.34.7 calls `sync_file_range` on Linux, which neither waits for the
-//! device's cache nor syncs metadata: after a power loss acknowledged writes
-//! were gone in half of all trials, and the store often did not open again. This
-//! binary therefore brings its own `sync_file_range` that does `fdatasync`; the
-//! linker prefers it over the C library's. [`check`] proves at every start that
-//! it is the one in use.
+//! On Linux, sled 0.34.7 calls `sync_file_range`, which neither flushes the device cache nor syncs
+//! metadata. In power loss tests, half of the trials lost acknowledged writes, and the store often
+//! failed to open. This binary therefore defines its own `sync_file_range` that calls `fdatasync`,
+//! and the linker prefers it to libc's. [`check`] verifies that at every start.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,10 +11,10 @@ use anyhow::Context;
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
 
-/// Stands in for the C library's function of this name; see the module's text.
+/// Overrides the libc function. See the module documentation.
 ///
 /// # Safety
-/// None is needed: a bad descriptor gives an error, as in the original.
+/// There are no requirements: an invalid descriptor gives an error, as in the original.
 #[unsafe(no_mangle)]
 pub extern "C" fn sync_file_range(fd: i32, _offset: i64, _count: i64, _flags: u32) -> i32 {
     CALLS.fetch_add(1, Ordering::Relaxed);
@@ -24,8 +22,7 @@ pub extern "C" fn sync_file_range(fd: i32, _offset: i64, _count: i64, _flags: u3
     unsafe { libc::fdatasync(fd) }
 }
 
-/// Fails when a flush of this store did not pass through our function: the
-/// build has changed, and the store would silently lose its durability.
+/// Fails if a flush does not reach the override, which would silently lose durability.
 pub fn check(db: &sled::Db) -> anyhow::Result<()> {
     const PROBE: &[u8] = &[255];
     let before = CALLS.load(Ordering::Relaxed);

@@ -1,6 +1,6 @@
-//! One connection's fate: it must prove itself in time, it may be pushed out
-//! while it has not, and it ends with its certificate. Enforced below TLS, so
-//! that nothing above has to remember it.
+//! Limits a connection's lifetime: it must send an authorized request in time, can be evicted until
+//! then, and closes when its certificate expires. This is enforced below TLS, so higher layers need
+//! no checks.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,15 +22,13 @@ use tonic::transport::server::Connected;
 
 use crate::replica::clock;
 
-/// A host that was suspended has lost no time on its timers, but its
-/// certificates have: the clock is looked at this often.
+/// Timers do not advance while the host is suspended, so the wall clock is polled for expiry.
 const CLOCK_POLL: Duration = Duration::from_secs(60);
 
 /// Enough for an agent to renew its expired certificate.
 const LATE_RENEWAL_S: u64 = 15;
 
-/// What a request can know of the connection it came by. Every request carries
-/// one, in `TlsConnectInfo<Connection>`.
+/// A handle on a connection. Every request carries one in `TlsConnectInfo<Connection>`.
 #[derive(Clone)]
 pub struct Connection(Arc<Shared>);
 
@@ -43,20 +41,19 @@ struct Shared {
     closed: CancellationToken,
     expires_s: OnceLock<u64>,
     holders: Shares<String>,
-    /// Given back with the connection.
+    /// Released when the connection closes.
     holder: OnceLock<Share<String>>,
     outsider: OnceLock<(OwnedSemaphorePermit, Share<IpAddr>)>,
 }
 
 impl Connection {
-    /// Who is at the other end of the wire.
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.0.remote
     }
 
-    /// The gate let a request of `holder` pass: it may stay. False when he holds as
-    /// many as he may: then it ends like one that proves nothing.
+    /// Marks the connection as proven by a request of `holder`. Returns false if `holder` is at its
+    /// connection limit, and the connection then times out as unproven.
     #[must_use]
     pub fn prove(&self, holder: &str) -> bool {
         if self.0.is_proven.load(Ordering::Relaxed) {
@@ -65,7 +62,7 @@ impl Connection {
         let Some(share) = self.0.holders.take(holder.to_owned()) else {
             return false;
         };
-        // Two first requests at once: the later share is given back.
+        // If two first requests race, the second slot is released.
         if self.0.holder.set(share).is_ok() {
             self.0.is_proven.store(true, Ordering::Relaxed);
             self.0.lobby.leave(self.0.ticket);
@@ -74,17 +71,18 @@ impl Connection {
         true
     }
 
-    /// It came without a certificate, and keeps this for its life.
+    /// Attaches the slots that a connection without a certificate keeps until it closes.
     pub(super) fn holds(&self, outsider: (OwnedSemaphorePermit, Share<IpAddr>)) {
         let _ = self.0.outsider.set(outsider);
     }
 
-    /// Ends it at once, with all its streams: for callers that were removed.
+    /// Closes the connection and all its streams, for callers that were removed.
     pub fn close(&self) {
         self.0.closed.cancel();
     }
 
-    /// It ends when this certificate (DER) does, or soon if that has expired already.
+    /// Sets the deadline to the expiry of this DER certificate, or to shortly from now if it has
+    /// already expired.
     pub(super) fn ends_with(&self, certificate: &[u8]) {
         if let Ok(life) = Life::of(certificate) {
             let now_s = clock::wall().seconds();
@@ -104,7 +102,7 @@ impl Drop for Shared {
     }
 }
 
-/// Those that have not proven themselves, oldest first.
+/// Unproven connections, oldest first.
 pub(super) struct Lobby {
     room: usize,
     waiting: Mutex<Waiting>,
@@ -124,8 +122,7 @@ impl Lobby {
         }
     }
 
-    /// A full lobby pushes its oldest out: an honest caller needs milliseconds
-    /// here, an attacker wants to stay.
+    /// A full lobby evicts its oldest connection. Legitimate callers leave within milliseconds.
     fn enter(&self) -> (u64, CancellationToken) {
         let closed = CancellationToken::new();
         let (ticket, oldest) = {
@@ -152,7 +149,6 @@ impl Lobby {
     }
 }
 
-/// What a new connection is given.
 pub(super) struct Slot {
     pub remote: SocketAddr,
     pub lobby: Arc<Lobby>,
@@ -163,12 +159,12 @@ pub(super) struct Slot {
 
 type Fate = Pin<Box<dyn Future<Output = &'static str> + Send>>;
 
-/// A TCP stream that ends when its time has come.
+/// A TCP stream that fails once its connection must close.
 pub struct Guarded {
-    /// `None` only when moving it failed.
+    /// `None` only if `move_here` failed.
     tcp: Option<TcpStream>,
     connection: Connection,
-    /// `None` once it is sealed.
+    /// `None` once the connection is closed.
     fate: Option<Fate>,
     _permit: OwnedSemaphorePermit,
 }
@@ -200,7 +196,7 @@ impl Guarded {
         &self.connection
     }
 
-    /// Has the current runtime wait for its bytes instead of the one before.
+    /// Registers the socket with the current runtime instead of the previous one.
     pub(super) fn move_here(&mut self) -> io::Result<()> {
         if let Some(tcp) = self.tcp.take() {
             self.tcp = Some(TcpStream::from_std(tcp.into_std()?)?);
@@ -208,7 +204,7 @@ impl Guarded {
         Ok(())
     }
 
-    /// The stream; an error when the time has come, and from then on.
+    /// Returns the stream, or an error once the connection must close.
     fn open(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
         let ended = match &mut self.fate {
             None => "closed",
@@ -230,12 +226,12 @@ impl Guarded {
     }
 }
 
-/// Ends when the connection has to, with the reason.
+/// Completes with the reason when the connection must close.
 async fn fate(connection: Connection, proof: Duration) -> &'static str {
     let shared = connection.0;
     tokio::select! {
         () = shared.proven.cancelled() => {}
-        () = shared.closed.cancelled() => return "it made room for a newer one",
+        () = shared.closed.cancelled() => return "it was evicted for a newer one",
         () = tokio::time::sleep(proof) => return "no permitted request in time",
     }
     loop {

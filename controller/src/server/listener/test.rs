@@ -1,4 +1,4 @@
-//! Real sockets against a real server: who gets in, who is cut off and when.
+//! Tests of admission, limits and timeouts, with real sockets and a real server.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::replica::clock;
 use crate::setup::bootstrap;
 
-/// Ends a test that hangs; nothing is measured with it.
+/// Only ends a test that hangs.
 const LIMIT: Duration = Duration::from_secs(20);
 
 struct World {
@@ -38,10 +38,10 @@ struct World {
     address: std::net::SocketAddr,
 }
 
-/// A bootstrapped controller's TLS and gate before a health service.
+/// A health service behind a bootstrapped controller's TLS and listener.
 async fn world(limits: Limits) -> World {
     let dir = tempfile::tempdir().expect("a directory");
-    let context = dir.path().join("cell");
+    let context = dir.path().join("cluster");
     bootstrap::run(&bootstrap::Args {
         dir: context.clone(),
         controllers: 1,
@@ -80,7 +80,7 @@ async fn world(limits: Limits) -> World {
     }
 }
 
-/// Lets operators pass, as `authorise` does.
+/// Admits operators, as the authorization layer does.
 fn gate(cluster_id: &str, request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
     let wire = request.extensions().get::<TlsConnectInfo<Connection>>();
     let wire = wire.ok_or_else(|| Status::internal("no TLS"))?;
@@ -102,7 +102,7 @@ impl World {
         Issuer::load(&self.config.ca, &self.config.ca_key).expect("a CA")
     }
 
-    /// A certificate as this cluster's issuer would never make it.
+    /// A certificate with properties that the cluster's issuer would not produce.
     fn leaf(&self, odd: Odd) -> Pair {
         let own = self.issuer();
         let ca = if odd.outsider {
@@ -212,7 +212,7 @@ struct Pair {
     key: String,
 }
 
-/// What is odd about a certificate; by default nothing.
+/// Defects of a certificate. The default has none.
 struct Odd {
     outsider: bool,
     role: Role,
@@ -309,8 +309,7 @@ async fn each_caller_gets_in_or_is_refused_where_it_should_be() {
     ];
     for (what, word, odd) in refused {
         let client = world.client(Some(&leaf(odd)), &TLS13);
-        // In the handshake, before any gate. A client of TLS 1.3 hears of it
-        // at its first read.
+        // The handshake rejects these. A TLS 1.3 client notices at its first read.
         let mut stream = world.stream(&client).await.expect("half a handshake");
         let alert = stream.read_u8().await.expect_err(what).to_string();
         assert!(alert.contains(word), "{what}: {alert}");
@@ -336,10 +335,9 @@ async fn a_newcomer_finds_the_ca_in_the_chain() {
 }
 
 #[tokio::test]
-async fn an_agent_cannot_play_the_controller() {
+async fn an_agent_cannot_impersonate_a_controller() {
     let world = world(Limits::default()).await;
-    // Even with the controllers' DNS name in it, which the issuer gives to
-    // controllers only, it is not made for servers.
+    // An agent's certificate lacks the server usage, even with the controllers' DNS name.
     let agent = world.leaf(Odd {
         role: Role::Agent,
         ..Odd::default()
@@ -371,8 +369,7 @@ async fn renewed_certificates_are_used_by_the_next_connection_on_both_sides() {
     let after = leaf(&world.stream(&world.good()).await.expect("a handshake"));
     assert_ne!(before, after);
     check(old_channel).await.expect("the old connection stands");
-    // The client: its certificate has expired, a new one is put in, and the
-    // same lazy channel gets through.
+    // On the client side, the same lazy channel succeeds once an expired certificate is replaced.
     let expired = world.leaf(Odd {
         life_s: (-120, -60),
         ..Odd::default()
@@ -390,7 +387,7 @@ async fn renewed_certificates_are_used_by_the_next_connection_on_both_sides() {
 }
 
 #[tokio::test]
-async fn who_proves_nothing_is_cut_off_and_who_did_stays() {
+async fn unproven_connections_time_out_and_proven_ones_stay() {
     let limits = Limits {
         proof: Duration::from_millis(300),
         ..Limits::default()
@@ -398,7 +395,7 @@ async fn who_proves_nothing_is_cut_off_and_who_did_stays() {
     let world = world(limits).await;
     let proven = world.channel(&world.good()).await.expect("a channel");
     check(proven.clone()).await.expect("an answer");
-    // A certificate is not enough, nor is a request that the gate refuses.
+    // Neither a certificate nor a rejected request proves a connection.
     let silent = world.stream(&world.good()).await.expect("a handshake");
     assert!(ends(silent).await);
     let nobody = world.channel(&world.client(None, &TLS13)).await;
@@ -421,7 +418,7 @@ async fn who_proves_nothing_is_cut_off_and_who_did_stays() {
 }
 
 #[tokio::test]
-async fn a_flood_pushes_out_its_own() {
+async fn a_flood_evicts_its_own_oldest_connections() {
     let limits = Limits {
         unproven: 4,
         ..Limits::default()

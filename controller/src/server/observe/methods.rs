@@ -1,5 +1,5 @@
-//! The methods of the contract, read from its descriptors: only their names
-//! become labels, whatever path a client sends.
+//! The API's methods, read from the protobuf descriptors. Only their names become metric labels,
+//! whatever path a client sends.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -7,18 +7,17 @@ use std::sync::LazyLock;
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
-/// One method.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Method {
     /// `package.Service/Method`.
     pub name: &'static str,
-    /// Its request carries a request id: it may change something.
+    /// The request has a `request_id` field, so it may change the state.
     pub mutation: bool,
     /// Carries another controller's mutation.
     pub forwards: bool,
 }
 
-/// Served beside the contract.
+/// Standard gRPC methods that are served alongside the API.
 const LIBRARY: [&str; 4] = [
     "grpc.health.v1.Health/Check",
     "grpc.health.v1.Health/List",
@@ -32,7 +31,7 @@ static OTHER: Method = Method {
     forwards: false,
 };
 
-/// The method of a path; all unknown ones are one.
+/// Looks up a path. All unknown paths map to `other`.
 pub fn of(path: &str) -> &'static Method {
     static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(read);
     let name = path.strip_prefix('/').unwrap_or(path);
@@ -71,7 +70,7 @@ fn read() -> BTreeMap<&'static str, Method> {
     methods
 }
 
-/// Full names of the messages that name a mutation.
+/// Full names of the messages with a `request_id` field.
 fn with_request_id(file: &FileDescriptorProto) -> Vec<String> {
     let names = file.message_type.iter().filter(|message| {
         let mut fields = message.field.iter();

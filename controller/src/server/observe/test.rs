@@ -1,4 +1,4 @@
-//! Calls through the layer: every end is counted once, with its code.
+//! Tests that the layer counts every call once, with its code.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -67,7 +67,7 @@ impl CloneFrames for Frames {
 #[tokio::test]
 async fn every_end_is_counted_once_with_its_code() {
     let data = || Ok(Frame::data(Bytes::from_static(b"x")));
-    // Each case has a method of its own: other tests count as well.
+    // Each case uses its own method, because the counters are shared with other tests.
     let path = "/nube.v1.BillingService/GetBill";
     let before = count(path, "OK");
     let response = call(path, None, vec![data(), Ok(trailers("0"))]).await;

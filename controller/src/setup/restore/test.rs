@@ -45,7 +45,7 @@ fn state() -> State {
     told(vec![])
 }
 
-/// A cell of two hosts, and what happened after.
+/// A cluster of two hosts, after applying `more`.
 fn told(more: Vec<Command>) -> State {
     let init = InitCluster {
         cluster_id: OLD,
@@ -83,7 +83,7 @@ impl Place {
     fn with(state: &State) -> Self {
         let place = Self(tempfile::tempdir().expect("a directory"));
         let (header, data) = backup::take(state, &hex::encode(OLD), 7);
-        backup::save(&place.path("cell.backup"), false, &header, &data).expect("saved");
+        backup::save(&place.path("cluster.backup"), false, &header, &data).expect("saved");
         fs::write(place.path("secret"), "5e".repeat(32)).expect("written");
         place
     }
@@ -94,12 +94,12 @@ impl Place {
 
     fn args(&self, replace: bool) -> Args {
         Args {
-            backup: self.path("cell.backup"),
+            backup: self.path("cluster.backup"),
             cluster_secret: self.path("secret"),
             replace,
             cluster: bootstrap::Args {
                 node_addresses: Vec::new(),
-                dir: self.path("cell"),
+                dir: self.path("cluster"),
                 controllers: 3,
                 nodes: 2,
                 base_port: 7101,
@@ -115,7 +115,7 @@ impl Place {
     }
 
     fn config(&self, id: u64) -> Config {
-        let file = format!("cell/controller-{id}/controller.toml");
+        let file = format!("cluster/controller-{id}/controller.toml");
         Config::load(&self.path(&file)).expect("a config")
     }
 }
@@ -141,21 +141,21 @@ fn every_controller_gets_the_state_under_one_new_identity() {
         let cluster = seeded.cluster.expect("initialised").id;
         assert_eq!(config.cluster_id_bytes().expect("an id"), cluster);
         assert_ne!(cluster, OLD);
-        let mark = place.path(&format!("cell/controller-{id}/{}", server::FIRST_START));
+        let mark = place.path(&format!("cluster/controller-{id}/{}", server::FIRST_START));
         assert!(!mark.exists(), "it has a log already");
         ids.push(cluster);
     }
     ids.dedup();
     assert_eq!(ids.len(), 1);
-    assert!(!place.path("cell").join(STAGING).exists());
+    assert!(!place.path("cluster").join(STAGING).exists());
 }
 
 #[test]
-fn hosts_keep_ids_and_count_their_lives_on() {
+fn hosts_keep_their_ids_and_agent_epochs() {
     let place = Place::new();
     run(&place.args(false)).expect("restored");
     let agent = |name: &str| {
-        let path = place.path("cell").join(name).join("agent.toml");
+        let path = place.path("cluster").join(name).join("agent.toml");
         fs::read_to_string(path).expect("an agent's config")
     };
     assert!(agent("node-2").contains(&NodeId(2).to_string()));
@@ -164,7 +164,7 @@ fn hosts_keep_ids_and_count_their_lives_on() {
     assert!(agent("node-1").contains("memory_mib = 1024"), "a new one");
     let epoch = |name: &str| {
         let path = place
-            .path("cell")
+            .path("cluster")
             .join(name)
             .join("data/journal/agent_epoch");
         fs::read_to_string(path).ok()
@@ -173,8 +173,8 @@ fn hosts_keep_ids_and_count_their_lives_on() {
     assert_eq!(epoch("node-1"), None);
 }
 
-/// A host that joined by token is one installation of it, and one that was removed is
-/// none: its name may mean another host by now.
+/// A host that joined by token keeps its installation. A removed host is not restored, and its name
+/// may now belong to another host.
 #[test]
 fn hosts_come_back_as_the_installation_that_speaks_for_them() {
     let rack = Name::new("rack-b7").expect("a name");
@@ -201,7 +201,7 @@ fn hosts_come_back_as_the_installation_that_speaks_for_them() {
     run(&place.args(false)).expect("restored");
     let cluster_id = place.config(1).cluster_id;
     let of = |name: &str| {
-        let file = place.path("cell").join(name).join("tls.pem");
+        let file = place.path("cluster").join(name).join("tls.pem");
         let known = identity::of_file(&file, &cluster_id).expect("a certificate");
         let node = known.name.parse::<NodeId>().expect("a host's id");
         assert!(trust::is_current(&state, node, known.installation));
@@ -210,9 +210,8 @@ fn hosts_come_back_as_the_installation_that_speaks_for_them() {
     assert_eq!((of("node-2"), of("rack-b7")), (NodeId(2), NodeId(10)));
 }
 
-/// Finding 18.
 #[test]
-fn keys_of_the_backup_are_told_and_let_nobody_in() {
+fn restored_keys_are_listed_and_suspended() {
     let (who, key) = (PrincipalId(1), AccessKeyId(1));
     let state = told(vec![
         Command::CreatePrincipal(CreatePrincipal {
@@ -251,10 +250,10 @@ fn a_cluster_is_replaced_only_when_asked_and_only_what_is_its_identity() {
     let place = Place::new();
     run(&place.args(false)).expect("restored");
     let first = place.config(1).cluster_id;
-    let data = place.path("cell/node-2/data");
+    let data = place.path("cluster/node-2/data");
     fs::write(data.join("disk"), "a guest").expect("written");
     fs::write(data.join("journal/agent_epoch"), "8").expect("written");
-    fs::create_dir(place.path("cell/images")).expect("made");
+    fs::create_dir(place.path("cluster/images")).expect("made");
     let error = run(&place.args(false)).expect_err("there is a cluster");
     assert!(error.to_string().contains("--replace"), "{error}");
     run(&place.args(true)).expect("replaced");
@@ -264,8 +263,8 @@ fn a_cluster_is_replaced_only_when_asked_and_only_what_is_its_identity() {
         fs::read(data.join("journal/agent_epoch")).expect("kept"),
         b"8"
     );
-    assert!(place.path("cell/images").exists());
-    let aside = place.path("cell/before-restore-1");
+    assert!(place.path("cluster/images").exists());
+    let aside = place.path("cluster/before-restore-1");
     for old in [
         "pki/ca.key",
         "controller-3/data/raft/superblock",
@@ -278,16 +277,16 @@ fn a_cluster_is_replaced_only_when_asked_and_only_what_is_its_identity() {
 #[test]
 fn wrong_files_change_nothing() {
     let place = Place::new();
-    let good = fs::read(place.path("cell.backup")).expect("read");
+    let good = fs::read(place.path("cluster.backup")).expect("read");
     let mut bad = good.clone();
     let middle = bad.len() / 2;
     bad[middle] ^= 1;
     for bytes in [&bad[..], &good[..middle], b"no backup"] {
-        fs::write(place.path("cell.backup"), bytes).expect("written");
+        fs::write(place.path("cluster.backup"), bytes).expect("written");
         assert!(run(&place.args(false)).is_err());
     }
-    fs::write(place.path("cell.backup"), &good).expect("written");
+    fs::write(place.path("cluster.backup"), &good).expect("written");
     fs::write(place.path("secret"), "zz").expect("written");
     assert!(run(&place.args(false)).is_err());
-    assert!(!place.path("cell").exists());
+    assert!(!place.path("cluster").exists());
 }

@@ -1,4 +1,4 @@
-//! Images as messages: for hosts, for their owner, and for those who may launch from them.
+//! Converts images for hosts, for their owner, and for other projects that may launch them.
 
 use nube_proto::v1;
 use nube_state::image::{ExposedPort, UserDataSupport};
@@ -8,7 +8,6 @@ use nube_types::ProjectId;
 
 use super::monthly_price;
 
-/// A stored file, named by the digest of its bytes.
 pub fn blob(blob: &state::Blob) -> v1::Blob {
     v1::Blob {
         sha256: hex::encode(blob.sha256),
@@ -16,7 +15,7 @@ pub fn blob(blob: &state::Blob) -> v1::Blob {
     }
 }
 
-/// What an instance did with its disk when that was copied.
+/// How the instance was using its disk when it was copied.
 pub fn disk_use(of: state::DiskUse) -> v1::DiskUse {
     match of {
         state::DiskUse::Unknown => v1::DiskUse::Unspecified,
@@ -83,7 +82,7 @@ pub fn image(image: &state::Image) -> v1::Image {
     }
 }
 
-/// In Docker's way, because that is where images come from.
+/// Docker's `PORT/PROTOCOL` format.
 fn exposed_port(exposed: &ExposedPort) -> String {
     let protocol = match exposed.protocol {
         Protocol::Udp => "udp",
@@ -107,8 +106,8 @@ pub fn priced_image(state: &State, of: &state::Image) -> v1::Image {
     }
 }
 
-/// An image as a project sees it that may launch from it. What is another's tells what a
-/// launch has to know, and neither digests, kernel arguments nor who else may.
+/// An image as `project` sees it. For another project's image, digests, kernel arguments and the
+/// list of shares are omitted.
 pub fn image_for(state: &State, of: &state::Image, project: ProjectId) -> v1::Image {
     if of.spec.project == project {
         return priced_image(state, of);
@@ -146,8 +145,7 @@ pub fn image_for(state: &State, of: &state::Image, project: ProjectId) -> v1::Im
     }
 }
 
-/// What a project calls an image: the plain name of an own or a public one, else
-/// `PROJECT/NAME`.
+/// The plain name for an own or public image, and otherwise `PROJECT/NAME`.
 pub fn image_name(state: &State, of: &state::Image, project: ProjectId) -> String {
     match of.public || of.spec.project == project {
         true => of.name().to_string(),

@@ -1,5 +1,4 @@
-//! Networks and what is in them as messages: subnets, groups, addresses, load
-//! balancers.
+//! Converts networks, subnets, security groups, addresses and load balancers.
 
 use std::net::Ipv4Addr;
 
@@ -12,10 +11,9 @@ use nube_types::{InstanceId, NetworkId, SubnetId, net};
 use super::price;
 use crate::agents::desired::MTU;
 
-/// The resource that held addresses are billed as.
+/// The billing resource of elastic addresses.
 const ADDRESS: &str = "address";
 
-/// A network with its subnets.
 pub fn network(state: &State, network: &state::Network) -> v1::Network {
     let subnets = network::subnets(state, network.id);
     let instances = network::port_count(state, network.id);
@@ -35,7 +33,6 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
     }
 }
 
-/// A subnet of a network.
 pub fn subnet(network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
     v1::Subnet {
         id: subnet.id.to_string(),
@@ -49,7 +46,7 @@ pub fn subnet(network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
     }
 }
 
-/// A later subnet from its record; one that is gone has no free addresses.
+/// Converts an additional subnet's record. A deleted subnet has no free addresses.
 pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
     let mut known = network::subnets(state, record.network).into_iter();
     let now = known.find(|one| one.id == record.id);
@@ -83,7 +80,6 @@ pub fn subnet_of(state: &State, network: &state::Network, address: u32) -> Subne
     found.map_or(first, |(_, id)| *id)
 }
 
-/// A group with what carries it now.
 pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::SecurityGroup {
     let instances = state::security_group::instance_count(state, group.id);
     v1::SecurityGroup {
@@ -98,7 +94,7 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
     }
 }
 
-/// As in the contract.
+/// The protocol's name in the API.
 #[must_use]
 pub fn protocol_word(protocol: Protocol) -> &'static str {
     match protocol {
@@ -129,7 +125,6 @@ fn rule(rule: &state::SecurityRule) -> v1::SecurityRule {
     }
 }
 
-/// A held address with what it points at and costs.
 pub fn address(state: &State, address: &state::Address) -> v1::Address {
     let (mut instance_id, mut load_balancer_id, mut target_name) = Default::default();
     match address.target {
@@ -167,7 +162,6 @@ pub fn elastic_of(state: &State, instance: InstanceId) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::from_bits(held.address))
 }
 
-/// A range with how much of it is held.
 pub fn address_pool(state: &State, pool: &state::AddressPool) -> v1::AddressPool {
     v1::AddressPool {
         cidr: pool.range.to_string(),
@@ -177,7 +171,6 @@ pub fn address_pool(state: &State, pool: &state::AddressPool) -> v1::AddressPool
     }
 }
 
-/// A load balancer with its targets as they are now.
 pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadBalancer {
     let elastic = address::of_load_balancer(state, balancer.id);
     let elastic = elastic.map(|held| Ipv4Addr::from_bits(held.address).to_string());
@@ -220,7 +213,7 @@ fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {
     }
 }
 
-/// What an instance has in its network.
+/// Fills in an instance's network fields.
 pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
     let groups = state::security_group::of_instance(state, instance);
     message.ipv6 = net::address_v6(instance.network, instance.address.into()).to_string();

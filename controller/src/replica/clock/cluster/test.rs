@@ -1,4 +1,4 @@
-//! D4: the cell's clock under clocks that lie. Truth is the monotonic clock here.
+//! Tests of the cluster clock with faulty wall clocks (D4). The monotonic clock is the true time.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn truth(mono_ms: u64) -> u64 {
     EPOCH_MS + mono_ms
 }
 
-/// The cell's clock, told the three wall clocks each second: the leader's own is 1.
+/// A cluster clock that samples three wall clocks every second. Member 1 is the leader.
 struct Run {
     clock: ClusterClock,
     mono_ms: u64,
@@ -19,7 +19,7 @@ struct Run {
 }
 
 impl Run {
-    /// Leads from the beginning, in time.
+    /// Starts as the leader, with the correct time.
     fn new() -> Self {
         let mono_ms = 7_000;
         let clock = ClusterClock::new(mono_ms, TimestampMs(truth(mono_ms)));
@@ -32,8 +32,8 @@ impl Run {
         run
     }
 
-    /// A second with these errors of the walls. Checks that time goes on, and no
-    /// faster or slower than the pull allows.
+    /// Runs one second with these wall clock errors. Checks that time advances within the slew
+    /// limit.
     fn second(&mut self, errors: [i64; 3]) -> Steered {
         for (id, error) in VOTERS.into_iter().zip(errors) {
             let wall = TimestampMs(truth(self.mono_ms).saturating_add_signed(error));
@@ -80,7 +80,7 @@ fn one_clock_of_three_moves_nothing_whatever_it_does() {
             let mut run = Run::new();
             for second in 0..120 {
                 let mut errors = [0; 3];
-                // It comes back after a minute and a half.
+                // The clock recovers after 90 seconds.
                 errors[bad] = if second < 90 { fault(second) } else { 0 };
                 run.second(errors);
                 let error = run.error_ms();
@@ -100,7 +100,7 @@ fn a_majority_is_followed_by_at_most_half_a_second_per_second() {
             let moved = run.error_ms() * error.signum();
             assert!((second * 499..=second * 500).contains(&moved), "{moved}");
         }
-        // The clocks are put right: back at the same pace, and never backwards.
+        // After the clocks are corrected, time converges at the same rate without going back.
         for _ in 0..60 {
             run.second([0, 0, 0]);
         }
@@ -115,7 +115,7 @@ fn without_a_majority_that_agrees_the_monotonic_clock_goes_on_alone() {
         assert_eq!(run.second([0, HOUR_MS, -HOUR_MS]), Steered::Free);
         assert_eq!(run.error_ms(), 0);
     }
-    // Two that are heard and disagree are no majority of three either.
+    // Two clocks that disagree are no majority of three either.
     let mut clock = ClusterClock::new(0, TimestampMs(EPOCH_MS));
     clock.sample(1, Sample::new(TimestampMs(EPOCH_MS), 0, 0));
     clock.sample(2, Sample::new(TimestampMs(EPOCH_MS + 60_000), 0, 0));
@@ -128,14 +128,14 @@ fn clocks_that_were_wrong_one_after_the_other_are_no_majority() {
     let hour_ahead = |mono_ms| TimestampMs(truth(mono_ms).saturating_add_signed(HOUR_MS));
     let mut clock = ClusterClock::new(0, TimestampMs(truth(0)));
     clock.sample(1, Sample::new(hour_ahead(0), 0, 0));
-    // Nobody hears that clock 1 is put right. Then clock 2 goes wrong as far.
+    // Clock 1 is corrected but not sampled again. Then clock 2 gets the same error.
     for mono_ms in (100..SAMPLE_LIFE_MS).step_by(100) {
         clock.sample(2, Sample::new(hour_ahead(mono_ms), mono_ms, mono_ms));
         clock.sample(
             3,
             Sample::new(TimestampMs(truth(mono_ms)), mono_ms, mono_ms),
         );
-        // It leads for the first time when the reading of clock 1 is old, and may step.
+        // The member first leads, and may step, once the sample of clock 1 is stale.
         let steered = clock.steer(mono_ms, &VOTERS, mono_ms >= FRESH_MS);
         assert_eq!(steered == Steered::Free, mono_ms >= FRESH_MS, "{mono_ms}");
         let ahead_ms = clock.now(mono_ms).0 - truth(mono_ms);
@@ -149,7 +149,7 @@ fn a_new_leader_without_readings_goes_on_from_replicated_time() {
     clock.observe(1_100, TimestampMs(EPOCH_MS + 900));
     assert_eq!(clock.steer(1_500, &VOTERS, true), Steered::Free);
     assert_eq!(clock.now(2_100), TimestampMs(EPOCH_MS + 2_000));
-    // An entry of the old leader that was ahead is not undercut.
+    // Time never falls below an entry of the previous leader.
     clock.observe(2_100, TimestampMs(EPOCH_MS + 2_700));
     assert_eq!(clock.now(2_100), TimestampMs(EPOCH_MS + 2_700));
     assert_eq!(clock.now(2_101), TimestampMs(EPOCH_MS + 2_701));
@@ -177,7 +177,7 @@ fn after_an_outage_of_all_time_is_caught_up_in_one_step_and_never_again() {
             clock.sample(id, Sample::new(wall, mono_ms, mono_ms));
         }
     };
-    // A follower does not step; one voter's word is not enough for a leader.
+    // Only a leader steps, and only with a quorum of samples.
     assert_eq!(clock.steer(60, &voters, true), Steered::Free);
     tell(&mut clock, 100, day_ms);
     assert!(matches!(
@@ -213,7 +213,7 @@ fn a_new_cluster_waits_for_a_majority_before_its_first_entry() {
     ));
     assert!(clock.is_set());
     assert_eq!(clock.now(20), wall(20 + 50));
-    // A cell of one has nobody else to ask.
+    // A single member is its own quorum.
     let mut alone = ClusterClock::new(0, TimestampMs(0));
     alone.sample(1, Sample::new(wall(5), 0, 0));
     alone.steer(0, &[1], true);
@@ -221,7 +221,7 @@ fn a_new_cluster_waits_for_a_majority_before_its_first_entry() {
 }
 
 #[test]
-fn slow_and_old_readings_say_nothing() {
+fn slow_and_old_samples_are_ignored() {
     let mut clock = ClusterClock::new(0, TimestampMs(EPOCH_MS));
     let read =
         |mono_ms, took| Sample::new(TimestampMs(EPOCH_MS + mono_ms), mono_ms, mono_ms + took);
@@ -243,7 +243,7 @@ fn slow_and_old_readings_say_nothing() {
         clock.steer(SAMPLE_LIFE_MS + 1, &VOTERS, true),
         Steered::Free
     );
-    // What is out of any range does not move time out of its own.
+    // Extreme samples do not move time backwards.
     for wall in [0, u64::MAX] {
         clock.sample(1, Sample::new(TimestampMs(wall), 0, 20_000));
         clock.sample(3, Sample::new(TimestampMs(wall), 20_000, 20_000));
@@ -252,7 +252,7 @@ fn slow_and_old_readings_say_nothing() {
     }
 }
 
-/// Seeded: any history of errors, entries and changes of leadership.
+/// Runs seeded random histories of clock errors, samples and entries.
 #[test]
 fn time_never_goes_back_and_never_runs_away() {
     for seed in 1..=300_u64 {
@@ -286,7 +286,7 @@ fn time_never_goes_back_and_never_runs_away() {
             mono_ms += passed_ms;
             let now = clock.now(mono_ms).0;
             assert!(now >= last, "seed {seed}: back by {} ms", last - now);
-            // Half of the way, and what rounding may leave at a look in between.
+            // The slew limit, plus rounding.
             let (moved, slack) = (now - last, passed_ms / 2 + 2);
             let off = moved.abs_diff(passed_ms);
             assert!(off <= slack, "seed {seed}: {moved} ms in {passed_ms} ms");
