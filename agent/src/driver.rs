@@ -1,10 +1,8 @@
-//! The interface between the code that decides what a host should do and the code that
-//! does it.
+//! The interface between the reconciler and the code that runs instances on the host.
 //!
-//! A driver carries out everything that one kind of guest needs on the host, and the
-//! reconciler changes guests only through these methods ("verbs"). Each of them can be
-//! repeated: after a crash at any point, the same call finishes the work. A driver
-//! decides nothing and talks to no controller.
+//! The reconciler changes instances only through a [`Driver`]. Every method is idempotent: after a
+//! crash at any point, the same call finishes the work. A driver makes no decisions and has no
+//! connection to a controller.
 
 pub mod clean;
 pub mod local;
@@ -37,7 +35,7 @@ pub enum Recovered {
     Running(Box<GuestSpec>, Run),
 }
 
-/// A kind of guest on this host. Every method can be repeated safely.
+/// Runs instances on this host. Every method is idempotent.
 pub trait Driver: Send + Sync + 'static {
     /// Name of the driver, for example `qemu`.
     fn name(&self) -> &'static str;
@@ -48,8 +46,8 @@ pub trait Driver: Send + Sync + 'static {
         &self,
     ) -> impl Future<Output = Result<(Vec<Recovered>, Vec<String>), DriverError>> + Send;
 
-    /// Returns when it is this guest's turn to begin. Others of its image may prepare what it
-    /// begins quickly with. Changes nothing of the guest, and may be given up at any time.
+    /// Waits until the instance may start, for example while its image's boot snapshot is built.
+    /// Changes nothing, so it can be cancelled at any time.
     fn await_turn(
         &self,
         _spec: &GuestSpec,
@@ -58,8 +56,8 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(())
     }
 
-    /// Disk overlay, seed, port, cgroup, uid: all but the process. A changed spec on
-    /// top of an old preparation keeps the disk; another placement has a new one.
+    /// Creates everything but the process: disk, port, cgroup and uid. A changed spec keeps the
+    /// disk, but a new placement gets a new one.
     fn prepare(
         &self,
         spec: &GuestSpec,
@@ -75,7 +73,7 @@ pub trait Driver: Send + Sync + 'static {
         instance: InstanceId,
     ) -> impl Future<Output = Result<(), DriverError>> + Send;
 
-    /// Ends the guest's process, and waits until it is gone.
+    /// Kills the instance's process and waits for it to exit.
     fn power_cut(
         &self,
         instance: InstanceId,
@@ -117,38 +115,37 @@ pub trait Driver: Send + Sync + 'static {
         bytes_max: u64,
     ) -> impl Future<Output = Result<BoxStream<'static, Bytes>, DriverError>> + Send;
 
-    /// Connects to the serial console. Whoever had it loses it.
+    /// Connects to the serial console, and disconnects the previous client.
     fn console(
         &self,
         instance: InstanceId,
     ) -> impl Future<Output = Result<Console, DriverError>> + Send;
 
-    /// Runs a command in the guest, and returns when it has begun, or when it will begin
-    /// as soon as its input has ended.
+    /// Runs a command in the guest. Returns when it has started, or when it only waits for the end
+    /// of its input.
     fn exec(
         &self,
         instance: InstanceId,
         command: &ExecCommand,
     ) -> impl Future<Output = Result<Running, Failed>> + Send {
         let _ = (instance, command);
-        let error = DriverError::host("run command", "this kind of guest takes none");
+        let error = DriverError::host("run command", "not supported by this driver");
         std::future::ready(Err(Failed::from(error)))
     }
 
-    /// Carries files into the guest or out of it, through the pipes of what it returns.
+    /// Copies files into or out of the guest, through the returned pipes.
     fn copy_files(
         &self,
         instance: InstanceId,
         files: &CopyFiles,
     ) -> impl Future<Output = Result<Running, Failed>> + Send {
         let _ = (instance, files);
-        let error = DriverError::host("copy files", "this kind of guest takes none");
+        let error = DriverError::host("copy files", "not supported by this driver");
         std::future::ready(Err(Failed::from(error)))
     }
 
-    /// Copies what the guest's disk of this placement holds at this moment. A guest
-    /// that runs goes on, and what it writes from now on is not in the copy. Whoever
-    /// stops waiting ends the copying; nothing of it stays.
+    /// Makes a point-in-time copy of this placement's disk. A running guest keeps running. Dropping
+    /// the future cancels the copy and leaves nothing behind.
     fn copy_disk(
         &self,
         instance: InstanceId,
@@ -160,8 +157,7 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::host("copy disk", cause)))
     }
 
-    /// Makes the disk of a guest that runs larger; the guest sees it at once. Any other
-    /// one has its new size at its next start, whether this was called or not.
+    /// Grows the disk of a running instance. A stopped one gets the new size at its next start.
     fn grow_disk(
         &self,
         instance: InstanceId,

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use nube_types::{InstanceId, NetworkId, PlacementEpoch};
 
-/// Everything that a guest is made of, already checked. Texts from users are only ever
-/// written into files for the guest.
+/// The validated specification of an instance. User-supplied text is only ever written into files
+/// for the guest.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GuestSpec {
     /// Everything on the host is named after this id: directory, cgroup, tap and uid.
     pub instance: InstanceId,
-    /// How often the instance had been placed when this was decided.
+    /// Number of the placement that this spec belongs to.
     pub epoch: PlacementEpoch,
     /// RFC 1123 label. Only the guest sees it.
     pub hostname: String,
@@ -29,17 +29,17 @@ pub struct GuestSpec {
     pub user_data: Vec<u8>,
     /// OpenSSH private key that the guest presents. Secret: never logged.
     pub ssh_host_private_key: String,
-    /// It may run only while the host holds a lease: another host may start it
-    /// when this one is lost. Older records know only guests that may always.
+    /// The instance may run only while the host holds a lease, because another host may start it if
+    /// this one is lost.
     #[serde(default)]
     pub leased: bool,
-    /// The image looks at the metadata service alone: no seed is attached.
+    /// The image uses only the metadata service, so no seed is attached.
     #[serde(default)]
     pub metadata_only: bool,
-    /// It boots, also where it could continue from a kept moment.
+    /// Boot even if a boot snapshot exists.
     #[serde(default)]
     pub cold: bool,
-    /// The image reads NoCloud over HTTP, which knows no tokens. No seed is attached.
+    /// The image reads NoCloud over HTTP, which has no tokens. No seed is attached.
     #[serde(default)]
     pub without_token: bool,
     /// It was placed with hardware isolation or KVM as a condition, and is never emulated.
@@ -75,11 +75,10 @@ pub struct ImageSpec {
     /// Present if QEMU should start the kernel directly, without a boot loader on the
     /// disk.
     pub boot: Option<DirectBoot>,
-    /// Its guests read a NoCloud volume, also with direct boot. Older records know
-    /// only those that read the configuration device then.
+    /// Attach a NoCloud volume even with direct boot, where the seed is otherwise read from fw_cfg.
     #[serde(default)]
     pub seed_volume: bool,
-    /// UEFI starts the disk, not a BIOS.
+    /// Boot with UEFI instead of a BIOS.
     #[serde(default)]
     pub uefi: bool,
 }
@@ -95,16 +94,14 @@ pub struct DirectBoot {
     pub cmdline: String,
 }
 
-/// How a disk image is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum DiskFormat {
-    /// Plain bytes.
     Raw,
     /// QEMU copy-on-write, version 2 or 3.
     Qcow2,
-    /// No disk: a tar archive of a root file system, for containers.
+    /// A tar archive of a root file system, for containers.
     Rootfs,
-    /// A disc in a drive of its own, beside a disk that is empty at first.
+    /// An ISO image in a CD drive, next to an initially empty disk.
     Cd,
 }
 
@@ -120,12 +117,11 @@ pub struct PortSpec {
     /// First address of the subnet. The host answers it.
     pub gateway: Ipv4Addr,
     pub mac: [u8; 6],
-    /// MTU of the guest's interface.
     pub mtu: u16,
-    /// Its address of IPv6; older records know none.
+    /// Absent in older records.
     #[serde(default)]
     pub address_v6: Option<Ipv6Addr>,
-    /// Middle label of the guest's DNS name; unknown to older records.
+    /// Middle label of the guest's DNS name. Empty in older records.
     #[serde(default)]
     pub network_name: String,
     /// cloud-init may rename the interface to eth0.
@@ -143,7 +139,7 @@ pub struct ImageFiles {
     pub boot: Option<(PathBuf, PathBuf)>,
 }
 
-/// Domain of a network's names.
+/// The DNS domain of a network.
 pub(crate) fn domain_of(network_name: &str) -> String {
     format!("{network_name}.internal")
 }

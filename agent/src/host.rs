@@ -1,12 +1,5 @@
-//! The parts of a host: processes, network namespaces, taps, packet rules, cgroups and
-//! uids. Each file wraps one facility of the kernel in operations that can be repeated
-//! safely. None of them knows what instances should do, or talks to a controller.
-//!
-//! ```text
-//!  driver/qemu ─► port ─► namespace, link, tap, veth, firewall, wireguard
-//!              ─► cgroup, process, uid, durable, settled
-//!  main        ─► accelerator (kvm), fingerprint, testbed, clean
-//! ```
+//! Idempotent wrappers for the host's kernel facilities: processes, network namespaces, taps,
+//! nftables, cgroups and uids. They know nothing about desired state or controllers.
 
 pub mod accelerator;
 pub mod cgroup;
@@ -28,7 +21,7 @@ pub mod uid;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// State behind a lock is whole after any panic: each change is one call.
+/// Ignores poisoning: each change is a single call, so a panic leaves the state consistent.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -28,20 +28,19 @@ pub struct Locked {
 /// Locks the instance again after a runtime has released it. Fails if its disk was replaced.
 pub type Relock<'a> = BoxFuture<'a, Result<Locked, DriverError>>;
 
-/// Makes an empty file without a name, on a disk with room for this many bytes.
+/// Creates an empty, unnamed file on a disk with this many bytes free.
 pub type Allocate<'a> = &'a (dyn Fn(u64) -> Result<File, String> + Send + Sync);
 
 /// A copy of a guest's disk.
 #[derive(Debug)]
 pub struct DiskCopy {
-    /// A file that needs no other file. It is open for reading, and nobody can write to it
-    /// any more.
+    /// A self-contained file, open read-only and without writers.
     pub file: File,
-    /// What it is: a disk, or an archive of what a container holds.
+    /// A disk image, or a container's root file system archive.
     pub format: DiskFormat,
-    /// Bytes of the disk that a guest of this copy needs.
+    /// Disk size that an instance launched from this copy needs.
     pub virtual_size_bytes: u64,
-    /// What the guest did with its disk at that moment.
+    /// Whether the guest was writing to the disk when it was copied.
     pub disk_use: DiskUse,
 }
 

@@ -62,13 +62,13 @@ pub struct Settings {
     pub accelerator: tokio::sync::watch::Receiver<Accelerator>,
     /// First of `uid::UIDS_PER_HOST` uids that belong to this agent alone.
     pub uid_base: u32,
-    /// The network namespace that stands for the host where several hosts are emulated
-    /// on one machine. `None` if the agent itself is in the right namespace.
+    /// The network namespace of an emulated host, where one real host runs several. `None` if the
+    /// agent itself is in the right namespace.
     pub host_namespace: Option<String>,
     /// Networks that guests must not reach, such as those of controllers and hosts. The
     /// networks that the host itself is in are always closed.
     pub closed: Vec<Ipv4Prefix>,
-    /// How leased guests are ended in time. Without this, no leased guest can start.
+    /// How leased instances are fenced. Without it, no leased instance can start.
     pub fence: Option<Fence>,
 }
 
@@ -93,7 +93,7 @@ impl Settings {
     }
 }
 
-/// How the fencer is started, which ends a leased guest when the lease has ended.
+/// How to start the fencer, which kills a leased instance when the lease expires.
 #[derive(Debug, Clone)]
 pub struct Fence {
     /// File with the end of the lease (see `fencer::Deadline`).

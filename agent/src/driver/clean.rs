@@ -1,6 +1,5 @@
-//! Removes everything of one node from this machine, also what no record
-//! explains: for `cloudctl down --purge` and for tests. The agent of that node
-//! must be stopped.
+//! Removes all of a node's resources from this host, including those without a record. Used by
+//! `cloudctl down --purge` and by tests. The node's agent must be stopped.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,9 +14,8 @@ use crate::host::{namespace, nft, process, uid};
 use crate::network::tenant::{host_table, namespace_prefix};
 use crate::network::{elastic, firewall, wireguard};
 
-/// What names on this machine are made of: the node's id alone would not do, for a cloud
-/// that was restored from a backup calls its hosts as the original does, and may live on
-/// the same machine. Their data directories differ.
+/// The id from which the names of host resources are derived. It includes the data directory,
+/// because a cloud restored from a backup has the original's node ids and may run on the same host.
 #[must_use]
 pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
     let path = data_dir.canonicalize();
@@ -27,12 +25,10 @@ pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
     NodeId(node.0 ^ u64::from_be_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// Whose traces.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// See [`local_id`].
     pub node: NodeId,
-    /// Where its instances have their directories.
     pub instances_dir: PathBuf,
     /// First uid of its guests.
     pub uid_base: u32,
@@ -40,8 +36,8 @@ pub struct Target {
     pub host_namespace: Option<String>,
 }
 
-/// Removes processes, taps, namespaces, rules, cgroups and directories. Returns
-/// what was there, for people. May be repeated.
+/// Removes processes, taps, namespaces, rules, cgroups and directories, and returns a description
+/// of each. Idempotent.
 pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     let cgroups = Cgroups::detect(target.node.hex())?;
@@ -49,7 +45,7 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
 
     let boot_id = process::boot_id()?;
     let mut pids: Vec<u32> = uid::range(target.uid_base)
-        .ok_or_else(|| io::Error::other("uids of guests begin at 65536"))
+        .ok_or_else(|| io::Error::other("uid_base must be 65536 or more"))
         .and_then(|uids| process::by_uid(&uids))?
         .into_values()
         .flatten()
@@ -84,7 +80,7 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// Rules and links in the host namespace, unless it is gone with all in it.
+/// Removes rules and links from the host namespace, if it still exists.
 async fn clean_host(target: &Target) -> io::Result<()> {
     let host = Namespace::of(target.host_namespace.as_deref());
     if !host.exists() {
@@ -92,11 +88,11 @@ async fn clean_host(target: &Target) -> io::Result<()> {
     }
     let (table, device) = (host_table(target.node), wireguard::device_name(target.node));
     host.run_async(move || async move {
-        // Their routes lead into networks that are gone; nobody answers for them.
+        // Their routes lead into networks that no longer exist.
         elastic::withdraw(&elastic::Announced::new()).await?;
         nft::apply(&nft::no_table("inet", &table))?;
         let links = Links::open()?;
-        // Its place is another namespace; an agent may have died before it was there.
+        // An agent may have died before it moved the device to its own namespace.
         links.delete(&device).await?;
         let prefix = firewall::UPLINK_PATTERN.trim_end_matches('*');
         for name in links.names().await?.into_values() {

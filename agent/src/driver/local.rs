@@ -67,7 +67,7 @@ pub struct LocalDriver {
     uids: Range<u32>,
     held_uids: Mutex<BTreeMap<InstanceId, u32>>,
     slots: Mutex<HashMap<InstanceId, Arc<tokio::sync::Mutex<Slot>>>>,
-    /// Outlive runs: who follows a log goes on over a stop and a start.
+    /// Ports outlive runs, so that following a log works across a stop and a start.
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
     paused: pause::Paused,
     starts: Starts,
@@ -77,11 +77,11 @@ pub struct LocalDriver {
     _stop_on_drop: DropGuard,
 }
 
-/// What this process of the agent knows about one guest.
+/// In-memory state of one instance.
 #[derive(Debug, Default)]
 struct Slot {
     live: Option<Live>,
-    /// Cgroup and port were made or checked in this life for this record.
+    /// The record for which this agent process has created or checked the cgroup and the port.
     standing: Option<Record>,
 }
 
@@ -92,7 +92,7 @@ impl Slot {
 }
 
 impl LocalDriver {
-    /// Opens the host. Reads which uids are taken; call `recover` next.
+    /// Reads which uids are in use. Call `recover` next.
     pub fn open(config: Settings) -> Result<Self, DriverError> {
         let uids = uid::range(config.uid_base)
             .ok_or_else(|| DriverError::host("open driver", "uid_base must be 65536 or more"))?;
@@ -165,8 +165,8 @@ impl LocalDriver {
         &self.host.guests
     }
 
-    /// The guest's turn. A slot that was removed while its lock was awaited is
-    /// not used: the guest may have come back in another one.
+    /// Locks the instance. Retries if the slot was removed during the wait, because the instance
+    /// may have a new one.
     async fn slot(&self, instance: InstanceId) -> OwnedMutexGuard<Slot> {
         let current = || Arc::clone(lock(&self.slots).entry(instance).or_default());
         loop {
@@ -205,7 +205,6 @@ impl LocalDriver {
         Ok((record, Locked { lock, live }))
     }
 
-    /// The guest's serial port.
     fn port(&self, instance: InstanceId) -> Arc<Port> {
         let open = || Arc::new(Port::of(self.host.directory(instance).path()));
         Arc::clone(lock(&self.ports).entry(instance).or_insert_with(open))
@@ -336,7 +335,7 @@ impl Driver for LocalDriver {
     async fn console(&self, instance: InstanceId) -> Result<Console, DriverError> {
         self.record(instance)?;
         let console = self.port(instance).console();
-        console.ok_or_else(|| DriverError::host("open console", "the machine does not run"))
+        console.ok_or_else(|| DriverError::host("open console", "the instance does not run"))
     }
 
     async fn exec(&self, instance: InstanceId, command: &ExecCommand) -> Result<Running, Failed> {

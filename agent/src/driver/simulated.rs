@@ -1,6 +1,6 @@
-//! Guests that exist only in memory: for tests of the control plane with many
-//! nodes or many faults. No process, no disk, no network; nothing survives the
-//! agent. Never offered as `qemu`: its name says what it is.
+//! A driver whose instances exist only in memory, for control plane tests with many nodes or
+//! faults. They have no process, disk or network, and do not survive the agent. It reports its name
+//! as `simulated`, never as `qemu`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,12 +21,11 @@ use crate::host::process::Run;
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::{GuestEnded, GuestExit};
 
-/// Ends that wait for the reconciler.
+/// Number of ended runs that may wait for the reconciler.
 const ENDED_QUEUED: usize = 1024;
-/// What a simulated guest says on any port.
+/// What a simulated guest sends on any port.
 const BANNER: &[u8] = b"SSH-2.0-nube_simulated_guest\r\n";
 
-/// Simulated guests of one host.
 #[derive(Debug)]
 pub struct SimulatedDriver {
     /// Differs per driver, as a host's boot id would.
@@ -43,7 +42,7 @@ struct Guest {
     run: Option<Run>,
 }
 
-/// State behind a lock is whole after any panic: each change is one call.
+/// Ignores poisoning: each change is a single call, so a panic leaves the state consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -55,7 +54,6 @@ impl Default for SimulatedDriver {
 }
 
 impl SimulatedDriver {
-    /// A host without guests.
     #[must_use]
     pub fn new() -> Self {
         let (ended, ended_taken) = mpsc::channel(ENDED_QUEUED);
@@ -68,7 +66,7 @@ impl SimulatedDriver {
         }
     }
 
-    /// Ends a run as if the guest had. Nothing happens when it does not run.
+    /// Simulates the exit of a running instance.
     pub async fn end(&self, instance: InstanceId, exit: GuestExit) {
         let run = lock(&self.guests)
             .get_mut(&instance)
@@ -79,7 +77,7 @@ impl SimulatedDriver {
                 run,
                 exit,
             };
-            // Nobody listens when the agent is on its way out.
+            // The receiver is gone if the agent is shutting down.
             let _ = self.ended.send(ended).await;
         }
     }
@@ -153,7 +151,7 @@ impl Driver for SimulatedDriver {
         Ok(())
     }
 
-    /// A banner, then silence: enough for tests of tunnels.
+    /// Sends only a banner, which is enough for tunnel tests.
     async fn connect(&self, instance: InstanceId, _port: u16) -> Result<TcpStream, DriverError> {
         let fault = |error: std::io::Error| DriverError::host("connect to guest", error);
         let runs = lock(&self.guests)
@@ -184,7 +182,7 @@ impl Driver for SimulatedDriver {
         Ok(text[surplus..].to_vec())
     }
 
-    /// The one line, then nothing more until the client leaves.
+    /// Sends one line, then stays open.
     async fn follow_log(
         &self,
         instance: InstanceId,
@@ -202,7 +200,7 @@ impl Driver for SimulatedDriver {
     }
 
     fn ended(&self) -> mpsc::Receiver<GuestEnded> {
-        // A second taker gets a channel that is closed.
+        // Any later caller gets a closed channel.
         let taken = lock(&self.ended_taken).take();
         taken.unwrap_or_else(|| mpsc::channel(1).1)
     }

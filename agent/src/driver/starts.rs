@@ -1,4 +1,4 @@
-//! Notices a host whose starts keep failing.
+//! Detects a host whose starts keep failing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,11 +1,8 @@
-//! What a guest is told at its start, as bytes: its name, address, keys and
-//! user-data. Users' texts end up here and in the guest's record (`record`, for
-//! root only), and nowhere else on the host.
+//! Builds the seed data that a guest reads at boot: hostname, address, keys and user-data. On the
+//! host, user-supplied text is only here and in the root-only record (`sandbox::record`).
 //!
-//! Seed files live in memory (memfd) and are handed to QEMU as descriptors:
-//! they are written to no disk, and nothing of them is left to remove. The
-//! guest reads them through the firmware's configuration device, or, when it
-//! boots from its own disk with cloud-init, from a small FAT volume.
+//! Seed files are memfds passed to QEMU as descriptors, so they never reach a disk and need no
+//! cleanup. The guest reads them through fw_cfg or, with cloud-init, from a small FAT volume.
 
 use std::io::{self, Cursor, Write};
 
@@ -18,9 +15,9 @@ use crate::guest::{GuestSpec, PortSpec, domain_of};
 const ENTROPY_BYTES: usize = 64;
 /// Holds the largest user-data and keys several times over.
 const VOLUME_BYTES: usize = 2 << 20;
-/// Gives a disk that starts by itself the machine-id that the cloud shows: the machine's
-/// UUID. A copy has that of its source until then, and what began before keeps it up to the
-/// next boot. Only the journal begins anew at once, or it would be that of the source.
+/// Sets the machine-id to the VM's UUID on images without direct boot. A copied disk has its
+/// source's id until then, and services that have already started keep it until the next boot. Only
+/// journald is restarted, because it would otherwise write to the source's journal.
 const MACHINE_ID: &str = "#!/bin/sh
 read -r uuid </sys/class/dmi/id/product_uuid || exit 0
 own=$(echo \"$uuid\" | tr -d - | tr A-F a-f)
@@ -33,14 +30,14 @@ systemctl --no-block try-restart systemd-journald.service
 exit 0
 ";
 
-/// Files for the configuration device, by name.
+/// Files for fw_cfg, by name.
 pub type SeedFiles = Vec<(&'static str, Vec<u8>)>;
-/// The name of the one file whose length is fixed, so that no guest has to be told it.
+/// The only file with a fixed length, which is therefore not passed to a resuming guest.
 pub const ENTROPY: &str = "entropy";
 
-/// What a guest is told. The order never changes, because a guest that continues gets the
-/// lengths in it (`seed.c` of the micro image). A guest that asks the metadata service gets no
-/// files, so that nobody in it can read them without a token.
+/// The order is fixed, because a resuming guest gets the lengths in this order (`seed.c` in the
+/// micro image). A guest that uses the metadata service gets no files, so that its processes cannot
+/// read them without a token.
 #[must_use]
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     if spec.metadata_only || spec.without_token {
@@ -86,14 +83,12 @@ fn network(port: &PortSpec) -> String {
     text
 }
 
-/// Where short names are looked up. A record from before names knows none, and
-/// its network no resolver.
+/// The DNS search domain. Older records have no network name, and their networks no resolver.
 fn domain(port: &PortSpec) -> Option<String> {
     (!port.network_name.is_empty()).then(|| domain_of(&port.network_name))
 }
 
-/// One key a line. A line break inside of a key would add a line of its own,
-/// so only the first line of each counts.
+/// One key per line. Only the first line of each is used, so that a key cannot inject another.
 fn authorized_keys(spec: &GuestSpec) -> String {
     let lines = key_lines(spec).into_iter();
     lines.map(|line| format!("{line}\n")).collect()
@@ -195,9 +190,8 @@ fn cloud_network_unnamed(port: &PortSpec) -> String {
     text
 }
 
-/// What the cloud tells cloud-init. It is vendor data, because user-data is the tenant's: the
-/// host key that the control plane announced, and a program that runs at each boot before
-/// anything else of cloud-init.
+/// Vendor data for cloud-init, because user-data belongs to the tenant: the host key that the
+/// control plane published, and a boothook that runs first at each boot.
 pub(crate) fn cloud_vendor_data(ssh_host_private_key: Option<&str>) -> String {
     let hook = json!({ "type": "text/cloud-boothook", "content": MACHINE_ID });
     let mut parts = vec![hook];
@@ -301,7 +295,7 @@ mod test {
     }
 
     #[test]
-    fn a_network_with_names_and_ipv6_says_so() {
+    fn the_network_file_includes_dns_and_ipv6() {
         let mut spec = spec();
         spec.port.network_name = "prod".to_owned();
         spec.port.address_v6 = Some("fd00:1::5".parse().expect("address"));

@@ -1,11 +1,10 @@
-//! Whether guests can run on the processor itself (KVM) or must be emulated.
+//! Probes whether KVM works, or guests must be emulated.
 //!
-//! "It opens and makes a machine" is not an answer: nested or emulated KVM
-//! passes that test and then hangs real kernels. So a child process runs SSE
-//! code, then a million instructions against the clock; only if both pass,
-//! QEMU boots a sector with it. The child may hang: it is killed at a deadline.
-//! A "yes" holds until the host's next boot and is kept in a file. A "no" may come from a
-//! module that is still loading or a busy host, so the probe is repeated.
+//! Creating a VM proves little: nested or emulated KVM can pass that test and then hang real
+//! kernels. So a child process, killed at a deadline, runs SSE code and then a timed loop. If both
+//! pass, QEMU boots a sector with KVM. Success is cached in a file until the host reboots. A
+//! failure may come from a module that is still loading or from a busy host, so the probe is
+//! repeated.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,22 +38,19 @@ const SPEED_CODE: [u8; 10] = [0xb9, 0x40, 0x42, 0x0f, 0x00, 0xff, 0xc9, 0x75, 0x
 /// `mov al, 0x21; out 0xf4, al; hlt`: the debug device makes exit code 67 of it.
 const SECTOR_CODE: [u8; 5] = [0xb0, 0x21, 0xe6, 0xf4, 0xf4];
 const SECTOR_EXIT_CODE: i32 = 67;
-/// Firmware takes nothing smaller for a disk.
+/// The firmware does not accept a smaller disk.
 const SECTOR_DISK_BYTES: usize = 1 << 20;
 const PASSED: &str = "passed";
 
-/// How guests' processors come about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Accelerator {
-    /// By the processor.
     Kvm,
-    /// By QEMU's translator: slow, and no wall against hostile guests.
+    /// QEMU's translator: slow, and no isolation from hostile guests.
     Tcg,
 }
 
 impl Accelerator {
-    /// As reported: `kvm` or `tcg`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -73,12 +69,9 @@ impl Accelerator {
     }
 }
 
-/// The probe's finding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// What to use.
     pub accelerator: Accelerator,
-    /// Why, in plain words.
     pub reason: String,
 }
 
@@ -88,7 +81,6 @@ struct Remembered {
     answer: Answer,
 }
 
-/// How to find out.
 #[derive(Debug, Clone)]
 pub struct Probe {
     /// A program that runs [`probe_child`] when called with `kvm-probe`.
@@ -96,13 +88,13 @@ pub struct Probe {
     pub qemu: PathBuf,
     /// `/dev/kvm`.
     pub device: PathBuf,
-    /// The file that keeps a "yes".
+    /// The file that caches a success.
     pub memory: PathBuf,
     pub boot_id: String,
 }
 
 impl Probe {
-    /// The answer for an agent that starts.
+    /// The result to start the agent with. Retries for a while if the CPU supports virtualization.
     pub async fn first(&self) -> Answer {
         let begun = Instant::now();
         loop {
@@ -159,7 +151,7 @@ fn has_virtualization() -> bool {
     })
 }
 
-/// Earlier releases also saved a "no".
+/// Ignores failures, which earlier releases also cached.
 fn recall(memory: &Path, boot_id: &str) -> Option<Answer> {
     let bytes = std::fs::read(memory).ok()?;
     let remembered: Remembered = serde_json::from_slice(&bytes).ok()?;
@@ -190,7 +182,7 @@ async fn probe(agent: &Path, qemu: &Path, device: &Path) -> Answer {
     }
 }
 
-/// The last line that the child printed; where it hung, if it did.
+/// Returns the child's last line, or the stage at which it hung.
 async fn probe_by_child(agent: &Path) -> io::Result<String> {
     let mut child = Command::new(agent)
         .arg("kvm-probe")
@@ -214,12 +206,15 @@ async fn probe_by_child(agent: &Path) -> io::Result<String> {
         .await
         .is_ok();
     if !ended {
-        // A child stuck in the kernel dies when the call returns; nobody waits.
+        // Do not wait: a child stuck in the kernel dies only when its system call returns.
         let _ = child.start_kill();
     }
     let text = tokio::time::timeout(CHILD_DEADLINE, reading).await;
     let text = text.ok().and_then(Result::ok).unwrap_or_default();
-    let last = text.lines().last().unwrap_or("the probe said nothing");
+    let last = text
+        .lines()
+        .last()
+        .unwrap_or("the KVM probe printed nothing");
     Ok(if ended {
         last.to_owned()
     } else {

@@ -1,6 +1,5 @@
-//! The cgroup of each guest's QEMU process. It limits what the guest may use of the
-//! host, and it shows which processes belong to the guest: a process joins its cgroup
-//! before it becomes QEMU, so none can be missed.
+//! Manages each instance's cgroup, which limits its resources and identifies its processes. A
+//! process joins the cgroup before it executes QEMU, so none can be missed.
 //!
 //! The path is `<mount>/nube/<node>/<instance>`. Both versions of cgroups work: version
 //! 1 with a tree per controller, also when version 2 is mounted beside it, and version
@@ -25,17 +24,17 @@ const TOP: &str = "nube";
 const CPU_PERIOD_US: u64 = 100_000;
 /// CPU time per period for QEMU's own threads, in addition to that of the virtual CPUs.
 const CPU_OVERHEAD_US: u64 = 25_000;
-/// Shares of a busy host's processors: the kernel's own number for version 1 and version 2.
+/// The kernel's default CPU weight in version 1 and version 2.
 const CPU_SHARES: u32 = 1024;
 const CPU_WEIGHT: u32 = 100;
-/// How much more a guest gets that is in a hurry.
+/// Weight multiplier for a boosted instance.
 const HURRY: u32 = 8;
-/// The last one only counts. Version 2 has it in `cpu`.
+/// `cpuacct` only does accounting. In version 2 it is part of `cpu`.
 const CONTROLLERS: [&str; 5] = ["memory", "cpu", "pids", "io", "cpuacct"];
 /// The controllers without which no guest starts, in each version.
 const REQUIRED_V1: [&str; 3] = ["memory", "cpu", "pids"];
 const REQUIRED_V2: [&str; 4] = ["memory", "cpu", "pids", "io"];
-/// The tree of version 2 beside those of version 1. It limits nothing there.
+/// The version 2 tree on a hybrid host, where it enforces no limits.
 const BESIDE: &str = "beside";
 
 /// What one guest may use of the host.
@@ -149,7 +148,7 @@ impl Cgroups {
         }
     }
 
-    /// Gives a guest more of a busy host's processors than the others get, or as much again.
+    /// Boosts the instance's CPU weight, or resets it.
     pub fn hurry(&self, instance: &str, is_in_hurry: bool) -> io::Result<()> {
         let times = if is_in_hurry { HURRY } else { 1 };
         for (controller, tree) in self.trees() {
@@ -287,8 +286,7 @@ fn with_descendants(top: PathBuf) -> Vec<PathBuf> {
     all
 }
 
-/// Removes a cgroup. The kernel allows that only a moment after its last process has
-/// ended.
+/// Retries, because the kernel allows the removal only shortly after the last process has exited.
 async fn remove_directory(path: &Path) -> io::Result<()> {
     for _ in 0..50 {
         match std::fs::remove_dir(path) {
@@ -327,7 +325,7 @@ fn is_swap(file: &str) -> bool {
     file.starts_with("memory.swap.") || file.starts_with("memory.memsw.")
 }
 
-/// A kernel without swap accounting will do only as long as the host has no swap.
+/// A kernel without swap accounting is acceptable only if the host has no swap.
 fn check_without_swap_limit(meminfo: &str) -> io::Result<()> {
     let total = meminfo
         .lines()
@@ -493,10 +491,10 @@ mod test {
         for is_in_hurry in [true, false] {
             cgroups
                 .hurry("00000000000000aa", is_in_hurry)
-                .expect("told");
+                .expect("weight set");
         }
         let own = cgroups.version_2("00000000000000aa");
-        let own = own.expect("this machine has version 2");
+        let own = own.expect("this host has version 2");
         std::fs::create_dir_all(own.join("guest/system.slice/web.service")).expect("made");
         for _ in 0..2 {
             cgroups.remove("00000000000000aa").await.expect("removed");

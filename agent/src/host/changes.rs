@@ -14,7 +14,7 @@ const GROUPS: [(isize, u32); 2] = [(NETLINK_NETFILTER, 7), (NETLINK_ROUTE, 5)];
 pub struct Changes(Vec<TokioSocket>);
 
 impl Changes {
-    /// Of the agent's own network namespace.
+    /// Watches the agent's own network namespace.
     #[must_use]
     pub fn here() -> Self {
         Self::new(subscribe())

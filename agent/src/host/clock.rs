@@ -1,6 +1,5 @@
-//! The clock for leases and deadlines on this host. It never goes back, and it
-//! continues while the host is suspended, like the clocks of the controllers. For what lasts
-//! for days there is the calendar.
+//! Clocks for leases and deadlines. The boot time clock is monotonic and, like the controllers'
+//! clocks, keeps running while the host is suspended. Wall-clock time is for periods of days.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,25 +17,23 @@ pub fn boot_time_ms() -> u64 {
         .saturating_add(nanos / 1_000_000)
 }
 
-/// Seconds since 1970, by a clock that may be set.
+/// Wall-clock seconds since 1970. Not monotonic.
 #[must_use]
 pub fn unix_now_s() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap_or_default().as_secs()
 }
 
-/// The clock that a task uses.
 #[derive(Debug, Clone, Copy)]
 pub enum Clock {
     /// Time since the host booted.
     BootTime,
-    /// The clock of tokio, which tests can stop and move. It counts from this moment.
+    /// Tokio's clock, which tests can pause and advance. It counts from the given instant.
     #[cfg(test)]
     Tokio(tokio::time::Instant),
 }
 
 impl Clock {
-    /// Milliseconds on this clock.
     #[must_use]
     pub fn now_ms(self) -> u64 {
         match self {

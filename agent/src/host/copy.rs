@@ -1,4 +1,4 @@
-//! Copies a large file that is mostly holes, as cheaply as its file system can.
+//! Copies a large sparse file as cheaply as its file system allows.
 
 use std::fs::File;
 use std::io;
@@ -7,19 +7,16 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
-/// Bytes that are read at once. Larger: more memory, and a longer wait until a copy that
-/// nobody needs any more ends.
+/// Read size. Larger reads take more memory and delay cancellation.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Bytes that are written at once, if any of them differs. Smaller: more calls. Larger: more
-/// is written again for one changed byte.
+/// Unit of comparing and writing. Smaller takes more calls; larger rewrites more unchanged data.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Makes `to` hold what `from` holds. On XFS and Btrfs both share their blocks, and that
-/// takes no time and no room. Elsewhere holes stay holes, and what is the same already is
-/// not written. So a second copy is quick where the first one has done most of it.
+/// Makes `to` equal to `from`. On XFS and Btrfs this is a reflink. Elsewhere holes are preserved
+/// and unchanged data is not written, so a second pass is fast. `is_over` cancels the copy.
 pub fn copy(from: &File, to: &File, is_over: impl Fn() -> bool) -> io::Result<()> {
     let check = || match is_over() {
-        true => Err(io::Error::other("nobody waits for the copy any more")),
+        true => Err(io::Error::other("the copy was cancelled")),
         false => Ok(()),
     };
     check()?;
@@ -38,7 +35,7 @@ pub fn copy(from: &File, to: &File, is_over: impl Fn() -> bool) -> io::Result<()
     while at < length {
         let data = next(SeekFrom::Data(at))?;
         if data > at && !is_first {
-            // What was copied here before has been given back since.
+            // This range has become a hole since the previous pass.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(to, flags, at, data - at)?;
         }

@@ -1,11 +1,11 @@
-//! Files that must be whole after a crash: written beside, synced, renamed.
+//! Crash-safe file replacement: write a temporary file, sync it, rename it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Ending of files that a crash may leave behind; they are never read.
+/// Extension of the temporary files. A crash may leave them behind, and they are never read.
 pub const UNFINISHED: &str = "unfinished";
 
 /// Replaces `path` as one step: after a crash it holds the old or the new
@@ -29,7 +29,7 @@ pub fn write_with(
         .mode(mode)
         .open(&unfinished)?;
     if let Err(error) = fill(&mut file).and_then(|()| file.sync_all()) {
-        // On a full disk its room is what others wait for.
+        // Free its space, because the disk may be full.
         let _ = std::fs::remove_file(&unfinished);
         return Err(error);
     }

@@ -1,4 +1,4 @@
-//! What this host is: capacity and versions, as told to the control plane.
+//! Reads the host's capacity and versions, which the agent reports to the control plane.
 
 use std::io;
 use std::path::Path;
@@ -6,31 +6,29 @@ use std::time::Duration;
 
 use super::process;
 
-/// Longer than any start of QEMU just to print its version.
+/// Time limit for `qemu --version`.
 const VERSION_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Facts of a host, read once at the agent's start.
+/// Read once, when the agent starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fingerprint {
     /// Processors that the agent may use.
     pub vcpus: u32,
-    /// All memory.
     pub memory_mib: u64,
     /// Size of the file system that holds the data directory.
     pub disk_mib: u64,
-    /// As `6.18.44`.
+    /// For example `6.18.44`.
     pub kernel_version: String,
-    /// As `QEMU 7.2.22`; empty when it is not installed.
+    /// For example `QEMU 7.2.22`. Empty if QEMU is not installed.
     pub hypervisor_version: String,
     /// Changes with each boot.
     pub boot_id: String,
-    /// Of the time stamp counter; guests on machine types without a timer to
-    /// calibrate by need it on their command line.
+    /// TSC frequency. Guests need it on their command line if the machine type has no timer to
+    /// calibrate against.
     pub tsc_khz: Option<u64>,
 }
 
 impl Fingerprint {
-    /// Looks at this host.
     pub async fn take(data_dir: &Path, qemu: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(data_dir)?;
         let uname = rustix::system::uname();

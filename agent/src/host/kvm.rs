@@ -1,5 +1,5 @@
-//! A virtual machine of a few instructions, by hand: what the probe runs in a
-//! child process that may hang. Long mode, one page table, no devices.
+//! A minimal VM that runs a few instructions for the KVM probe, in a child process because it may
+//! hang. It has long mode, one page table and no devices.
 //!
 //! The only file with raw KVM calls. Layouts are those of `linux/kvm.h` on
 //! x86-64; they are kernel ABI and do not change.
@@ -25,7 +25,7 @@ const SET_CPUID2: libc::Ioctl = 0x4008_ae90;
 const API_VERSION: libc::c_int = 12;
 const EXIT_HLT: u32 = 5;
 const MEMORY_BYTES: usize = 2 << 20;
-/// Below: page tables. Above: the code.
+/// Address of the code. The page tables are below it.
 const CODE: usize = 0x8000;
 /// Byte offset of `exit_reason` in `struct kvm_run`.
 const EXIT_REASON: usize = 8;
@@ -89,7 +89,7 @@ struct CpuidEntries {
     entries: [[u32; 10]; CPUID_ENTRIES],
 }
 
-/// Anonymous or device memory, unmapped at the end.
+/// Anonymous or device memory, unmapped on drop.
 struct Mapping {
     at: *mut u8,
     bytes: usize,
@@ -161,12 +161,12 @@ fn number<T>(value: usize) -> *mut T {
 
 fn descriptor(file: &impl AsRawFd, request: libc::Ioctl) -> io::Result<OwnedFd> {
     let raw = call::<u8>(file, request, number(0))?;
-    // SAFETY: these requests return a new descriptor that nobody else owns.
+    // SAFETY: these requests return a new descriptor that nothing else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 
-/// Runs 64-bit code that ends in HLT. Returns how long it took; an error says
-/// at which step the machine is not one. It may also never return.
+/// Runs 64-bit code that ends in HLT, and returns how long it took. With a broken KVM it may never
+/// return.
 pub fn run(code: &[u8]) -> io::Result<Duration> {
     let kvm = OpenOptions::new()
         .read(true)
@@ -174,7 +174,7 @@ pub fn run(code: &[u8]) -> io::Result<Duration> {
         .open("/dev/kvm")
         .map_err(|error| io::Error::other(format!("/dev/kvm does not open: {error}")))?;
     if call::<u8>(&kvm, GET_API_VERSION, number(0))? != API_VERSION {
-        return Err(io::Error::other("/dev/kvm speaks another version"));
+        return Err(io::Error::other("/dev/kvm has an unsupported API version"));
     }
     let machine = descriptor(&kvm, CREATE_VM)?;
     // Three pages that Intel processors need, outside of the guest's memory.
@@ -265,8 +265,7 @@ fn prepare_cpu(kvm: &File, cpu: &OwnedFd) -> io::Result<()> {
 mod test {
     use super::*;
 
-    /// Whatever this machine's KVM is worth, the layouts are right: a halt at
-    /// the first instruction works even where KVM is emulated.
+    /// Checks the structure layouts: halting at the first instruction works even with emulated KVM.
     #[test]
     #[ignore = "needs /dev/kvm"]
     fn a_processor_that_halts_at_once_halts() {

@@ -1,6 +1,6 @@
-//! Links, addresses, routes and neighbours through rtnetlink, as verbs that
-//! may be repeated. Each value works in the namespace of the thread that
-//! opened it; open it inside [`super::namespace::Namespace::run_async`].
+//! Idempotent rtnetlink operations on links, addresses, routes and neighbours. A [`Links`] works in
+//! the namespace of the thread that opened it, so open it inside
+//! [`super::namespace::Namespace::run_async`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,12 @@ use rtnetlink::{
     Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
 };
 
-/// Netlink in one namespace.
 #[derive(Debug, Clone)]
 pub struct Links {
     handle: Handle,
 }
 
-/// As the kernel said it.
+/// Preserves the kernel's error number.
 pub(crate) fn fault(error: rtnetlink::Error) -> io::Error {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.to_io(),
@@ -31,7 +30,7 @@ pub(crate) fn fault(error: rtnetlink::Error) -> io::Error {
 }
 
 impl Links {
-    /// Connects; the connection ends with the runtime that this is called in.
+    /// The connection lasts as long as the current async runtime.
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         tokio::spawn(connection);
@@ -75,8 +74,7 @@ impl Links {
         Ok(named.collect())
     }
 
-    /// A pair whose other end appears directly in another namespace: a crash
-    /// leaves both ends or none.
+    /// Creates the peer directly in another namespace, so that a crash leaves both ends or none.
     pub async fn add_veth(
         &self,
         name: &str,
@@ -94,7 +92,7 @@ impl Links {
         self.handle.link().add(pair).execute().await.map_err(fault)
     }
 
-    /// A bridge; an existing one stays.
+    /// Creates a bridge unless it exists.
     pub async fn ensure_bridge(&self, name: &str) -> io::Result<u32> {
         if let Some(index) = self.index(name).await? {
             return Ok(index);
@@ -109,7 +107,7 @@ impl Links {
         self.require(name).await
     }
 
-    /// Removes a link. Absent is fine.
+    /// Succeeds if the link does not exist.
     pub async fn delete(&self, name: &str) -> io::Result<()> {
         let Some(index) = self.index(name).await? else {
             return Ok(());
@@ -134,18 +132,16 @@ impl Links {
         LinkUnspec::new_with_index(index)
     }
 
-    /// Switches a link on.
     pub async fn up(&self, index: u32) -> io::Result<()> {
         self.set(Self::change(index).up()).await
     }
 
-    /// Gives a link its MAC and MTU.
     pub async fn shape(&self, index: u32, mac: [u8; 6], mtu: u16) -> io::Result<()> {
         let change = Self::change(index).address(mac.to_vec()).mtu(mtu.into());
         self.set(change).await
     }
 
-    /// Moves a link to another namespace, where it is switched off and has no addresses.
+    /// Moves a link to another namespace, where it is down and has no addresses.
     pub async fn move_to(&self, index: u32, namespace: BorrowedFd<'_>) -> io::Result<()> {
         let change = Self::change(index).setns_by_fd(namespace.as_raw_fd());
         self.set(change).await
@@ -156,7 +152,7 @@ impl Links {
         self.set(Self::change(index).controller(bridge)).await
     }
 
-    /// Adds an address; the same one again is fine.
+    /// Adds or replaces an address.
     pub async fn address(&self, index: u32, address: Ipv4Addr, length: u8) -> io::Result<()> {
         let add = self
             .handle
@@ -191,7 +187,7 @@ impl Links {
         Ok(found)
     }
 
-    /// Sends one address to a link.
+    /// Routes one address to a link.
     pub async fn route_to_link(&self, address: IpAddr, index: u32) -> io::Result<()> {
         let route = match address {
             IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new()
@@ -207,13 +203,13 @@ impl Links {
         self.route_message(route).await
     }
 
-    /// Adds a route, or puts it in the place of one to the same range.
+    /// Adds a route, or replaces the one with the same prefix.
     pub async fn route_message(&self, route: RouteMessage) -> io::Result<()> {
         let add = self.handle.route().add(route);
         add.replace().execute().await.map_err(fault)
     }
 
-    /// Sends a range to a link: its addresses are asked for there by ARP.
+    /// Routes a prefix to a link, where its addresses are resolved by ARP.
     pub async fn route_prefix_to_link(&self, prefix: Ipv4Prefix, index: u32) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(prefix.address(), prefix.length())
@@ -222,7 +218,6 @@ impl Links {
         self.route_message(route.build()).await
     }
 
-    /// The way out.
     pub async fn route_default(&self, gateway: Ipv4Addr) -> io::Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(Ipv4Addr::UNSPECIFIED, 0)
@@ -230,8 +225,7 @@ impl Links {
         self.route_message(route.build()).await
     }
 
-    /// Adds an address of IPv6 that is this link's without asking others; the same
-    /// one again is fine.
+    /// Adds or replaces an IPv6 address, without duplicate address detection.
     pub async fn address_v6(&self, index: u32, address: Ipv6Addr, length: u8) -> io::Result<()> {
         let mut add = self
             .handle
@@ -241,7 +235,7 @@ impl Links {
         add.replace().execute().await.map_err(fault)
     }
 
-    /// A neighbour that is known for good: it is not asked for.
+    /// Adds a permanent neighbour entry.
     pub async fn neighbour(&self, index: u32, address: IpAddr, mac: [u8; 6]) -> io::Result<()> {
         let add = self
             .handle
@@ -251,7 +245,7 @@ impl Links {
         add.replace().execute().await.map_err(fault)
     }
 
-    /// For what has no verb here.
+    /// For operations that have no method here.
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }

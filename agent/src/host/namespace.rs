@@ -1,11 +1,8 @@
-//! Named network namespaces (`/run/netns/NAME`, as `ip netns` shows them) and
-//! work inside them.
+//! Creates named network namespaces (`/run/netns/NAME`, as in `ip netns`) and runs work in them.
 //!
-//! Work runs on a thread of its own that enters the namespace and ends after
-//! it: a worker of the async runtime never leaves home, whatever goes wrong.
-//! Do not start an agent with `ip netns exec`: that makes a private mount
-//! namespace, and namespaces made in there are invisible to everyone else. Use
-//! [`enter`].
+//! Work runs on a dedicated thread that exits afterwards, so that a worker of the async runtime
+//! never changes its namespace. Do not start an agent with `ip netns exec`: it creates a private
+//! mount namespace, which hides the agent's namespaces from other processes. Use [`enter`].
 
 use std::fs::File;
 use std::future::Future;
@@ -17,7 +14,6 @@ use std::sync::OnceLock;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 
-/// Where names live.
 pub const DIRECTORY: &str = "/run/netns";
 /// `statfs` of a file that is a namespace, not a leftover plain file.
 const NSFS_MAGIC: u64 = 0x6e73_6673;
@@ -32,8 +28,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A named one, which may not exist yet. Names are made of ids and numbers
-    /// by the caller, never of a user's text.
+    /// The namespace need not exist yet. Names must consist of ids and numbers, never user input.
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
         Self {
@@ -49,17 +44,16 @@ impl Namespace {
         }
     }
 
-    /// The one that the process was started in: the machine's, also for an emulated host.
+    /// The namespace in which the process started: the real host's, even for an emulated host.
     #[must_use]
     pub fn outer() -> Self {
-        // An absolute name is a path by itself.
+        // `Path::join` uses an absolute name as it is.
         let path = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
         Self {
             name: OUTER.get().map(path),
         }
     }
 
-    /// Its file.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         match &self.name {
@@ -68,19 +62,18 @@ impl Namespace {
         }
     }
 
-    /// Whether it is there. A crash between making the file and mounting the
-    /// namespace on it leaves a plain file, which does not count.
+    /// A crash between creating the file and mounting the namespace on it leaves a plain file,
+    /// which does not count.
     #[must_use]
     pub fn exists(&self) -> bool {
         rustix::fs::statfs(self.path()).is_ok_and(|stat| stat.f_type as u64 == NSFS_MAGIC)
     }
 
-    /// A descriptor of it.
     pub fn open(&self) -> io::Result<OwnedFd> {
         File::open(self.path()).map(OwnedFd::from)
     }
 
-    /// Makes it unless it exists.
+    /// Creates the namespace unless it exists.
     pub fn create(&self) -> io::Result<()> {
         if self.exists() {
             return Ok(());
@@ -97,8 +90,8 @@ impl Namespace {
         })
     }
 
-    /// Takes the name away; the kernel ends the namespace and the devices in it
-    /// when the last process has left. Absent is fine.
+    /// Removes the name, if it exists. The kernel destroys the namespace and its devices when the
+    /// last process has left.
     pub fn delete(&self) -> io::Result<()> {
         let path = self.path();
         if self.exists() {
@@ -145,7 +138,7 @@ where
         .name("namespace".to_owned())
         .spawn(move || {
             let entered = target.as_ref().map_or(Ok(()), move_into);
-            // Nobody listens when the caller was cancelled.
+            // The receiver is gone if the caller was cancelled.
             let _ = answer.send(entered.and_then(|()| work()));
         })?;
     answered
@@ -153,7 +146,7 @@ where
         .map_err(|_| io::Error::other("the work inside the namespace panicked"))?
 }
 
-/// Drives asynchronous work on the calling thread, which is no runtime's.
+/// Runs a future on the calling thread, which must not belong to a runtime.
 pub fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -201,9 +194,8 @@ fn on_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Resu
         .map_err(|_| io::Error::other("the thread that makes a namespace panicked"))?
 }
 
-/// As `ip netns` does: mounts below the directory reach other mount
-/// namespaces, and so does their removal. Otherwise a namespace lives on where
-/// it was copied to.
+/// Makes the directory a shared mount, as `ip netns` does, so that mounts and unmounts propagate.
+/// Otherwise a deleted namespace would survive in other mount namespaces.
 fn share_directory() -> io::Result<()> {
     std::fs::create_dir_all(DIRECTORY)?;
     let shared = MountPropagationFlags::SHARED | MountPropagationFlags::REC;

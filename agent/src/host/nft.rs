@@ -1,10 +1,8 @@
-//! Transactions of the packet filter: rules as data, what stands in the kernel,
-//! and the calls that read and replace it.
+//! Builds nftables transactions as JSON, and applies them with `nft`.
 //!
-//! A table is replaced as a whole, in one transaction, and only when it differs:
-//! each carries an empty chain whose name is the hash of its content, so that an
-//! agent that starts again finds out without comparing rules. Names and values
-//! come from ids and typed values, never from a user's text.
+//! A table is replaced as a whole, in one transaction, and only if it differs. Each has an empty
+//! chain named after the hash of its content, so a restarted agent need not compare rules. Names
+//! and values come from ids and typed values, never from user input.
 
 pub mod frames;
 mod standing;
@@ -31,21 +29,20 @@ pub struct Table {
 }
 
 impl Table {
-    /// Of all that stands in it.
+    /// Name of the chain that holds the content hash.
     #[must_use]
     pub fn mark(&self) -> &str {
         &self.mark
     }
 
-    /// For tests and for people: the transaction.
+    /// The transaction, for tests and debugging.
     #[must_use]
     pub fn commands(&self) -> &[Value] {
         &self.commands
     }
 }
 
-/// Puts tables that differ from what stands into the kernel, all or nothing. Returns how
-/// many changed.
+/// Atomically replaces the tables that differ from the kernel's. Returns how many changed.
 pub fn replace(standing: &Standing, tables: &[Table]) -> io::Result<u64> {
     let mut commands = Vec::new();
     let mut changes = 0;
@@ -59,13 +56,12 @@ pub fn replace(standing: &Standing, tables: &[Table]) -> io::Result<u64> {
     Ok(changes)
 }
 
-/// Puts rules into the namespace of the calling thread, all or nothing.
-/// Blocks for the run of `nft`.
+/// Atomically applies rules in the calling thread's namespace. Blocks while `nft` runs.
 pub fn apply(rules: &Value) -> io::Result<()> {
     run(rules).map(|_| ())
 }
 
-/// Entries of the answer to a question.
+/// Runs a `list` command and returns its entries.
 pub fn query(question: &Value) -> io::Result<Vec<Value>> {
     let text = run(question)?;
     if text.trim().is_empty() {
@@ -74,7 +70,7 @@ pub fn query(question: &Value) -> io::Result<Vec<Value>> {
     let mut answer: Value = serde_json::from_str(&text).map_err(io::Error::other)?;
     match answer["nftables"].take() {
         Value::Array(entries) => Ok(entries),
-        _ => Err(io::Error::other("nft answers something else than a list")),
+        _ => Err(io::Error::other("the output of nft is not a list")),
     }
 }
 
@@ -90,8 +86,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Begins a table that takes the place of one of the same name: `add` before
-    /// `delete`, so that the deletion cannot fail for absence.
+    /// Starts a table that replaces the one with the same name. `add` precedes `delete`, so that
+    /// the deletion cannot fail because the table is missing.
     #[must_use]
     pub fn replacing(family: &'static str, table: &str) -> Self {
         let name = json!({ "family": family, "name": table });
@@ -124,7 +120,7 @@ impl Rules {
         self.add("chain", chain);
     }
 
-    /// A chain that the kernel calls.
+    /// A chain attached to a netfilter hook.
     pub fn base_chain(&mut self, name: &str, kind: &str, hook: &str, priority: i32, policy: &str) {
         let mut chain = self.named(name);
         chain.insert("type".into(), json!(kind));
@@ -134,7 +130,7 @@ impl Rules {
         self.add("chain", chain);
     }
 
-    /// What enters from a device.
+    /// A chain on a device's ingress hook, with policy drop.
     pub fn ingress_chain(&mut self, name: &str, device: &str) {
         let mut chain = self.named(name);
         chain.insert("type".into(), json!("filter"));
@@ -153,7 +149,7 @@ impl Rules {
         self.commands.push(json!({ "add": { "rule": rule } }));
     }
 
-    /// A counter that rules name.
+    /// A named counter.
     pub fn counter(&mut self, name: &str) {
         let counter = self.named(name);
         self.add("counter", counter);
@@ -188,7 +184,7 @@ impl Rules {
         self.add("map", map);
     }
 
-    /// The table with its mark.
+    /// Adds the content hash.
     #[must_use]
     pub fn finish(mut self) -> Table {
         let mark = format!("{MARK_PREFIX}{:016x}", self.digest());
@@ -202,8 +198,8 @@ impl Rules {
         }
     }
 
-    /// What is jumped to, and what rules and maps name, comes before them: the
-    /// kernel takes a transaction command by command.
+    /// Puts chains, counters and sets before what refers to them, because the kernel processes a
+    /// transaction in order.
     fn order(&mut self) {
         const ORDER: [&str; 5] = ["table", "counter", "chain", "set", "map"];
         self.commands.sort_by_key(|command| {
@@ -220,7 +216,7 @@ impl Rules {
         json!({ "nftables": self.commands })
     }
 
-    /// Of all commands so far.
+    /// Hash of the commands so far.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hash = Sha256::new();
@@ -239,7 +235,7 @@ fn kind(types: &[&str]) -> Value {
     }
 }
 
-/// Removes a table; absent is fine.
+/// A transaction that removes a table, if it exists.
 #[must_use]
 pub fn no_table(family: &'static str, table: &str) -> Value {
     let mut rules = Rules::replacing(family, table);
@@ -248,49 +244,44 @@ pub fn no_table(family: &'static str, table: &str) -> Value {
     json!({ "nftables": rules.commands })
 }
 
-/// Words of rules.
+/// Expressions and statements for rules.
 pub mod word {
     use std::fmt::Display;
 
     use serde_json::{Value, json};
 
-    /// Lets a packet through this table.
     #[must_use]
     pub fn accept() -> Value {
         json!({ "accept": null })
     }
 
-    /// Ends a packet.
     #[must_use]
     pub fn drop() -> Value {
         json!({ "drop": null })
     }
 
-    /// Ends a packet and counts it.
+    /// Increments a named counter.
     #[must_use]
     pub fn count(counter: &str) -> Value {
         json!({ "counter": counter })
     }
 
-    /// Back to the chain that jumped here.
+    /// The `return` verdict.
     #[must_use]
     pub fn back() -> Value {
         json!({ "return": null })
     }
 
-    /// To a chain, and back.
     #[must_use]
     pub fn jump(chain: &str) -> Value {
         json!({ "jump": { "target": chain } })
     }
 
-    /// To a chain for good.
     #[must_use]
     pub fn goto(chain: &str) -> Value {
         json!({ "goto": { "target": chain } })
     }
 
-    /// The address of the link that a packet leaves by.
     #[must_use]
     pub fn masquerade() -> Value {
         json!({ "masquerade": null })
@@ -302,86 +293,78 @@ pub mod word {
         json!({ "match": { "op": "==", "left": left, "right": right } })
     }
 
-    /// The contrary.
     #[must_use]
     pub fn differs(left: Value, right: Value) -> Value {
         json!({ "match": { "op": "!=", "left": left, "right": right } })
     }
 
-    /// A property of the packet beside its bytes.
     #[must_use]
     pub fn meta(key: &str) -> Value {
         json!({ "meta": { "key": key } })
     }
 
-    /// A field of a header.
     #[must_use]
     pub fn payload(protocol: &str, field: &str) -> Value {
         json!({ "payload": { "protocol": protocol, "field": field } })
     }
 
-    /// Bits behind the begin of a header: `ll`, `nh` or `th`.
+    /// Bits at an offset from the start of a header: `ll`, `nh` or `th`.
     #[must_use]
     pub fn raw(base: &str, offset: u32, length: u32) -> Value {
         json!({ "payload": { "base": base, "offset": offset, "len": length } })
     }
 
-    /// Several values as one.
     #[must_use]
     pub fn concat(parts: Vec<Value>) -> Value {
         json!({ "concat": parts })
     }
 
-    /// Values without a name.
+    /// An anonymous set.
     #[must_use]
     pub fn any_of(values: Vec<Value>) -> Value {
         json!({ "set": values })
     }
 
-    /// A range of addresses.
     #[must_use]
     pub fn prefix(address: impl Display, length: u8) -> Value {
         json!({ "prefix": { "addr": address.to_string(), "len": length } })
     }
 
-    /// An address as a value.
     #[must_use]
     pub fn text(value: impl Display) -> Value {
         json!(value.to_string())
     }
 
-    /// A hardware address as a value.
     #[must_use]
     pub fn mac(address: [u8; 6]) -> Value {
         let [a, b, c, d, e, f] = address;
         json!(format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"))
     }
 
-    /// The device a packet came by.
+    /// Matches the input interface.
     #[must_use]
     pub fn from_link(pattern: &str) -> Value {
         matches(meta("iifname"), json!(pattern))
     }
 
-    /// The device it leaves by.
+    /// Matches the output interface.
     #[must_use]
     pub fn to_link(pattern: &str) -> Value {
         matches(meta("oifname"), json!(pattern))
     }
 
-    /// The packet's connection: of a known flow, or what belongs to one.
+    /// Matches the conntrack states `established` and `related`.
     #[must_use]
     pub fn established() -> Value {
         state(json!(["established", "related"]))
     }
 
-    /// Of no flow.
     #[must_use]
     pub fn invalid() -> Value {
         state(json!("invalid"))
     }
 
-    /// In one of these states.
+    /// Matches any of these conntrack states.
     #[must_use]
     pub fn state(states: Value) -> Value {
         let state = json!({ "ct": { "key": "state" } });
@@ -395,7 +378,7 @@ pub mod word {
         json!({ "match": { "op": "in", "left": status, "right": "dnat" } })
     }
 
-    /// Which way of its flow.
+    /// Matches the conntrack direction: `original` or `reply`.
     #[must_use]
     pub fn direction(word: &str) -> Value {
         matches(json!({ "ct": { "key": "direction" } }), json!(word))

@@ -1,6 +1,6 @@
-//! Machine processes, which are not children of the agent: found in /proc,
-//! named by (boot id, pid, start time), watched and killed through a pidfd so
-//! that a reused pid is never mistaken for a guest.
+//! Finds, watches and kills processes that are not children of the agent. They are identified by
+//! boot id, pid and start time, and accessed through a pidfd, so that a reused pid is never
+//! mistaken for an instance.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,15 +10,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::unix::AsyncFd;
 
-/// Identifies one run of a QEMU process. Equal values mean the same process.
+/// Identifies one run of an instance's main process. Equal values mean the same process.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Run {
     pub host_boot_id: String,
-    /// Of the machine process.
     pub pid: u32,
     /// Field 22 of /proc/PID/stat: with boot id and pid it names one process.
     pub start_ticks: u64,
-    /// It did not boot, but continued from a kept moment. Older records know none.
+    /// The VM resumed from a boot snapshot.
     #[serde(default, rename = "continued")]
     pub resumed: bool,
 }
@@ -49,7 +48,7 @@ pub fn boot_id() -> io::Result<String> {
     Ok(text.trim().to_owned())
 }
 
-/// The life that has this pid now. `None` when it is gone or only a zombie.
+/// The run that has this pid now. `None` if the process has exited or is a zombie.
 #[must_use]
 pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
     let start_ticks = start_ticks(pid)?;
@@ -61,40 +60,40 @@ pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
     })
 }
 
-/// A machine's arguments say for as long as it runs how it began.
+/// QEMU's arguments show whether it resumed from a boot snapshot.
 fn is_continued(pid: u32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut arguments = arguments.split(|byte| *byte == 0);
     arguments.any(|argument| argument == b"-incoming")
 }
 
-/// Whether this very life still goes on.
+/// Whether the process of this run still exists.
 #[must_use]
 pub fn is_alive(run: &Run, host_boot_id: &str) -> bool {
     run.host_boot_id == host_boot_id && start_ticks(run.pid) == Some(run.start_ticks)
 }
 
-/// Whether a process counts in the agent's own pid namespace, and in no other: machines
-/// and the insides of containers do.
+/// Whether a process is in the agent's pid namespace and no nested one. QEMU and a container's
+/// processes are in nested ones.
 #[must_use]
 pub fn is_outermost(pid: u32) -> bool {
     numbers_of(pid).split_whitespace().count() <= 1
 }
 
-/// Whether a process is the first of its pid namespace, as a container's own one is.
+/// Whether a process has pid 1 in its namespace, as a container's init does.
 #[must_use]
 pub fn is_first(pid: u32) -> bool {
     numbers_of(pid).split_whitespace().next_back() == Some("1")
 }
 
-/// One for each pid namespace that a process counts in; none when it has ended.
+/// The process's pid in each of its pid namespaces. Empty if it has exited.
 fn numbers_of(pid: u32) -> String {
     let status = read(pid, "status").unwrap_or_default();
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
     numbers.unwrap_or_default().to_owned()
 }
 
-/// The oldest child of a process that is meant.
+/// The oldest child that satisfies `is_meant`.
 #[must_use]
 pub fn child_of(pid: u32, is_meant: impl Fn(u32) -> bool) -> Option<u32> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
@@ -104,15 +103,15 @@ pub fn child_of(pid: u32, is_meant: impl Fn(u32) -> bool) -> Option<u32> {
     children.find(|pid| is_meant(*pid))
 }
 
-/// When a life began, by the host's clock. The kernel counts a hundred ticks a
-/// second for user space on every architecture that runs guests.
+/// Start time in milliseconds since the host booted. `USER_HZ` is 100 on all supported
+/// architectures.
 #[must_use]
 pub fn started_ms(run: &Run) -> u64 {
     run.start_ticks.saturating_mul(10)
 }
 
-/// A file of a process; `None` when the process is gone. It chooses its own name, which is
-/// in these files and need not be UTF-8.
+/// Reads a file in `/proc/PID`; `None` if the process is gone. These files contain the name that
+/// the process chose, which need not be UTF-8.
 fn read(pid: u32, name: &str) -> Option<String> {
     match std::fs::read(format!("/proc/{pid}/{name}")) {
         Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
@@ -133,23 +132,21 @@ fn parse_start_ticks(stat: &str) -> Option<u64> {
     fields(stat)?.nth(18)?.parse().ok()
 }
 
-/// The fields behind the state of a living process. The second field of all is the
-/// command in brackets and may itself hold brackets and blanks, so they are counted from
-/// the last bracket.
+/// The fields after the state, unless the process is a zombie. The command name may contain spaces
+/// and parentheses, so fields are counted from the last parenthesis.
 fn fields(stat: &str) -> Option<impl Iterator<Item = &str>> {
     let (_, after) = stat.rsplit_once(") ")?;
     let mut fields = after.split(' ');
-    // Z and X: ended, only not collected by its parent yet.
+    // Z and X: exited, but not yet reaped.
     let lives = !matches!(fields.next()?, "Z" | "X");
     lives.then_some(fields)
 }
 
-/// Whose child a living process is, and of which session.
+/// The parent and session of a live process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Family {
-    /// The pid of its parent.
     pub parent: u32,
-    /// The pid that the session's first process had.
+    /// The pid of the session leader.
     pub session: u32,
 }
 
@@ -169,8 +166,7 @@ impl Family {
     }
 }
 
-/// Sends a signal to every process of the families that are meant. Returns how many got
-/// it.
+/// Signals every process whose family satisfies `is_meant`. Returns their number.
 pub fn signal_families(is_meant: impl Fn(Family) -> bool, signal: Signal) -> io::Result<usize> {
     let is_meant = |pid| Family::of(pid).is_some_and(&is_meant);
     let mut reached = 0;
@@ -181,13 +177,13 @@ pub fn signal_families(is_meant: impl Fn(Family) -> bool, signal: Signal) -> io:
         let Ok(process) = pidfd_open(raw, PidfdFlags::empty()) else {
             continue;
         };
-        // Looked at again, now that the descriptor cannot come to mean another process.
+        // Check again: the pid may have been reused before the pidfd was opened.
         reached += usize::from(is_meant(pid) && pidfd_send_signal(&process, signal).is_ok());
     }
     Ok(reached)
 }
 
-/// Everything in /proc that is a process. It may have ended by now.
+/// All pids in `/proc`. Their processes may have exited by now.
 fn pids() -> io::Result<impl Iterator<Item = u32>> {
     let entries = std::fs::read_dir("/proc")?;
     Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
@@ -214,14 +210,14 @@ fn real_uid(pid: u32) -> Option<u32> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// One life, held by a file descriptor that cannot come to mean another.
+/// A pidfd of one run, which is safe from pid reuse.
 #[derive(Debug)]
 pub struct Watched {
     pidfd: AsyncFd<OwnedFd>,
 }
 
 impl Watched {
-    /// Holds on to a living run; `None` when it is gone. Call inside a runtime.
+    /// `None` if the process has exited. Call inside an async runtime.
     pub fn open(run: &Run, host_boot_id: &str) -> io::Result<Option<Self>> {
         let Some(pid) = i32::try_from(run.pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
@@ -231,13 +227,12 @@ impl Watched {
             Err(rustix::io::Errno::SRCH) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        // Checked after opening: if the start time is right now, the descriptor
-        // was opened on the same life.
+        // If the start time still matches after opening, the pidfd refers to the same process.
         if !is_alive(run, host_boot_id) {
             return Ok(None);
         }
         // SAFETY: an `OwnedFd` names the same open descriptor until it is
-        // dropped, and nobody else can close it.
+        // dropped, and nothing else can close it.
         let pidfd = unsafe { AsyncFd::register(pidfd) }?;
         Ok(Some(Self { pidfd }))
     }
@@ -247,7 +242,7 @@ impl Watched {
         self.pidfd.readable().await.map(|_| ())
     }
 
-    /// Ends it now. Already gone is fine.
+    /// Sends SIGKILL. Succeeds if the process has already exited.
     pub fn kill(&self) -> io::Result<()> {
         match pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),

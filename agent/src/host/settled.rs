@@ -1,19 +1,19 @@
-//! Asks the kernel who else has a file open: one that another process has written must not
-//! change any more, and a disk must not be mounted twice.
+//! Uses file leases to detect other users of a file: a file that another process has written must
+//! not change any more, and a disk must not be mounted twice.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-/// A process that was told to close a file does so a moment later.
+/// A process that was asked to close a file needs a short time to do so.
 const TRIES_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 /// From `fcntl.h`; the crate `libc` does not have it.
 const F_SETSIG: libc::c_int = 10;
 
-/// The same file for reading, once nobody has it open for writing. The caller's
-/// own way to write it ends here; without a name, nobody can open it anew.
+/// Closes the file and reopens it read-only, once it has no writers. A file without a name then
+/// cannot be opened for writing again.
 pub async fn for_reading(file: File) -> io::Result<File> {
     let reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     drop(file);
@@ -45,8 +45,8 @@ fn can_lease(file: BorrowedFd<'_>, kind: libc::c_int) -> io::Result<bool> {
             _ => Ok(()),
         }
     };
-    // If somebody opens the file meanwhile, the kernel sends a signal. The usual SIGIO would
-    // end this process, while SIGURG is ignored.
+    // If another process opens the file meanwhile, the kernel sends a signal. The default SIGIO
+    // would kill this process, while SIGURG is ignored.
     set(F_SETSIG, libc::SIGURG)?;
     match set(libc::F_SETLEASE, kind) {
         Ok(()) => set(libc::F_SETLEASE, libc::F_UNLCK).map(|()| true),

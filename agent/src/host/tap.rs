@@ -1,5 +1,5 @@
-//! Tap devices. They are persistent: a guest's restart finds its tap, route
-//! and rules as they were. Runs in the namespace of the calling thread.
+//! Opens tap devices in the calling thread's namespace. They are persistent, so that a restarted VM
+//! keeps its tap, route and rules.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -51,8 +51,8 @@ pub fn open(name: &str) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// A tap in a network namespace without a name: nothing is at its other end, and it is
-/// gone with its descriptor.
+/// A tap in an anonymous network namespace. It is not connected to anything, and is destroyed when
+/// its descriptor is closed.
 pub async fn without_network() -> io::Result<OwnedFd> {
     let open_tap = || {
         // SAFETY: only the network namespace of this new thread changes; descriptors stay

@@ -1,4 +1,4 @@
-//! Finds out whether a TCP port listens, without its server hearing of it.
+//! Probes whether a TCP port listens, without its server accepting a connection.
 //!
 //! A server is given a connection only after the third packet of the handshake. Here a reset
 //! is sent in its place, as HAProxy's health checks do. OpenSSH would start a process for the
@@ -36,7 +36,7 @@ mod test {
             let target = server.local_addr().expect("address");
             probe(socket(), target).await.expect("open");
         }
-        // A busy machine may be late with a reset, but not with all of them.
+        // A busy host may be late with a reset, but not with all of them.
         let woken = server.incoming().map_while(Result::ok).count();
         assert!(woken < PROBES / 2, "{woken} connections");
 

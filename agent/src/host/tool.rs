@@ -1,5 +1,4 @@
-//! Tools of the host that answer and end. They run in the namespace of the calling thread
-//! and are told no text of a user's.
+//! Runs short-lived host tools in the calling thread's namespace. They never get user input.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -7,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Where they are looked for. The agent's own environment counts for nothing.
+/// The search path. The agent's own environment is ignored.
 const PLACES: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Runs the tool that is usually at `path`, and returns what it printed. Blocks until it
@@ -21,15 +20,15 @@ pub fn run(path: &str, arguments: &[impl AsRef<OsStr>], input: &str) -> io::Resu
         .env_clear()
         .env("PATH", PLACES)
         .current_dir("/")
-        // A terminal's signals mean the agent.
+        // Keeps terminal signals for the agent away from the tool.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| explain(format!("does not start: {error}")))?;
-    // It reads everything before it answers. Where it ends earlier, its own words say
-    // more than the broken pipe.
+    // The tool reads all input before it writes. If it exits early, its error message is more
+    // useful than the broken pipe.
     let written = match tool.stdin.take() {
         Some(mut pipe) => pipe.write_all(input.as_bytes()),
         None => Ok(()),

@@ -1,15 +1,15 @@
-//! One uid per guest: a machine process that breaks out finds nobody else's
-//! processes, sockets or files under its own uid.
+//! Allocates one uid per instance, so that a compromised QEMU cannot reach the processes, sockets
+//! or files of others.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Uids that one agent hands out. Agents on one machine get disjoint ranges;
-/// more guests than this do not fit a host.
+/// Size of one agent's range, more than a host has instances. Agents that share a host get disjoint
+/// ranges.
 pub const UIDS_PER_HOST: u32 = 4096;
 
-/// Lower uids belong to the system and to people: a wrong setting must never
-/// make their processes look like guests.
+/// Lower uids belong to system and user accounts, whose processes a wrong setting must never turn
+/// into instances.
 pub const UID_BASE_MIN: u32 = 65_536;
 
 /// The range that begins at `base`, if guests may have it.
@@ -19,8 +19,7 @@ pub fn range(base: u32) -> Option<Range<u32>> {
     (base >= UID_BASE_MIN).then_some(base..end)
 }
 
-/// The last one of the range is no guest's: machines in which kept moments are made
-/// have it, one after the other.
+/// The last uid of the range is reserved for the snapshot builder's VMs, which run one at a time.
 #[must_use]
 pub fn of_snapshot_builder(base: u32) -> u32 {
     base + UIDS_PER_HOST - 1
@@ -37,7 +36,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_lowest_gap_is_taken_and_a_full_range_says_so() {
+    fn the_lowest_gap_is_taken_and_a_full_range_yields_none() {
         let held = BTreeSet::from([10, 11, 13]);
         assert_eq!(lowest_free(10..20, &held), Some(12));
         assert_eq!(lowest_free(10..12, &held), None);

@@ -1,19 +1,18 @@
-//! The process that stands in a container's place as QEMU stands in a machine's, one per
-//! container (`driver/qemu/nursery.rs` starts it).
+//! The runtime for containers. Each container has a shim process, the counterpart of a VM's QEMU,
+//! which `fork_server` starts.
 //!
 //! ```text
-//!  agent ─start─► keeper ─fork─► first of a pid namespace ─crun─► the container's init
-//!   │  control, serial ▲ │ terminal                                       ▲
-//!   └──────────────────┘ └────────────────────────────────────────────────┘
+//!  agent ─start─► shim ─fork─► pid 1 of a new namespace ─crun─► the container's init
+//!   │ QMP, serial ▲ │ terminal                                       ▲
+//!   └─────────────┘ └────────────────────────────────────────────────┘
 //! ```
 //!
-//! It answers on the same two sockets as QEMU does and writes the same log, so the
-//! driver starts, watches, adopts, fences and ends both alike. All that a container
-//! has mounted lives in the keeper's own mount namespace, and all of its processes
-//! in a pid namespace below it: whoever kills the keeper ends the container, and the
-//! kernel leaves nothing of it but its disk.
+//! The shim serves the same two sockets and writes the same log as QEMU, so the driver starts,
+//! watches, adopts, fences and kills both alike. All of a container's mounts are in the shim's
+//! mount namespace, and all of its processes in a pid namespace below it. Killing the shim
+//! therefore kills the container and leaves only its disk.
 //!
-//! Runs before anything else of the agent: one thread, no runtime.
+//! The shim is single-threaded and has no async runtime.
 
 pub mod application;
 mod archive;
@@ -67,13 +66,13 @@ use crate::sandbox::watch::{Context, Live};
 const OVERHEAD_MIB: u64 = 16;
 /// Processes and threads of a container: more than services need, far fewer than a host has.
 const TASKS: u32 = 2048;
-/// The runtime that makes the container.
+/// The OCI runtime.
 pub const RUNTIME: &str = "/usr/bin/crun";
-/// What the runtime is told of the container, among its keeper's mounts.
+/// The OCI configuration, in the shim's mount namespace.
 pub const CONFIG: &str = "/tmp/config.json";
-/// Where the runtime keeps what it knows of the container, among the keeper's mounts.
+/// crun's state directory, in the shim's mount namespace.
 const STATE: &str = "/tmp/state";
-/// What the runtime calls the container: each keeper has only one.
+/// The container's name in crun. Each shim has only one.
 const GUEST: &str = "guest";
 
 /// Whether this host can run containers.
@@ -82,7 +81,7 @@ pub fn is_possible() -> bool {
     let spaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
     let needed = [RUNTIME, disk::MAKER, disk::LOOPS, fuse::DEVICE];
     let has = |path: &&str| std::path::Path::new(path).exists();
-    // Without a cgroup, nobody finds a container's processes after the agent's restart.
+    // Without cgroups, a restarted agent could not find a container's processes.
     let has_cgroups = || Cgroups::detect("").is_ok_and(|cgroups| cgroups.gauges("").is_some());
     needed.iter().chain(&spaces).all(has) && has_cgroups()
 }

@@ -1,4 +1,4 @@
-//! A command that somebody runs in a guest, beside what the guest itself runs.
+//! Types shared by the runtimes for running a command in a guest.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -9,37 +9,36 @@ use tokio::net::unix::pipe;
 
 use crate::error::DriverError;
 
-/// What shells say of a program that is not there.
+/// The shell's exit code for a program that does not exist.
 const NOT_FOUND: u8 = 127;
-/// And of one that cannot be started.
+/// The shell's exit code for a program that cannot be started.
 const CANNOT_START: u8 = 126;
 
-/// A command that has begun.
+/// A command that has started.
 pub struct Running {
-    /// Its standard input, or the keys of its terminal.
+    /// Standard input, or terminal input.
     pub input: pipe::Sender,
-    /// Its standard output, or what its terminal shows.
+    /// Standard output, or terminal output.
     pub output: pipe::Receiver,
-    /// Its standard error. With a terminal nothing comes here.
+    /// Standard error. Unused with a terminal.
     pub errors: pipe::Receiver,
-    /// Its terminal, for changes of the size.
+    /// The terminal, for resizing.
     pub terminal: Option<OwnedFd>,
-    /// Resolves to the exit code when the command has ended. Dropping this ends the
-    /// command and what it has started.
+    /// Resolves to the exit code. Dropping it kills the command and its descendants.
     pub ended: Pin<Box<dyn Future<Output = Result<u8, Failed>> + Send>>,
 }
 
-/// Why a command did not begin, or what is missing of its output.
+/// Why a command did not start, or why its output is incomplete.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failed {
-    /// The exit code that shells have for it.
+    /// The exit code that a shell would use.
     pub code: u8,
-    /// For people.
+    /// The message for the user.
     pub reason: String,
 }
 
 impl Failed {
-    /// From the words of the runtime.
+    /// From crun's error message.
     #[must_use]
     pub fn saying(reason: String) -> Self {
         let code = match reason.contains("not found in $PATH") {

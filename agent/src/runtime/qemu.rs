@@ -158,7 +158,7 @@ impl Runtime for Qemu {
     async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError> {
         let connection = reconnect(&context).await;
         if let Some((control, _)) = &connection {
-            // Nobody waits for a disk copy that an earlier agent started.
+            // Cancel any disk copy that an earlier agent started.
             copy::clear(control).await;
             if boot_snapshot::is_unfinished(control).await {
                 process.kill().await?;

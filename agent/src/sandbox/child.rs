@@ -1,4 +1,4 @@
-//! Machines that no guest lives in: children of the agent that end with it.
+//! QEMU processes that belong to no instance. They are children of the agent and die with it.
 
 use std::io;
 use std::process::{self, Command};
@@ -8,13 +8,13 @@ use rustix::thread::UnshareFlags;
 
 use super::spawn::{self, Launch};
 
-/// A child that ends with this value, and with the agent.
+/// A child that is killed on drop, or when the agent dies.
 #[derive(Debug)]
 pub struct Child(Option<mpsc::Sender<()>>);
 
 impl Child {
-    /// The thread that forks also waits: the kernel tells a child of the death of
-    /// the thread that made it, not of the process. `nice` is added to the agent's own.
+    /// The forking thread also waits for the child, because `PR_SET_PDEATHSIG` fires when that
+    /// thread exits, not the process. `nice` is added to the agent's own.
     pub fn start(launch: Launch, nice: i32, work: &'static str) -> io::Result<Self> {
         let (command, open) = spawn::as_child(launch)?;
         let (tell, told) = mpsc::sync_channel(1);
@@ -47,7 +47,7 @@ impl Drop for Child {
     }
 }
 
-/// On a thread of its own, for both changes are for the rest of its life.
+/// Needs a dedicated thread, because both changes are permanent for it.
 fn fork(mut command: Command, nice: i32) -> io::Result<process::Child> {
     // SAFETY: only children of this thread are in the new namespace, and it has one.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWPID) }?;

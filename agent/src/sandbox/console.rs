@@ -2,17 +2,17 @@
 //! can type.
 //!
 //! ```text
-//!                    ┌─► kept (memory file, bounded) ─┐
+//!                    ┌─► buffer (memfd, bounded) ─────┐
 //!  guest ─► QEMU ────┤                                ├─► port ─► ring (1 MiB on disk)
-//!                    └─► socket: "there is more" ─────┘            │ ▲
+//!                    └─► socket: signals new output ──┘            │ ▲
 //!                          ▲                                       ▼ │ positions
 //!                          └────── one console's keystrokes    followers, console
 //! ```
 //!
-//! QEMU writes the guest's output to a memory file of fixed size (`kept`), even while
-//! no agent runs. `pump` copies it into the ring file. The console and everybody who
-//! follows the log read the ring at their own speed. A slow reader misses a part and is
-//! told so; it delays neither the guest nor the log.
+//! QEMU writes the guest's output to a memfd of fixed size (`buffer`), even while no agent runs.
+//! `pump` copies it into the ring file. The console and the log's followers read the ring at their
+//! own speed. A slow reader skips a part and gets a notice; it delays neither the guest nor the
+//! log.
 
 pub mod buffer;
 pub mod port;

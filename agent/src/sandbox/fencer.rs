@@ -1,16 +1,16 @@
-//! The process that ends a leased guest when the host's lease does, whatever has
-//! become of the agent: dead, stopped, or stuck on a disk.
+//! The process that kills a leased instance when the host's lease expires, even if the agent is
+//! dead, stopped or blocked on a disk.
 //!
 //! ```text
 //!  agent ──8 bytes──► deadline file ──► fencer ─timer─► SIGKILL ─► guest
-//!                                          └── its end ──kernel──► SIGKILL
+//!                                          └── its exit ─kernel──► SIGKILL
 //! ```
 //!
-//! One fencer is the parent of one guest (`driver/qemu/spawn.rs`). The agent
-//! prolongs leases by writing the new deadline to one file per host; a fencer
-//! looks at it whenever the deadline it knows has come. If the fencer itself is
-//! killed, the kernel ends the guest (`PR_SET_PDEATHSIG`). It is the agent's own
-//! program, started anew, so that it carries nothing of the agent's memory.
+//! Each fencer is the parent of one instance's process (`sandbox::spawn`). The agent renews the
+//! lease by writing the new deadline to one file per host, which a fencer rereads whenever its
+//! known deadline arrives. If the fencer is killed, the kernel kills the instance
+//! (`PR_SET_PDEATHSIG`). The fencer executes the agent binary again, so that it keeps none of the
+//! agent's memory.
 
 mod deadline;
 mod process;
@@ -30,8 +30,8 @@ pub const SUBCOMMAND: &str = "fencer";
 /// the deadline file, which becomes its standard input.
 #[derive(Debug)]
 pub struct Fencer {
-    /// For this very program.
+    /// Arguments for the agent binary.
     pub arguments: Vec<OsString>,
-    /// For reading.
+    /// Open for reading.
     pub deadline: OwnedFd,
 }

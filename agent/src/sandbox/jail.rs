@@ -1,21 +1,20 @@
-//! What the QEMU process of a machine sees of its host: the files that QEMU itself is made of, and
-//! nothing else. Whoever breaks out of a guest and takes over its QEMU finds no process but
-//! that one, no network, and no file of the host or of other guests. Everything that QEMU
-//! works with are open files and sockets that it was given (`command_line`).
+//! Confines QEMU to namespaces and a root that contains only QEMU's own files. An attacker who
+//! escapes from a guest into QEMU finds no other process, no network, and no file of the host or of
+//! other guests. QEMU works only with inherited descriptors (`runtime::qemu::command_line`).
 //!
 //! ```text
 //!  /usr/bin/qemu-system-x86_64    the program
 //!  /lib64  /lib  /usr/lib         libraries and QEMU's modules: of `lib` only the part for
 //!                                 this architecture, where a host has one
-//!  /usr/share/qemu  …/seabios     firmware of the machines
+//!  /usr/share/qemu  …/seabios     firmware
 //!  /proc                          this one process
 //!  /dev/null  /dev/urandom        the first tells QEMU which file locks the kernel has
 //!  /dev/kvm                       only if the guest runs on KVM
 //! ```
 //!
-//! These files come from the distribution's packages, can only be read, and tell nobody
-//! more than which versions are installed. They stay after the start, because the C
-//! library loads some of its parts late, for example when a thread ends.
+//! These files come from the distribution's packages, are read-only, and reveal only which versions
+//! are installed. They stay mounted after the start, because the C library loads some of its parts
+//! late, for example when a thread exits.
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, c_ulong};
@@ -31,8 +30,8 @@ use super::spawn::check;
 const ARCHITECTURE: &str = "x86_64-linux-gnu";
 /// Firmware, relative to where QEMU is installed.
 const FIRMWARE: [&str; 2] = ["share/qemu", "share/seabios"];
-/// Devices that keep no data. Without the first one QEMU would lock disks in the old way, by
-/// process, and lose a lock as soon as it closes any descriptor of the same file.
+/// Stateless devices. Without `/dev/null` QEMU falls back to POSIX locks, and loses a disk's lock
+/// when it closes any descriptor of that file.
 const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
 /// The new root is mounted over this directory, which every host has. It is covered for
 /// this process alone.
@@ -43,7 +42,7 @@ const INERT: c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
 /// What a process may see of its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum View {
-    /// Everything. Only for the keeper of a container, which makes namespaces of its own.
+    /// Everything. Only for a container shim, which creates its own namespaces.
     Host,
     /// Its own program.
     Program,
@@ -55,8 +54,7 @@ pub enum View {
 /// between fork and exec nothing may be allocated.
 #[derive(Debug)]
 pub struct Jail {
-    /// The program's path without links, because QEMU looks for its firmware relative to
-    /// its own place.
+    /// The program's canonical path, because QEMU looks for its firmware relative to it.
     pub program: PathBuf,
     /// To be created in the new root, parents first. Relative paths.
     directories: Vec<CString>,
@@ -117,7 +115,7 @@ impl Jail {
             | libc::CLONE_NEWIPC
             | libc::CLONE_NEWUTS
             | libc::CLONE_NEWCGROUP;
-        // SAFETY: plain system calls on texts that end with a zero and outlive them.
+        // SAFETY: plain system calls on NUL-terminated strings that outlive them.
         unsafe {
             check(libc::unshare(spaces))?;
             check(libc::sethostname(c"machine".as_ptr(), 7))?;
@@ -152,11 +150,11 @@ impl Jail {
         }
         for (from, at) in &self.shown {
             mount(Some(from), at, None, libc::MS_BIND, None)?;
-            // No `NODEV`: two of the files are devices. The process has no right to make others.
+            // No `NODEV`, because some of the files are devices. The process cannot create others.
             make_read_only(at, libc::MS_NOSUID)?;
         }
-        // QEMU opens some of its inherited files by their names in there. Without
-        // `subset=pid` it would also show settings and figures of the host.
+        // QEMU reopens some inherited files through `/proc/self/fd`. `subset=pid` hides the host's
+        // settings and statistics.
         let (flags, own) = (INERT | libc::MS_RDONLY, c"subset=pid");
         mount(Some(c"proc"), c"proc", Some(c"proc"), flags, Some(own))?;
         make_read_only(c".", INERT)
@@ -182,7 +180,7 @@ fn inside(path: &Path) -> io::Result<CString> {
     Ok(CString::new(path.as_os_str().as_bytes())?)
 }
 
-/// Pids and answers of system calls fit, and -1 stays -1.
+/// Converts the result of a system call. Pids fit, and -1 stays -1.
 fn narrow(answer: libc::c_long) -> libc::c_int {
     libc::c_int::try_from(answer).unwrap_or(-1)
 }
@@ -201,7 +199,7 @@ fn mount(
 ) -> io::Result<()> {
     let text = |text: Option<&CStr>| text.map_or(null(), CStr::as_ptr);
     let (source, kind, options) = (text(source), text(kind), text(options));
-    // SAFETY: each text ends with a zero and outlives the call.
+    // SAFETY: each string is NUL-terminated and outlives the call.
     check(unsafe { libc::mount(source, target.as_ptr(), kind, flags, options.cast()) })
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use super::qmp;
 use super::watch::{Channel, Context};
 
-/// Between two looks at a paused VM.
+/// Interval between checks of a paused VM.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// With less free space the VM would pause again at once.
 const FREE_BYTES_MIN: u64 = 16 << 20;
@@ -58,7 +58,7 @@ pub fn set(context: &Context, is_paused: bool) {
     });
 }
 
-/// Whether the VM was paused. It counts as resumed only when the next look finds it running.
+/// Whether the VM was paused. It counts as resumed only when the next check finds it running.
 async fn try_resume(context: &Context, channel: &Channel) -> Result<bool, qmp::Error> {
     let control = channel.open().await?;
     if control.ask("query-status").await?["status"] != "io-error" {

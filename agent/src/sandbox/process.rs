@@ -38,7 +38,7 @@ impl Spawned {
         lock: Lock,
     ) -> Result<Self, DriverError> {
         let instance = context.instance;
-        // Nobody else may start the instance before the process is in its cgroup, where the
+        // No other task may start the instance before the process is in its cgroup, where the
         // driver would find it.
         let spawning = tokio::task::spawn_blocking(move || (lock, spawn::launch(launch, spawner)));
         let (_lock, launched) = spawning
@@ -125,7 +125,7 @@ async fn died(stderr: OwnedFd, seen: Option<DriverError>) -> DriverError {
         (text, None) if text.is_empty() => "the process exited without a message".to_owned(),
         (text, _) => text,
     };
-    DriverError::host("start machine", cause)
+    DriverError::host("start instance", cause)
 }
 
 #[cfg(test)]
@@ -138,7 +138,7 @@ mod test {
     #[tokio::test]
     async fn a_silent_qemu_is_explained_by_what_the_agent_saw() {
         let silence = || OwnedFd::from(io::pipe().expect("a pipe").0);
-        let slow = || DriverError::host("greet machine", qmp::Error::Deadline("greeting".into()));
+        let slow = || DriverError::host("connect", qmp::Error::Deadline("handshake".into()));
         let reason = died(silence(), Some(slow())).await;
         assert_eq!(reason.to_string(), slow().to_string());
         let reason = died(silence(), None).await.to_string();

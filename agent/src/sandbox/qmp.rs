@@ -1,9 +1,7 @@
-//! QEMU's control channel: JSON lines over a unix socket that only root opens.
+//! A client for QMP, QEMU's control protocol: JSON lines over a root-only Unix socket.
 //!
-//! The other side is a process that a guest may have taken over, so what it
-//! says is bounded and never trusted: a line is 64 KiB at most, text that is no
-//! JSON is skipped, answers to questions nobody asked are dropped, and each
-//! question has a deadline.
+//! A guest may have compromised QEMU, so its messages are untrusted. A line is at most 64 KiB,
+//! invalid JSON is skipped, unsolicited replies are dropped, and each command has a deadline.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,47 +19,38 @@ use tokio::task::JoinHandle;
 
 /// Longer than any answer that is used here; a longer line ends the connection.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// A busy host delays answers; a stuck machine must not delay its agent for
-/// longer.
+/// A busy host delays replies, but a stuck QEMU must not block the agent for longer.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// Events that wait for their reader. A flood waits in the socket beyond this.
+/// Events that may wait for their reader. Any more stay in the socket.
 const EVENTS_QUEUED: usize = 64;
 
-/// What the machine says by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The machine ends.
     Shutdown {
-        /// The guest wanted it.
+        /// The guest initiated it.
         guest: bool,
-        /// As `guest-shutdown`, `guest-panic`, `host-qmp-quit`.
+        /// For example `guest-shutdown`, `guest-panic` or `host-qmp-quit`.
         reason: String,
     },
-    /// The guest restarted itself; the process goes on.
+    /// The guest rebooted, and the process keeps running.
     Reset,
-    /// All processors stand still.
+    /// The vCPUs were paused.
     Stop,
     /// The connection ended; there will be no more events.
     Closed,
 }
 
-/// Why a question has no good answer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No connection, or it broke.
     #[error("control channel: {0}")]
     Io(#[from] io::Error),
-    /// The machine is stuck, or the host is very busy.
-    #[error("the machine did not answer `{0}` in time")]
+    /// QEMU is stuck, or the host is very busy.
+    #[error("the instance did not answer `{0}` in time")]
     Deadline(String),
     /// QEMU refused the command.
-    #[error("the machine refused `{command}`: {cause}")]
-    Refused {
-        /// What was asked.
-        command: String,
-        /// QEMU's words.
-        cause: String,
-    },
+    #[error("the instance refused `{command}`: {cause}")]
+    Refused { command: String, cause: String },
 }
 
 type Answers = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Value, String>>>>>;
@@ -81,7 +70,7 @@ impl Drop for Qmp {
 }
 
 impl Qmp {
-    /// Greets the machine on a fresh connection. Its events follow.
+    /// Negotiates capabilities on a new connection. Also returns its events.
     pub async fn handshake(stream: UnixStream) -> Result<(Self, mpsc::Receiver<Event>), Error> {
         let (reader, writer) = stream.into_split();
         let answers = Answers::default();
@@ -92,7 +81,7 @@ impl Qmp {
             answers,
             reading,
         };
-        // The machine takes nothing else before this.
+        // QEMU accepts no other command before this one.
         qmp.ask("qmp_capabilities").await?;
         Ok((qmp, incoming))
     }
@@ -102,8 +91,7 @@ impl Qmp {
         self.tell(command, json!({}), None).await
     }
 
-    /// Sends a command and waits for its answer. A file goes along as a descriptor
-    /// of its own in the machine process.
+    /// Sends a command and waits for its reply. `file` is passed to QEMU with `SCM_RIGHTS`.
     pub async fn tell(
         &self,
         command: &str,
@@ -139,7 +127,7 @@ impl Qmp {
     }
 }
 
-/// Sends the beginning of a line with a descriptor; answers how much went.
+/// Sends the start of a line with a descriptor. Returns the number of bytes sent.
 async fn send_with(
     writer: &OwnedWriteHalf,
     line: &[u8],
@@ -158,7 +146,7 @@ async fn send_with(
     socket.async_io(Interest::WRITABLE, send).await
 }
 
-/// The map is whole after any panic: each change is one call.
+/// Ignores poisoning: each change is a single call, so a panic leaves the map consistent.
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -183,21 +171,18 @@ async fn read<R: AsyncRead + Unpin>(
             break;
         }
     }
-    // Whoever waits for an answer learns now that none comes.
+    // Fail all pending commands.
     lock(&answers).clear();
     let _ = events.send(Event::Closed).await;
 }
 
-/// What a line means.
 #[derive(Debug)]
 pub(crate) enum Said {
-    /// To the question of this number.
     Answer(u64, Result<Value, String>),
-    /// By itself.
     Event(Event),
 }
 
-/// Reads one line; what is no message or says nothing new is nothing.
+/// Parses one line. `None` for invalid JSON and for events that the agent ignores.
 pub(crate) fn said(line: &[u8]) -> Option<Said> {
     let message: Value = serde_json::from_slice(line).ok()?;
     match message["id"].as_u64() {
@@ -269,20 +254,20 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 mod test {
     use super::*;
 
-    /// A machine that answers the greeting and then plays `script`.
+    /// A fake QEMU that completes the handshake and then sends `script`.
     async fn machine(
         script: &'static [u8],
     ) -> (Qmp, mpsc::Receiver<Event>, JoinHandle<UnixStream>) {
         let (ours, mut theirs) = UnixStream::pair().expect("pair");
         let playing = tokio::spawn(async move {
             let handshake = b"{\"QMP\": {}}\r\n{\"return\": {}, \"id\": 1}\r\n";
-            theirs.write_all(handshake).await.expect("greeting");
+            theirs.write_all(handshake).await.expect("handshake sent");
             let mut asked = [0; 256];
             let _ = theirs.read(&mut asked).await;
             let _ = theirs.write_all(script).await;
             theirs
         });
-        let (qmp, events) = Qmp::handshake(ours).await.expect("greeted");
+        let (qmp, events) = Qmp::handshake(ours).await.expect("handshake");
         (qmp, events, playing)
     }
 
@@ -303,11 +288,11 @@ mod test {
     }
 
     #[tokio::test]
-    async fn a_refusal_has_the_machines_words() {
+    async fn a_refusal_has_qemu_s_message() {
         let script = b"{\"id\": 2, \"error\": {\"class\": \"x\", \"desc\": \"not now\"}}\n";
         let (qmp, _events, _playing) = machine(script).await;
         let error = qmp.ask("quit").await.expect_err("refused");
-        assert_eq!(error.to_string(), "the machine refused `quit`: not now");
+        assert_eq!(error.to_string(), "the instance refused `quit`: not now");
     }
 
     #[tokio::test]

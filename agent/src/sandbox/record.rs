@@ -1,10 +1,9 @@
-//! A guest's directory on the host and the record in it.
+//! An instance's directory on the host, and the record in it.
 //!
-//! The record is written and synced before anything of the guest exists. All
-//! that a guest consists of has a name that follows from it (uid, cgroup, tap,
-//! namespace, files), so a crash at any later point leaves nothing that cannot
-//! be found. The directory and everything in it belong to root: the machine
-//! process gets open descriptors and no way to reach a file by name.
+//! The record is written and synced before any of the instance's resources exist. Their names (uid,
+//! cgroup, tap, namespace, files) all follow from it, so everything can be found after a crash. The
+//! directory and its files belong to root: QEMU gets open descriptors and cannot reach a file by
+//! name.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -19,7 +18,7 @@ use crate::host::durable;
 
 /// 2: each placement has a disk of its own.
 const VERSION: u32 = 2;
-/// What the names of guests' disks begin with.
+/// Prefix of the disks' file names.
 const DISK: &str = "root-";
 /// The only disk of a version 1 record. It gets its current name as a hard link, and the
 /// record keeps version 1 while both name the same file, so the release that wrote it still
@@ -32,13 +31,13 @@ pub struct Directory {
     path: PathBuf,
 }
 
-/// What was promised to exist.
+/// Describes an instance's resources, whether they exist yet or not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     version: u32,
-    /// Of the machine process.
+    /// The uid of the instance's process.
     pub uid: u32,
-    /// The guest. Holds secrets: the file is for root only.
+    /// Contains secrets, so the file is root-only.
     pub spec: GuestSpec,
     /// The image's disk.
     pub disk: PathBuf,
@@ -47,7 +46,6 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record of this guest.
     #[must_use]
     pub fn new(uid: u32, spec: &GuestSpec, files: &ImageFiles) -> Self {
         Self {
@@ -61,7 +59,6 @@ impl Record {
 }
 
 impl Directory {
-    /// Of an instance below `instances`.
     #[must_use]
     pub fn of(instances: &Path, instance: InstanceId) -> Self {
         Self {
@@ -69,7 +66,6 @@ impl Directory {
         }
     }
 
-    /// The directory itself.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -115,13 +111,13 @@ impl Directory {
         }
     }
 
-    /// The same of a container: a file system, not a disk.
+    /// A container's own disk, which is an ext4 file system.
     #[must_use]
     pub fn container_disk(&self, epoch: PlacementEpoch) -> PathBuf {
         self.path.join(format!("{DISK}{}.ext4", epoch.0))
     }
 
-    /// What UEFI remembers for this guest.
+    /// The guest's UEFI variables.
     #[must_use]
     pub fn uefi_variables(&self) -> PathBuf {
         self.path.join("uefi-variables.fd")
@@ -148,7 +144,7 @@ impl Directory {
         durable::replace(&self.record(), &serde_json::to_vec(&record)?, 0o600)
     }
 
-    /// The record; `None` when there is none: then nothing else was made.
+    /// `None` if there is no record, in which case no other resource was created either.
     pub fn read(&self) -> io::Result<Option<Record>> {
         let bytes = match std::fs::read(self.record()) {
             Ok(bytes) => bytes,
@@ -169,19 +165,17 @@ impl Directory {
         )))
     }
 
-    /// Notes that the guest is on its way out: from here there is only forward,
-    /// also after a crash.
+    /// Commits to the removal, which is then finished even after a crash.
     pub fn mark_removing(&self) -> io::Result<()> {
         durable::replace(&self.removing(), b"", 0o600)
     }
 
-    /// Whether a removal has begun.
     #[must_use]
     pub fn is_removing(&self) -> bool {
         self.removing().exists()
     }
 
-    /// Removes all files, the record and the mark last. Absent is fine.
+    /// Removes all files, the record and the marker last. Succeeds if the directory is missing.
     pub fn remove(&self) -> io::Result<()> {
         let entries = match std::fs::read_dir(&self.path) {
             Ok(entries) => entries,
@@ -207,7 +201,7 @@ impl Directory {
     }
 }
 
-/// Instances that have a directory, and names that are no instance's.
+/// Returns the instances that have a directory, and all other entries' names.
 pub fn list(instances: &Path) -> io::Result<(Vec<InstanceId>, Vec<String>)> {
     let mut found = Vec::new();
     let mut foreign = Vec::new();

@@ -1,8 +1,8 @@
-//! Unix sockets in a guest's directory. They are made and listened on by the
-//! agent and inherited by QEMU, so they belong to root and nobody else connects.
+//! Unix sockets in an instance's directory. The agent creates them and QEMU or the shim inherits
+//! them, so they belong to root and no other user can connect.
 //!
-//! Paths of sockets are limited to 107 bytes; a data directory may be deeper.
-//! So they are reached through a descriptor of their directory.
+//! Socket paths are limited to 107 bytes, and the data directory's may be longer. So sockets are
+//! reached through a descriptor of their directory.
 
 use std::fs::File;
 use std::io;
@@ -13,14 +13,11 @@ use std::path::Path;
 
 use tokio::net::UnixStream;
 
-/// Control channel.
 pub const QMP: &str = "qmp.sock";
-/// The port of the guest agent.
 pub const GUEST_AGENT: &str = "guest-agent.sock";
-/// Serial port.
 pub const SERIAL: &str = "serial.sock";
 
-/// Listens anew; a socket of an earlier run goes away.
+/// Replaces the socket of an earlier run.
 pub fn listen(directory: &Path, name: &str) -> io::Result<OwnedFd> {
     let path = directory.join(name);
     match std::fs::remove_file(&path) {
@@ -33,7 +30,6 @@ pub fn listen(directory: &Path, name: &str) -> io::Result<OwnedFd> {
     Ok(listener.into())
 }
 
-/// Connects to one.
 pub async fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     let holder = File::open(directory)?;
     UnixStream::connect(short_path(&holder, name)).await

@@ -1,24 +1,24 @@
-//! Starts a machine process that is nobody's child and owns nothing but the
-//! descriptors it was given.
+//! Spawns an instance's process, detached from the agent and with only the descriptors that it is
+//! given.
 //!
 //! ```text
 //!  agent ─fork─► middle ─fork─► guest: own session ─► cgroup ─► limits ─► jail ─► uid ─► exec
-//!                  └ tells the pid and ends at once
+//!                  └ reports the pid and exits
 //!
-//!  a leased guest has a parent that lives:
+//!  a leased guest keeps its parent:
 //!  agent ─fork─► middle ─fork─► fencer ─fork─► guest: as above ─► dies with it ─► exec
-//!                  └ ends at once  └ tells the pid ─► exec of this program
+//!                  └ exits       └ reports the pid ─► exec of the agent binary
 //! ```
 //!
-//! For the keeper of a container all of this begins in another process than the agent, and
-//! ends without an exec: see `nursery`.
+//! For a container shim, the sequence starts in the fork server instead of the agent, and ends
+//! without an exec (`runtime::container::fork_server`).
 //!
-//! The guest joins its cgroup before it becomes QEMU: an agent that dies at any
-//! moment finds it again. Between fork and exec only calls that are safe after
-//! a fork of a threaded process are made: no allocation, no locks.
+//! The process joins its cgroup before it executes QEMU, so the next agent finds it after a crash
+//! at any point. Between fork and exec only async-signal-safe calls are made: no allocation and no
+//! locks.
 //!
-//! A guest in a jail is the first process of a pid namespace. All pids here are those that
-//! the host knows, because whoever forks into a namespace gets the number of its own.
+//! A jailed process is pid 1 of its own namespace. All pids here are the host's, because `clone`
+//! returns the child's pid in the caller's namespace.
 
 mod guard;
 
@@ -39,13 +39,12 @@ use crate::sandbox::fencer::Fencer;
 
 /// QEMU opens few files itself: event and timer descriptors per device.
 const OPEN_FILES_MAX: libc::rlim_t = 1024;
-/// Longer than anything that is said before the program begins.
+/// Longer than any error message that the child prints before its exec.
 const WORDS_BYTES_MAX: usize = 512;
 
-/// What to start.
 #[derive(Debug)]
 pub struct Launch {
-    /// QEMU. A keeper is this program itself, and has no arguments.
+    /// QEMU. Unused for a container shim, as are the arguments.
     pub program: PathBuf,
     /// Its arguments, naming descriptors by number.
     pub arguments: Vec<OsString>,
@@ -55,28 +54,25 @@ pub struct Launch {
     pub cgroups: Vec<OwnedFd>,
     /// User and group.
     pub uid: u32,
-    /// The only further group, where one is needed.
+    /// The only supplementary group, if one is needed.
     pub group: Option<u32>,
     /// What it sees of the host.
     pub view: View,
-    /// Set for a leased guest: what ends it with the lease.
+    /// Set for a leased instance.
     pub fencer: Option<Fencer>,
 }
 
-/// A process that runs.
 #[derive(Debug)]
 pub struct Launched {
-    /// Of the machine process.
     pub pid: u32,
-    /// Its complaints. The writing end never blocks: when nobody reads any
-    /// more, they are dropped.
+    /// The write end never blocks, so messages are dropped once there is no reader.
     pub stderr: OwnedFd,
 }
 
 /// Forks the process, given its orders and its standard error: [`exec`] or a fork server.
 pub type Spawner = fn(&Launch, Orders, OwnedFd) -> io::Result<()>;
 
-/// Starts it. When this returns an error, no process is left. Blocks shortly.
+/// Starts the process. An error leaves no process behind. Blocks briefly.
 pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     let (mut pid_reader, pid_writer) = io::pipe()?;
     let (stderr_reader, stderr_writer) = io::pipe()?;
@@ -87,8 +83,8 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     orders.pid_number = pid_writer.as_raw_fd();
     orders.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
     spawner(&launch, orders, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
-    // Our copies of the listening sockets must go: a client of a machine that
-    // died early is to see the end of the connection.
+    // Close our copies of the listening sockets, so that a client sees EOF if the process dies
+    // early.
     drop(pid_writer);
     drop(launch.inherited);
     let mut pid = [0; 4];
@@ -118,9 +114,9 @@ pub fn exec(launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> 
     command.spawn()?.wait().map(drop)
 }
 
-/// The same process as a child that ends with the thread that starts it, for machines that no
-/// guest lives in; and the descriptors that must stay open until then. That thread must have
-/// a new pid namespace for its children.
+/// Builds the same process as a child that dies with the thread that starts it, for a QEMU that
+/// belongs to no instance. The returned descriptors must stay open until it has started. That
+/// thread must have a new pid namespace for its children.
 pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
     let orders = Orders::of(&launch)?;
     let mut command = Command::new(orders.program(&launch));
@@ -133,7 +129,7 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
         .stderr(Stdio::null());
     let settle_in = move || {
         orders.settle_in()?;
-        // SAFETY: a system call with plain numbers. A change of users would take it back.
+        // SAFETY: a system call with plain numbers. A later uid change would reset it.
         check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) })
     };
     // SAFETY: makes only system calls on values that were collected before the fork.
@@ -143,8 +139,8 @@ pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
     Ok((command, open))
 }
 
-/// The fencer may have ended the guest before the guest could say that its lease was over.
-/// Both write to `stderr`, so its end is the end of both.
+/// The fencer may have killed the process before it could report the expired lease. Both hold
+/// `stderr`, so EOF means that both have exited.
 fn came_in_time(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
     let Err(over) = fencer::check(&File::from(fencer.deadline)) else {
         return Ok(());
@@ -153,10 +149,11 @@ fn came_in_time(fencer: Fencer, mut stderr: &io::PipeReader) -> io::Result<()> {
     Err(explain(over, stderr))
 }
 
-/// Puts into words what came back as a number. What the child said of it is in the pipe by now.
+/// Turns an error number from the child into a message. What the child printed is in the pipe by
+/// now.
 fn explain(error: io::Error, mut stderr: &io::PipeReader) -> io::Error {
     if error.raw_os_error() == Some(fencer::OVER) {
-        let reason = "the host's lease ended before the guest could begin; it begins once a \
+        let reason = "the host's lease ended before the guest could start; it starts once a \
                       controller renews the lease, or on another host";
         return io::Error::new(io::ErrorKind::TimedOut, reason);
     }
@@ -184,7 +181,7 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// For a process without a fencer, whose pid nobody waits for.
+    /// For a process without a fencer, whose pid is not reported.
     fn of(launch: &Launch) -> io::Result<Self> {
         let jail = match launch.view {
             View::Host => None,
@@ -232,7 +229,7 @@ impl Orders {
             match born {
                 -1 => return Err(io::Error::last_os_error()),
                 0 => {}
-                // The fencer will tell the guest's pid: it is not born yet.
+                // The fencer will fork the guest and report its pid.
                 _ if self.fencer.is_some() => libc::_exit(0),
                 pid => libc::_exit(i32::from(!self.tell(pid))),
             }
@@ -249,7 +246,7 @@ impl Orders {
             }
             check(libc::setsid())?;
             self.settle_in()?;
-            // Only now: a change of users takes it back.
+            // Not earlier, because a uid change resets the parent death signal.
             lifeline.bind()?;
             fencer.check()
         }
@@ -280,7 +277,7 @@ impl Orders {
         // SAFETY: plain system calls; buffers are on this stack and outlive them.
         unsafe {
             for procs in &self.cgroups {
-                // `0` means: whoever writes this.
+                // `0` means the writing process.
                 let told = libc::write(*procs, c"0".as_ptr().cast(), 1);
                 if told != 1 {
                     return Err(io::Error::last_os_error());
@@ -288,14 +285,14 @@ impl Orders {
             }
             limit(libc::RLIMIT_CORE, 0)?;
             if uid != 0 {
-                // A container's keeper hands its own limit on to services of all kinds.
+                // A shim keeps the agent's limit, which the container's services inherit.
                 limit(libc::RLIMIT_NOFILE, OPEN_FILES_MAX)?;
             }
             for number in &self.inherited {
                 check(libc::fcntl(*number, libc::F_SETFD, 0))?;
             }
             if let Some(Err(error)) = self.jail.as_ref().map(Jail::enter) {
-                let words = c"cannot close the host to the machine, which takes Linux 5.8\n";
+                let words = c"cannot confine QEMU, which needs Linux 5.8 or later\n";
                 libc::write(2, words.as_ptr().cast(), words.count_bytes());
                 return Err(error);
             }
@@ -372,7 +369,7 @@ mod test {
     }
 
     #[test]
-    fn its_complaints_can_be_read() {
+    fn its_standard_error_can_be_read() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let launched = start("/bin/ls", &["/nonexistent"]).expect("launched");
         let mut text = String::new();

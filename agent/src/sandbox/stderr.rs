@@ -1,5 +1,4 @@
-//! What QEMU writes to its standard error: kept short, made harmless, and told
-//! as the reason when the machine died.
+//! Collects QEMU's standard error, truncated and sanitized, as the reason for a crash.
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,14 +7,14 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-/// Kept of it: the end says why.
+/// Only the end is kept, because it has the cause.
 const BYTES_MAX: usize = 2048;
-/// Shown of it: reasons are one paragraph.
+/// Limit for the text in a reason.
 const CHARS_MAX: usize = 300;
-/// A process that has ended has written all; its pipe only has to be emptied.
+/// The process has exited, so its pipe only has to be drained.
 const DEADLINE: Duration = Duration::from_millis(500);
 
-/// The newest complaints of one machine process.
+/// The latest standard error output of one process.
 #[derive(Debug, Clone, Default)]
 pub struct Complaints(Arc<Mutex<Vec<u8>>>);
 
@@ -45,15 +44,15 @@ impl Complaints {
     }
 }
 
-/// Why a machine that has ended already did so.
+/// Reads the standard error of a process that has exited.
 pub async fn last(stderr: OwnedFd) -> String {
     let complaints = Complaints::default();
-    // Late complaints are lost, not waited for.
+    // Output that arrives later is dropped.
     let _ = tokio::time::timeout(DEADLINE, complaints.clone().listen(stderr)).await;
     complaints.text()
 }
 
-/// QEMU's words may carry what a guest wrote: one line of plain characters.
+/// QEMU's messages may contain text from the guest, so reduce them to one line of ASCII.
 fn printable(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let words: Vec<&str> = text.split_whitespace().collect();
@@ -69,7 +68,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn complaints_become_one_harmless_line() {
+    fn messages_become_one_printable_line() {
         let text = printable("qemu: \x1b[31mbad\x07\n \u{202e}thing\n".as_bytes());
         assert_eq!(text, "qemu: ?[31mbad? ?thing");
         assert_eq!(printable(&[b'x'; 1000]).len(), CHARS_MAX);

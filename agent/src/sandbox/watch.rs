@@ -1,6 +1,6 @@
-//! One running guest: its process is watched by descriptor, its words by the
-//! control channel, its console by the serial socket. A task per run ends with
-//! the run, or with the driver (the guest then goes on alone).
+//! Watches a running instance: its process through a pidfd, its events through QMP, and its console
+//! through the serial socket. A run's tasks end with the run, or with the driver, in which case the
+//! instance keeps running.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,7 +27,7 @@ use crate::host::process::{Run, Watched};
 /// The last event is written just before the process ends; a busy host may
 /// deliver both together.
 const LAST_WORDS: Duration = Duration::from_millis(500);
-/// A machine that starts answers in 50 ms; under load it may take seconds.
+/// A starting QEMU responds in 50 ms, or in seconds under load.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(60);
 /// QEMU writes its caches back; a stuck one is killed.
 const QUIT_DEADLINE: Duration = Duration::from_secs(3);
@@ -54,25 +54,20 @@ pub struct GuestEnded {
 /// What the tasks of a run need to know.
 #[derive(Debug, Clone)]
 pub struct Context {
-    /// Which guest.
     pub instance: InstanceId,
-    /// Its directory.
     pub directory: PathBuf,
-    /// Its serial port.
     pub port: Arc<Port>,
-    /// To tell a kill for memory from other ends.
+    /// To distinguish an OOM kill from other exits.
     pub cgroups: Cgroups,
     pub paused: pause::Paused,
-    /// Where ends are told.
+    /// Receives the end of each run.
     pub ended: mpsc::Sender<GuestEnded>,
-    /// The driver goes; guests stay.
+    /// Cancelled when the driver is dropped. Instances keep running.
     pub stop: CancellationToken,
 }
 
-/// A guest that runs.
 #[derive(Debug, Clone)]
 pub struct Live {
-    /// Which life.
     pub run: Run,
     watched: Arc<Watched>,
     channel: Arc<Channel>,
@@ -111,7 +106,7 @@ impl Channel {
 /// A control channel that is ready, and its events.
 pub type Connection = (Qmp, mpsc::Receiver<Event>);
 
-/// Reaches the control channel of the machine in this directory.
+/// Connects to the QMP socket in this directory.
 pub async fn handshake(directory: &Path) -> Result<Connection, qmp::Error> {
     let handshake = async {
         let stream = socket::connect(directory, socket::QMP).await?;
@@ -119,11 +114,11 @@ pub async fn handshake(directory: &Path) -> Result<Connection, qmp::Error> {
     };
     tokio::time::timeout(HANDSHAKE_DEADLINE, handshake)
         .await
-        .map_err(|_| qmp::Error::Deadline("greeting".to_owned()))?
+        .map_err(|_| qmp::Error::Deadline("handshake".to_owned()))?
 }
 
 impl Live {
-    /// Watches a run from now on: its end will be told, once.
+    /// Starts watching a run. Its end is reported exactly once.
     pub fn begin(
         context: Context,
         run: Run,
@@ -149,7 +144,7 @@ impl Live {
             gone,
         };
         let complaints = Complaints::default();
-        // Its complaints go to the agent that started it, or to nobody.
+        // Only the agent that started a process has its standard error.
         let adopted = stderr.is_none();
         let listening = stderr.map(|stderr| tokio::spawn(complaints.clone().listen(stderr)));
         let pump = Pump {
@@ -163,7 +158,7 @@ impl Live {
         let (directory, stop) = (context.directory.clone(), context.stop.clone());
         let until = live.gone.clone();
         tokio::spawn(async move { pump.run(&directory, until, stop).await });
-        // Once at the beginning too: it may have paused before anybody listened.
+        // Check once at the start, because the VM may have paused before it was watched.
         let stopped = Arc::new(Notify::new());
         stopped.notify_one();
         let (channel, resumed) = (live.channel(), Arc::clone(&live.resumed));
@@ -220,7 +215,7 @@ impl Live {
         self.cut.store(true, Ordering::Release);
         let quitting = async {
             if let Some(qmp) = self.channel.qmp.lock().await.as_ref() {
-                // Its answer and its end race each other: only the end counts.
+                // The reply races with the exit, and only the exit matters.
                 let _ = qmp.ask("quit").await;
                 return self.watched.gone().await;
             }
@@ -234,10 +229,10 @@ impl Live {
         }
         tokio::time::timeout(KILL_DEADLINE, self.watched.gone())
             .await
-            .map_err(|_| io::Error::other("the machine process does not end"))?
+            .map_err(|_| io::Error::other("the process did not exit after SIGKILL"))?
     }
 
-    /// Returns when the watch has seen the end.
+    /// Returns when the watching task has seen the exit.
     pub async fn noticed(&self) {
         let mut gone = self.gone.clone();
         // An error means that the watching task is gone, with the driver.
@@ -245,7 +240,7 @@ impl Live {
     }
 }
 
-/// A channel may be opened anew; its run keeps one queue of events.
+/// Forwards a connection's events into the run's queue, which outlives reconnects.
 fn forward((qmp, mut incoming): Connection, events: &mpsc::Sender<Event>) -> Qmp {
     let events = events.clone();
     tokio::spawn(async move {
@@ -302,7 +297,7 @@ impl RunWatch {
             shutdown = self.last_words().await;
         }
         if let Some(listening) = self.listening.take() {
-            // It may have ended sooner than anybody has read why.
+            // The process may have exited before its standard error was read.
             let _ = tokio::time::timeout(LAST_WORDS, listening).await;
         }
         let exit = self.exit(shutdown);
@@ -311,13 +306,13 @@ impl RunWatch {
             run: self.run.clone(),
             exit,
         };
-        // Before it is told: whoever hears of the end may start the next run.
+        // Before the report, whose receiver may start the next run.
         tell_gone.send_replace(true);
         tokio::select! {
             () = stop.cancelled() => {}
             sent = self.context.ended.send(ended) => {
                 if sent.is_err() {
-                    tracing::warn!(instance = %self.context.instance, "nobody hears of its end");
+                    tracing::warn!(instance = %self.context.instance, "cannot report the instance's exit");
                 }
             }
         }
@@ -349,7 +344,7 @@ impl RunWatch {
             }
             Some((true, _)) => GuestExit::PoweredOff,
             Some((false, reason)) => {
-                GuestExit::Crashed(format!("the machine was ended from outside: {reason}"))
+                GuestExit::Crashed(format!("the VM was stopped from the host: {reason}"))
             }
             None => GuestExit::Crashed(self.why_it_died()),
         }
@@ -362,11 +357,11 @@ impl RunWatch {
             .memory_kills(&self.context.instance.hex())
             > 0
         {
-            return "the machine process took more memory than the host gives it".to_owned();
+            return "the instance's process exceeded its memory limit".to_owned();
         }
         match self.complaints.text() {
-            text if text.is_empty() => "the machine process was killed".to_owned(),
-            text => format!("the machine process died: {text}"),
+            text if text.is_empty() => "the instance's process was killed".to_owned(),
+            text => format!("the instance's process died: {text}"),
         }
     }
 }

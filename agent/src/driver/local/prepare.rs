@@ -1,5 +1,5 @@
-//! Makes all that a guest needs before its process can start: record, disk, cgroup and port.
-//! Every step may be repeated; the record comes before anything that it describes.
+//! Creates what an instance needs before its process can start: record, disk, cgroup and port.
+//! Every step is idempotent, and the record is written before anything that it describes.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl LocalDriver {
     ) -> Result<(), DriverError> {
         let directory = self.host.directory(spec.instance);
         if directory.is_removing() {
-            // The guest was here before, and its removal did not come to an end.
+            // An earlier removal of this instance was interrupted.
             self.remove_guest(spec.instance).await?;
         }
         let mut slot = self.slot(spec.instance).await;
@@ -29,7 +29,7 @@ impl LocalDriver {
         let record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
         if let Some(before) = &before {
             self.check_change(&slot, before, &record)?;
-            // Only the old record knows the old port, so that goes before the record does.
+            // Only the old record names the old port, so remove the port first.
             if before.spec.port != spec.port {
                 slot.standing = None;
                 self.host
@@ -38,7 +38,7 @@ impl LocalDriver {
                     .await?;
             }
         }
-        // From here on a crash leaves something, and the record says what.
+        // The record comes first, so that it describes whatever a crash leaves behind.
         if before.as_ref() != Some(&record) {
             directory
                 .write(&record)
@@ -49,7 +49,7 @@ impl LocalDriver {
         let (disk, port) =
             tokio::join!(runtime.create_disk(&record), self.stand(&mut slot, &record));
         disk.and(port)?;
-        // Only now: if this placement cannot begin, the disk of the one before is still there.
+        // Last, so that the previous placement's disk survives if this one fails.
         directory
             .remove_disks_before(spec.epoch)
             .map_err(|error| DriverError::host("remove old disk", error))?;
@@ -59,8 +59,7 @@ impl LocalDriver {
         Ok(())
     }
 
-    /// A placement's disk stays on the image that it was made on, and the parts of a
-    /// running machine stay as they are.
+    /// Rejects a new image within a placement, and a new placement or port for a running instance.
     fn check_change(
         &self,
         slot: &Slot,

@@ -1,8 +1,8 @@
-//! After the agent's start: what is on this host, and who owns it.
+//! Recovers the instances on this host when the agent starts.
 //!
-//! Records are matched with processes (one look at /proc and the cgroups).
-//! Running guests are adopted, begun removals are finished, and what nothing
-//! explains is reported and left alone.
+//! Records are matched with processes, in one scan of `/proc` and the cgroups. Running instances
+//! are adopted and interrupted removals are finished. Resources without a record are reported and
+//! left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,7 +30,7 @@ impl LocalDriver {
             .map(|name| format!("directory {name}"))
             .collect();
         let mut records = Vec::new();
-        // Also those whose record cannot be read: their things are explained.
+        // Includes instances with an unreadable record, whose cgroups are not orphans.
         let mut known = BTreeSet::from([boot_snapshot::CGROUP.to_owned()]);
         for instance in instances {
             known.insert(instance.hex());
@@ -40,7 +40,7 @@ impl LocalDriver {
                 Err(error) => unexplained.push(format!("instance {instance}: {error}")),
             }
         }
-        // After the removals, whose processes are no longer here.
+        // After the removals, so that their processes are not listed.
         let mut by_uid = process::by_uid(&self.uids).map_err(fault)?;
         let mut recovered = Vec::new();
         let mut running: BTreeMap<u32, Vec<(InstanceId, PortSpec)>> = BTreeMap::new();
@@ -65,7 +65,7 @@ impl LocalDriver {
         Ok((recovered, unexplained))
     }
 
-    /// The record, unless the guest is on its way out or never came to be.
+    /// Returns the record. If there is none, or a removal was interrupted, removes the instance.
     async fn read_or_finish(&self, instance: InstanceId) -> Result<Option<Record>, DriverError> {
         let directory = self.host.directory(instance);
         let record = directory.read().map_err(fault)?;
@@ -88,8 +88,8 @@ impl LocalDriver {
         })
     }
 
-    /// Ports of running guests, network by network: rules may have changed with
-    /// the agent's version, and a crash may have come in the middle.
+    /// Reapplies the ports of running instances, network by network. The rules may have changed
+    /// with the agent's version, or a crash may have left them incomplete.
     async fn repair(
         &self,
         running: &BTreeMap<u32, Vec<(InstanceId, PortSpec)>>,
@@ -98,7 +98,7 @@ impl LocalDriver {
     ) -> Result<(), DriverError> {
         for ports in running.values() {
             if let Err(error) = self.host.networks.ensure(ports).await {
-                // The guests run; their network is looked at by people.
+                // The instances keep running, and the operator gets the error.
                 unexplained.push(error.to_string());
             }
         }

@@ -1,6 +1,6 @@
-//! Removes a guest from this host: first its processes, then network, cgroup and files, and
-//! its record last. A mark on disk comes before all this, so that a removal that a crash has
-//! interrupted is finished when the agent starts again.
+//! Removes an instance from this host: processes, network, cgroup, files, and the record last. A
+//! marker file is written first, so that the next agent finishes a removal that a crash has
+//! interrupted.
 
 use nube_types::InstanceId;
 
@@ -43,7 +43,7 @@ impl LocalDriver {
                 .await
                 .map_err(|error| DriverError::host("remove cgroup", error))?;
         }
-        // Readers of the serial log open its files by path, so they must end before these go.
+        // Readers of the serial log open its files by path, so stop them first.
         self.port(instance).remove();
         lock(&self.ports).remove(&instance);
         directory
@@ -55,7 +55,7 @@ impl LocalDriver {
         Ok(())
     }
 
-    /// Ends the guest's main process, and all others in its cgroup or with its uid.
+    /// Kills the instance's main process, and all others in its cgroup or with its uid.
     pub(super) async fn end_processes(
         &self,
         slot: &mut Slot,
@@ -67,7 +67,7 @@ impl LocalDriver {
             live.power_cut().await.map_err(fault)?;
             live.noticed().await;
         }
-        // Not before this, because a process that could not be ended must stay watched.
+        // Not earlier: a process that could not be killed must stay watched.
         slot.live = None;
         let mut pids = self
             .host

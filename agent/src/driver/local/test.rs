@@ -1,5 +1,5 @@
-//! Real machines on this host: needs root and QEMU. Each test builds an
-//! emulated host of its own, and looks for leftovers at the end.
+//! Tests with real VMs, which need root and QEMU. Each test creates its own emulated host, and
+//! checks for leftovers at the end.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,7 @@ mod lease;
 mod refusal;
 
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
-/// A driver's configuration in an emulated host; gone with all in it at the
-/// end, also when a test fails.
+/// Driver settings for an emulated host, which is cleaned up on drop.
 struct Bench {
     directory: tempfile::TempDir,
     config: Settings,
@@ -69,7 +68,7 @@ impl Bench {
         }
     }
 
-    /// Everything that guests leave on a host, except the drivers' own folder.
+    /// Lists the resources that instances have left on the host.
     async fn leftovers(&self) -> Vec<String> {
         let mut found = Vec::new();
         let uids = uid::range(self.config.uid_base).expect("range");
@@ -135,7 +134,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
     }
 }
 
-/// A disk that does nothing: the firmware finds no system and waits.
+/// A disk that is not bootable, so the firmware waits.
 fn empty_image(directory: &Path) -> (ImageSpec, ImageFiles) {
     let disk = directory.join("empty.raw");
     std::fs::write(&disk, vec![0; 1 << 20]).expect("disk");
@@ -206,7 +205,7 @@ async fn banner(driver: &LocalDriver, instance: InstanceId, within: Duration) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_outlives_its_agent_and_leaves_nothing() {
+async fn a_vm_outlives_its_agent_and_leaves_nothing() {
     let bench = Bench::new(1);
     let (image, files) = empty_image(bench.directory.path());
     let spec = spec(1, image);
@@ -229,7 +228,7 @@ async fn a_machine_outlives_its_agent_and_leaves_nothing() {
     check_confinement(&run);
     check_jail(&run);
 
-    // The agent goes; the machine does not, and the next agent finds it.
+    // The VM survives the agent, and the next agent adopts it.
     drop(driver);
     drop(ends);
     let driver = bench.driver();
@@ -243,15 +242,15 @@ async fn a_machine_outlives_its_agent_and_leaves_nothing() {
     let end = next_end(&mut ends).await;
     assert_eq!(end.run, run);
     assert_eq!(end.exit, GuestExit::Crashed("its power was cut".to_owned()));
-    // Its port and disk are still there: it starts again, as another life.
+    // Its port and disk still exist, so it starts again as a new run.
     let second = driver.start(spec.instance).await.expect("started again");
     assert_ne!(second, run);
 
-    // Killed from outside: the end is told, and the text says so.
+    // An external kill is reported as such.
     let pid = rustix::process::Pid::from_raw(second.pid as i32).expect("pid");
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("killed");
     let end = next_end(&mut ends).await;
-    let killed = GuestExit::Crashed("the machine process was killed".to_owned());
+    let killed = GuestExit::Crashed("the instance's process was killed".to_owned());
     assert_eq!((end.run, end.exit), (second, killed));
 
     for _ in 0..2 {
@@ -262,7 +261,7 @@ async fn a_machine_outlives_its_agent_and_leaves_nothing() {
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }
 
-/// As the guest's own uid, without privileges, in its cgroup, nobody's child.
+/// QEMU has its own uid and cgroup, no privileges, and is not a child of the agent.
 fn check_confinement(run: &Run) {
     let process = PathBuf::from(format!("/proc/{}", run.pid));
     let status = std::fs::read_to_string(process.join("status")).expect("status");
@@ -287,8 +286,7 @@ fn check_confinement(run: &Run) {
     );
 }
 
-/// In namespaces of its own, which hold nothing of the host. `tests/e2e` looks around from
-/// inside.
+/// QEMU has its own namespaces. `tests/e2e` checks them from inside.
 fn check_jail(run: &Run) {
     let process = PathBuf::from(format!("/proc/{}", run.pid));
     for kind in ["cgroup", "ipc", "mnt", "net", "pid", "uts"] {
@@ -301,7 +299,7 @@ fn check_jail(run: &Run) {
         .collect();
     seen.sort();
     assert_eq!(seen, ["dev", "lib", "lib64", "proc", "usr"]);
-    // The kernel may give tunnels to every namespace. None of them carries anything.
+    // The kernel may create tunnel devices in every namespace. None may carry traffic.
     let links = std::fs::read_to_string(process.join("net/dev")).expect("links");
     let carried = links
         .lines()
@@ -369,14 +367,14 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
     driver.remove(spec.instance).await.expect("removed");
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 
-    // After the process began, before anyone noted it: start finds it.
+    // After the process started, before that was reported: `start` adopts it.
     driver.prepare(&spec, &files).await.expect("prepared");
     let run = driver.start(spec.instance).await.expect("started");
     drop(driver);
     let driver = bench.driver();
     assert_eq!(driver.start(spec.instance).await.expect("found"), run);
 
-    // In the middle of the removal: recovery ends it.
+    // During the removal: recovery finishes it.
     drop(driver);
     directory.mark_removing().expect("marked");
     let driver = bench.driver();
@@ -397,7 +395,7 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
     driver.remove(spec.instance).await.expect("removed");
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 
-    // Things that no record explains are reported, not touched.
+    // Resources without a record are reported and left alone.
     let foreign = namespace::Namespace::named(tenant::namespace_name(bench.config.node, 77));
     foreign.create().expect("created");
     foreign
@@ -413,7 +411,7 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_at_once_and_a_start_that_nobody_waits_for() {
+async fn concurrent_starts_survive_a_cancelled_one() {
     let bench = Bench::new(5);
     let (image, files) = empty_image(bench.directory.path());
     let specs: Vec<GuestSpec> = (1..5)
@@ -427,7 +425,7 @@ async fn many_at_once_and_a_start_that_nobody_waits_for() {
     let lives = specs.iter().map(|spec| async {
         driver.prepare(spec, &files).await.expect("prepared");
         if spec.instance == specs[0].instance {
-            // Its caller gives up in the middle, whatever that hits.
+            // Cancel the start at an arbitrary point.
             let brief = Duration::from_millis(25);
             let _ = tokio::time::timeout(brief, driver.start(spec.instance)).await;
         }
@@ -458,19 +456,19 @@ async fn many_at_once_and_a_start_that_nobody_waits_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_cannot_start_says_why_and_is_gone() {
+async fn a_failed_start_reports_the_cause_and_leaves_nothing() {
     let bench = Bench::new(3);
     let (image, files) = empty_image(bench.directory.path());
     let mut spec = spec(1, image);
-    // More than the pinned machine takes.
+    // More than the machine type supports.
     spec.vcpus = 10_000;
     let driver = bench.driver();
     let mut ends = driver.ended();
     driver.prepare(&spec, &files).await.expect("prepared");
     let error = driver.start(spec.instance).await.expect_err("too many");
-    assert!(error.to_string().starts_with("start machine: "), "{error}");
+    assert!(error.to_string().starts_with("start instance: "), "{error}");
     assert!(error.to_string().contains("CPU"), "{error}");
-    assert!(ends.try_recv().is_err(), "a failed start tells no end");
+    assert!(ends.try_recv().is_err(), "a failed start reports no exit");
     driver.remove(spec.instance).await.expect("removed");
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }

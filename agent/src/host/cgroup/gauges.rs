@@ -1,5 +1,4 @@
-//! What a guest's cgroup says of the guest: its memory, its processor time, its processes.
-//! The files have other names in the two versions of cgroups and mean the same.
+//! Reads an instance's memory, CPU time and task count from its cgroup, in either version.
 
 use std::fs;
 use std::io;
@@ -10,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cgroups, Layout};
 
-/// Where to read, for a process that knows nothing of cgroups.
+/// The directories to read, in a form that can be passed to a container shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauges {
     is_unified: bool,
@@ -19,10 +18,9 @@ pub struct Gauges {
     tasks: PathBuf,
 }
 
-/// What is used at this moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// With what the kernel keeps for the guest.
+    /// Includes kernel memory.
     pub memory_bytes: u64,
     pub memory: Memory,
     /// Since the cgroup was made.
@@ -36,7 +34,7 @@ pub struct Usage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
     pub anonymous: u64,
-    /// Of files, also of those that are in memory alone.
+    /// Page cache, including tmpfs.
     pub cached: u64,
     pub shared: u64,
     pub mapped: u64,
@@ -70,7 +68,6 @@ impl Cgroups {
 }
 
 impl Gauges {
-    /// Reads all of them.
     pub fn read(&self) -> io::Result<Usage> {
         let number = |path: PathBuf| {
             let text = fs::read_to_string(path)?;
@@ -103,7 +100,7 @@ impl Gauges {
 
 impl Memory {
     fn of(text: &str, is_unified: bool) -> Self {
-        // Version 1 has the cgroup alone first, and with those below it as `total_`.
+        // In version 1, only the `total_` fields include descendants.
         let part = |second: &str, first: &str| match is_unified {
             true => field(text, second),
             false => field(text, &format!("total_{first}")),
@@ -125,7 +122,7 @@ impl Memory {
     }
 }
 
-/// Of lines as `name 42`; 0 when it is not there.
+/// Parses lines such as `name 42`. A missing field is 0.
 fn field(text: &str, name: &str) -> u64 {
     let mut lines = text.lines().filter_map(|line| line.split_once(' '));
     let found = lines.find(|(known, _)| *known == name);
@@ -137,7 +134,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn both_versions_tell_the_same() {
+    fn both_versions_report_the_same() {
         let first = "cache 1\ntotal_cache 4096\ntotal_rss 8192\ntotal_mapped_file 7\n";
         let second = "anon 8192\nfile 4096\nfile_mapped 7\n";
         let memory = Memory::of(first, false);

@@ -1,10 +1,9 @@
-//! Rules for the frames of one device, told to the kernel without `nft`. That would take ten
-//! milliseconds, and each container that begins waits for its port.
+//! Installs a device's ingress rules through netlink. Running `nft` would add ten milliseconds to
+//! each container start.
 //!
-//! All devices of a namespace share one table, because `nft` gets slower with each table that
-//! it finds. A device has one chain in it, which is put in and replaced as a whole. The name
-//! of the chain ends with a hash of its rules, so that an agent that starts again finds out
-//! whether they stand.
+//! All devices of a namespace share one table, because `nft` gets slower with each table. A device
+//! has one chain, which is replaced as a whole. The chain's name ends with a hash of its rules, so
+//! a restarted agent can tell whether they are current.
 //!
 //! Numbers and structures are those of the kernel's `nfnetlink.h` and `nf_tables.h`. Of the
 //! crates for this, `nftnl` needs two C libraries wherever Nube is built, and the licence of
@@ -23,7 +22,7 @@ use super::Standing;
 use super::standing::refusal;
 use message::Batch;
 
-/// Where a part of a frame begins.
+/// The header from which an offset counts.
 #[derive(Debug, Clone, Copy)]
 pub enum Header {
     Link = 0,
@@ -31,7 +30,7 @@ pub enum Header {
     Transport = 2,
 }
 
-/// What a rule asks of a frame.
+/// A condition on a frame.
 #[derive(Debug, Clone)]
 pub struct Question {
     subject: Subject,
@@ -41,31 +40,30 @@ pub struct Question {
 
 #[derive(Debug, Clone, Copy)]
 enum Subject {
-    /// A property that the kernel has found out, by its number.
+    /// A `meta` key, by number.
     Meta(u32),
-    /// Bytes behind the begin of a header.
+    /// Bytes at an offset from the start of a header.
     Bytes(Header, u32),
 }
 
-/// Whether the frame is of this protocol, as the link layer counts them.
+/// Matches the EtherType.
 #[must_use]
 pub fn protocol(number: u16) -> Question {
     ask(Subject::Meta(1), &number.to_be_bytes())
 }
 
-/// Whether the packet carries this protocol, as IP counts them.
+/// Matches the IP protocol number.
 #[must_use]
 pub fn carries(number: u8) -> Question {
     ask(Subject::Meta(16), &[number])
 }
 
-/// Whether these bytes, 16 at most, are in this place.
+/// Matches up to 16 bytes at an offset.
 #[must_use]
 pub fn holds(header: Header, offset: u32, bytes: &[u8]) -> Question {
     ask(Subject::Bytes(header, offset), bytes)
 }
 
-/// True where the question is false.
 #[must_use]
 pub fn not(question: Question) -> Question {
     Question {
@@ -82,18 +80,17 @@ fn ask(subject: Subject, value: &[u8]) -> Question {
     }
 }
 
-/// The rules of one device, in the order in which they are asked. A frame that none of them
-/// lets through is dropped.
+/// The rules of one device, in order. A frame that no rule accepts is dropped.
 #[derive(Debug, Default)]
 pub struct Frames(Vec<u8>, Vec<std::ops::Range<usize>>);
 
 impl Frames {
-    /// Lets frames through for which all of this is true.
+    /// Accepts frames that meet all conditions.
     pub fn accept(&mut self, questions: impl IntoIterator<Item = Question>) {
         self.rule(questions, true, None);
     }
 
-    /// Drops frames for which all of this is true, and counts nothing.
+    /// Drops frames that meet all conditions, without counting them.
     pub fn ignore(&mut self, questions: impl IntoIterator<Item = Question>) {
         self.rule(questions, false, None);
     }
@@ -114,7 +111,7 @@ impl Frames {
         self.1.push(begin..self.0.len());
     }
 
-    /// Makes these the rules of a device that is there.
+    /// Installs the rules on an existing device.
     pub fn put(&self, table: &str, device: &str, standing: &Standing) -> io::Result<()> {
         let digest: [u8; 32] = Sha256::digest(&self.0).into();
         let name = format!("{device}_{}", hex::encode(&digest[..4]));
@@ -132,7 +129,7 @@ impl Frames {
     }
 }
 
-/// Removes the rules of a device that is gone. Since Linux 6.16 they do not go with it.
+/// Removes the rules of a deleted device. Since Linux 6.16 they are not deleted with it.
 pub fn forget(table: &str, device: &str, standing: &Standing) -> io::Result<()> {
     let mut left = chains(table, device, standing).peekable();
     if left.peek().is_none() {
@@ -156,12 +153,12 @@ fn chains<'a>(
     chains.filter(is_its)
 }
 
-/// All or nothing, in the namespace of the calling thread.
+/// Applies a batch atomically, in the calling thread's namespace.
 fn send(batch: &[u8]) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.send(batch, 0)?;
-    // Complaints come first, and only the last message asks for an answer in any case.
+    // Errors arrive first, and only the last message requests an acknowledgement.
     let (bytes, _) = socket.recv_from_full()?;
     let answer = NetlinkBuffer::new_checked(&bytes[..]).map_err(io::Error::other)?;
     match answer.payload() {

@@ -1,6 +1,5 @@
-//! What stands in the packet filter, asked of the kernel itself. `nft` would take ten
-//! milliseconds and half a millisecond more for each table that is there, several times for
-//! each guest that starts.
+//! Lists the installed nftables chains through netlink. `nft` would take ten milliseconds, plus
+//! half a millisecond per table, several times for each instance start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,13 +13,13 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use super::Table;
 
-// Of `nfnetlink.h` and `nf_tables.h`.
+// From `nfnetlink.h` and `nf_tables.h`.
 const GET_CHAIN: u16 = 10 << 8 | 4;
 const CHAIN_TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 /// `struct nfgenmsg`; its first byte is the family.
 const FAMILY_BYTES: usize = 4;
-/// Others change their rules now and then, not all the time.
+/// A dump is repeated if another process changes the rules during it.
 const TRIES: usize = 100;
 const FAMILIES: [(u8, &str); 6] = [
     (1, "inet"),
@@ -31,13 +30,13 @@ const FAMILIES: [(u8, &str); 6] = [
     (10, "ip6"),
 ];
 
-/// What stands in the kernel: the chains of all tables of a namespace, by family and name.
+/// The chains of all tables in a namespace, by family and table name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing(BTreeMap<(String, String), BTreeSet<String>>);
 
 impl Standing {
-    /// Looks, in the namespace of the calling thread. Tables are known by their chains, and
-    /// each of ours has one.
+    /// Reads the calling thread's namespace. Tables are found through their chains, and each of
+    /// ours has at least one.
     pub fn read() -> io::Result<Self> {
         for _ in 0..TRIES {
             if let Some(standing) = Self::try_read()? {
@@ -73,7 +72,7 @@ impl Standing {
                     NLMSG_ERROR => return Err(refusal(message.payload())),
                     _ => standing.note(message.payload())?,
                 }
-                // Messages begin at multiples of four.
+                // Messages are aligned to four bytes.
                 let length = (message.length() as usize).next_multiple_of(4);
                 rest = rest.get(length..).unwrap_or_default();
             }
@@ -121,14 +120,14 @@ impl Standing {
         chains.into_iter().flatten().map(String::as_str)
     }
 
-    /// Whether this very table stands.
+    /// Whether the table is installed with this content.
     pub(super) fn is(&self, table: &Table) -> bool {
         let mut chains = self.chains(table.family, &table.name);
         chains.any(|chain| chain == table.mark)
     }
 }
 
-/// An answer that begins with a negative error number.
+/// Decodes a netlink error, which starts with a negative error number.
 pub(super) fn refusal(payload: &[u8]) -> io::Error {
     let number = payload.first_chunk().map(|four| i32::from_ne_bytes(*four));
     io::Error::from_raw_os_error(-number.unwrap_or(-libc::EPROTO))
@@ -143,14 +142,14 @@ mod test {
     use crate::host::nft;
 
     #[test]
-    fn the_kernel_says_what_stands() {
+    fn installed_tables_are_read_from_the_kernel() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
-        // Its network is its own, and ends with it.
+        // The thread's network namespace is destroyed when it exits.
         let look = std::thread::spawn(|| {
             // SAFETY: only the network namespace of this thread changes.
             unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.expect("a namespace");
             assert_eq!(Standing::read().expect("read"), Standing::default());
-            // More than one answer of the kernel holds.
+            // More than fits in one netlink reply.
             let table = |number: u32| {
                 let mut rules = Rules::replacing("inet", &format!("table_{number}"));
                 (0..40).for_each(|chain| rules.chain(&format!("chain_{chain}")));

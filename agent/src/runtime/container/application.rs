@@ -1,5 +1,5 @@
-//! What runs in a container of an application's image: the image describes the program,
-//! and the owner's settings from the launch change that.
+//! Determines what an application container runs, from the image's configuration and the owner's
+//! launch settings.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -29,7 +29,7 @@ pub struct Settings {
     pub restart: Restart,
 }
 
-/// When an application that has ended is started again; never if its owner stopped it.
+/// When an application that has exited is restarted. Never if its owner stopped it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
@@ -48,7 +48,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Reads the mounted image. `None` if it is a system's, which starts `/sbin/init`.
+    /// Reads the mounted image. `None` for a system image, which starts `/sbin/init`.
     pub fn of_image(user_data: &[u8]) -> io::Result<Option<Self>> {
         let Some(bytes) = read(BASE, FILE)? else {
             return Ok(None);
@@ -74,7 +74,7 @@ impl Program {
         entrypoint.iter().chain(command).collect()
     }
 
-    /// The image's variables replace those that all containers have, the owner's both.
+    /// The image's variables override the defaults, and the owner's override both.
     fn env(&self, common: &Value) -> Vec<String> {
         let common = common.as_array().into_iter().flatten();
         let own = self.image.env.iter().chain(&self.settings.env);
@@ -94,7 +94,7 @@ impl Program {
         Ok(())
     }
 
-    /// The signal that asks the application to end.
+    /// The signal that asks the application to exit.
     #[must_use]
     pub fn stop_signal(&self) -> i32 {
         application::signal(&self.image.stop_signal).unwrap_or(libc::SIGTERM)

@@ -1,12 +1,12 @@
-//! Copies what a container holds, as it is at one moment, into an archive.
+//! Makes a point-in-time copy of a container's files as an archive.
 //!
 //! ```text
-//!  disk ─► copy, while it is written to ─► again, while nobody can write ─┐
-//!  image, unpacked ───────────────────────────────────────────────────────┴► archive
+//!  disk ─► copy, while it is written to ─► copy again, while frozen ─┐
+//!  unpacked image ───────────────────────────────────────────────────┴► archive
 //! ```
-//! So the container stands still only while what it has written during the first copy is
-//! copied once more, and not at all where the host's file system can share blocks. The
-//! copy of the disk has no name, and is gone with whoever holds it.
+//! The disk is frozen only for the second pass, which writes what changed during the first. With
+//! reflinks that takes almost no time. The copy of the disk is an unnamed file, so it needs no
+//! cleanup.
 
 use std::fs::File;
 use std::io;
@@ -36,7 +36,7 @@ impl Containers {
         space: Allocate<'_>,
     ) -> Result<DiskCopy, DriverError> {
         let base = base::ensure(record.disk.clone()).await.map_err(fault)?;
-        // It takes room as it is written: most of a disk is holes.
+        // Reserve no space, because most of a disk is holes.
         let (disk, disk_use) = self
             .copy_still(record, relock, space(0).map_err(fault)?)
             .await?;
@@ -45,18 +45,18 @@ impl Containers {
         let packed = pack::pack(&base, first_uid, disk, &archive).await;
         packed.map_err(fault)?;
         let bytes = archive.metadata().map_err(fault)?.len();
-        // Gives back what was reserved and not needed.
+        // Release the reserved space that was not needed.
         archive.set_len(bytes).map_err(fault)?;
         Ok(DiskCopy {
             file: settled::for_reading(archive).await.map_err(fault)?,
             format: DiskFormat::Rootfs,
-            // The disk that an instance needs which begins with this image.
+            // The disk size that an instance of this image needs.
             virtual_size_bytes: bytes.max(record.spec.disk_mib << 20),
             disk_use,
         })
     }
 
-    /// The container's own disk as it is at one moment, in the file `to`.
+    /// Makes a point-in-time copy of the container's disk in `to`.
     async fn copy_still(
         &self,
         record: &Record,
@@ -64,7 +64,7 @@ impl Containers {
         to: File,
     ) -> Result<(File, DiskUse), DriverError> {
         let disk = File::open(self.disk_path(record)).map_err(fault)?;
-        // Its drop ends the copying, which goes on by itself when the caller leaves.
+        // The blocking copy would outlive a cancelled caller, so a drop guard stops it.
         let left = CancellationToken::new();
         let _leaves = left.clone().drop_guard();
         let is_over = move || left.is_cancelled();
@@ -73,7 +73,7 @@ impl Containers {
             Ok((disk, to, is_over))
         });
         let (disk, to, is_over) = first.await?;
-        // From here on it is neither stopped nor started.
+        // From here on the container can be neither stopped nor started.
         let Locked { lock, live } = relock.await?;
         let shim = live.map(|live| live.run);
         let boot_id = self.host.boot_id.clone();
@@ -93,7 +93,7 @@ impl Containers {
     }
 }
 
-/// About as large as the archive can become: what the container has written, and its image.
+/// Estimates the archive's largest size: the container's own data plus its image.
 fn expected_bytes(record: &Record, disk: &File) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let own = disk.metadata()?.blocks() * 512;

@@ -1,8 +1,7 @@
-//! Extended attributes of files in archives: capabilities, access lists, and notes of
-//! programs (`user.*`).
+//! Packs and unpacks extended attributes: capabilities, ACLs and `user.*`.
 //!
-//! They are written as `bsdtar` does it, in base64. GNU tar writes the bytes as they are, and
-//! many programs take a line break among them for the end of the record.
+//! They are written in base64, as `bsdtar` does. GNU tar writes raw bytes, and many programs
+//! mistake a newline in them for the end of the record.
 
 use std::io;
 use std::path::Path;
@@ -14,19 +13,19 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use rustix::fs::{XattrFlags, lgetxattr, llistxattr, llistxattr_query, lsetxattr};
 
 const KEY: &str = "LIBARCHIVE.xattr.";
-/// What a container may set; nothing else is packed or unpacked. Others are for the host: `trusted.overlay.redirect` would
-/// show a container what lies elsewhere.
+/// Only the attributes that a container may set are packed or unpacked. Others affect the host:
+/// `trusted.overlay.redirect` could expose files from elsewhere.
 const KINDS: [&[u8]; 3] = [b"user.", b"security.capability", b"system.posix_acl_"];
 /// Characters that would end a key, and `%`, which marks an escaped one.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'=').add(b'%');
-/// The kernel allows no longer value, and no longer list of names.
+/// The kernel's limit for a value and for a list of names.
 const BYTES_MAX: usize = 64 << 10;
 
 fn is_kept(name: &[u8]) -> bool {
     KINDS.iter().any(|kind| name.starts_with(kind))
 }
 
-/// Those of a file, as records for an archive.
+/// A file's attributes as PAX records.
 pub fn records(path: &Path) -> io::Result<Vec<(String, String)>> {
     if llistxattr_query(path)? == 0 {
         return Ok(Vec::new());
@@ -44,7 +43,7 @@ pub fn records(path: &Path) -> io::Result<Vec<(String, String)>> {
 
 /// Names and values in the PAX records of a file, in either form.
 pub fn of_records(records: Vec<Record>) -> Vec<(Vec<u8>, Vec<u8>)> {
-    // A record that cannot be read is left out, as one of another kind.
+    // Malformed records are skipped like unknown ones.
     let found = records.into_iter().filter_map(|(key, value)| {
         if let Some(name) = key.strip_prefix("SCHILY.xattr.") {
             return Some((name.into(), value));
@@ -57,7 +56,6 @@ pub fn of_records(records: Vec<Record>) -> Vec<(Vec<u8>, Vec<u8>)> {
         .collect()
 }
 
-/// Gives them to a file.
 pub fn set(path: &Path, attributes: &[(Vec<u8>, Vec<u8>)]) -> io::Result<()> {
     for (name, value) in attributes {
         lsetxattr(path, &name[..], value, XattrFlags::empty())?;

@@ -31,11 +31,11 @@ pub const SUBCOMMAND: &str = "unpack";
 /// Address space of a process that unpacks or packs. It remembers some names, and a hostile
 /// archive or container could have millions of them.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
-/// Room for the tables of the file system.
+/// Space for the file system's metadata.
 const TABLES_BYTES: u64 = 64 << 20;
 /// Where the subcommand mounts the file system, in a mount namespace of its own.
 const MOUNT_POINT: &str = "/tmp";
-/// The first program of a system. An application's image has a description instead.
+/// The init of a system image. An application image has a configuration file instead.
 const INIT: &str = "sbin/init";
 
 /// Images wait here to be unpacked: one at a time, and each only once.
@@ -57,8 +57,8 @@ static LARGE: Queue = Queue {
 };
 const SMALL_BYTES_MAX: u64 = 512 << 20;
 
-/// Returns the path of an archive's file system, and makes it first if it is missing. The
-/// work goes on when the caller gives up, so that a later call finds it finished.
+/// Returns the path of an archive's file system, and creates it if it is missing. The work
+/// continues if the caller is cancelled, so that a later call finds it finished.
 pub async fn ensure(archive: PathBuf) -> io::Result<PathBuf> {
     let made = tokio::spawn(async move { make(&archive).await });
     made.await.map_err(io::Error::other)?
@@ -66,7 +66,7 @@ pub async fn ensure(archive: PathBuf) -> io::Result<PathBuf> {
 
 async fn make(archive: &Path) -> io::Result<PathBuf> {
     let path = archive.with_extension("root");
-    // One that is there waits for nobody.
+    // An image that is already unpacked skips the queue.
     if path.exists() {
         return Ok(path);
     }
@@ -82,7 +82,7 @@ async fn make(archive: &Path) -> io::Result<PathBuf> {
     }
     // Twice the size, because small files take whole blocks.
     let bytes = 2 * archive_bytes + TABLES_BYTES;
-    // Not `part`, which is the ending of the image cache's unfinished downloads.
+    // Not `part`, which is the extension of the image cache's unfinished downloads.
     let unfinished = archive.with_extension("unpacking");
     // A process of an agent that was killed may still write to this file. It keeps the
     // removed file, and cannot write to the new one.
@@ -114,8 +114,8 @@ async fn unpack_apart(source: File, target: File, deadline: Duration) -> io::Res
     ended.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Starts this program anew and waits for its end. It is killed when the caller stops
-/// waiting. An error has what it wrote to standard error.
+/// Runs a helper process and waits for it. It is killed if the caller is cancelled. An error
+/// contains its standard error.
 pub(super) async fn run_apart(mut command: Command) -> io::Result<()> {
     command.env_clear().current_dir("/").stderr(Stdio::piped());
     let process = command.kill_on_drop(true).spawn()?;
@@ -139,7 +139,7 @@ pub fn run() -> ExitCode {
     exit_code(unpack_here())
 }
 
-/// Says on standard error what went wrong, for `run_apart`.
+/// Prints an error to standard error, for `run_apart`.
 pub(super) fn exit_code(done: io::Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -150,7 +150,6 @@ pub(super) fn exit_code(done: io::Result<()>) -> ExitCode {
     }
 }
 
-/// Limits the memory of this process.
 pub(super) fn limit_memory() -> io::Result<()> {
     let most = Rlimit {
         current: Some(MEMORY_BYTES_MAX),
@@ -184,13 +183,13 @@ fn unpack_here() -> io::Result<()> {
     Ok(rustix::mount::unmount(MOUNT_POINT, UnmountFlags::empty())?)
 }
 
-/// Whether something can start in the root directory of this process.
+/// Checks that this process's root directory has an init or an application to start.
 pub(super) fn check_start() -> io::Result<()> {
     let has = |path: &str| std::fs::symlink_metadata(Path::new("/").join(path)).is_ok();
     if has(INIT) || has(application::FILE) {
         return Ok(());
     }
-    let text = "the image has no /sbin/init, and does not say what else to start";
+    let text = "the image has no /sbin/init, and names no command to start";
     Err(io::Error::other(text))
 }
 
@@ -234,7 +233,8 @@ pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a pipe of a file: the library has unpacked it as one, with its owner and its mode.
+/// Replaces a file with a FIFO. The `tar` crate unpacks FIFOs as regular files, with the correct
+/// owner and mode.
 fn make_pipe(path: &Path) -> io::Result<()> {
     let file = std::fs::symlink_metadata(path)?;
     std::fs::remove_file(path)?;

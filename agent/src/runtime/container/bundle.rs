@@ -1,9 +1,8 @@
-//! What the runtime is told: the whole confinement of a container, as data.
+//! Builds the OCI configuration, which defines all of a container's confinement.
 //!
-//! Root in a container is a user without rights on the host, and cannot become more:
-//! no new privileges, few capabilities over its own namespaces, no way to make new
-//! ones, no device but the usual ones. Memory, processors and processes are limited
-//! by the cgroup that the keeper was born in.
+//! Root in a container is an unprivileged user on the host. It has `no_new_privs`, a few
+//! capabilities over its own namespaces, no way to create new ones, and only the standard devices.
+//! The shim's cgroup limits memory, CPU and tasks.
 
 use std::{fs, io};
 
@@ -15,9 +14,8 @@ use super::namespaces::UIDS;
 use super::root::{ROOT, TOP, VIEW};
 use super::{Order, seccomp, view};
 
-/// What a system needs to have users and services of its own. Without `CAP_NET_ADMIN`
-/// and `CAP_SYS_ADMIN`: most holes of kernels are behind them. `CAP_SYS_BOOT` ends
-/// the container alone.
+/// What a system needs to run its own users and services. `CAP_NET_ADMIN` and `CAP_SYS_ADMIN` are
+/// left out, because most kernel exploits need them. `CAP_SYS_BOOT` affects only the container.
 const CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
@@ -35,7 +33,7 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// What tells of the host, or reaches it.
+/// Paths that reveal or affect the host.
 const MASKED: [&str; 14] = [
     "/proc/acpi",
     "/proc/asound",
@@ -60,7 +58,7 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// Files that the keeper writes below [`TOP`], and where the container finds them.
+/// Files that the shim writes below [`TOP`], and their paths in the container.
 pub const FILES: [(&str, &str); 5] = [
     ("seed", "/run/nube/seed"),
     // The host's would be the same after each start, and in all of its containers.
@@ -86,11 +84,11 @@ pub fn text(order: &Order, name: &str) -> io::Result<String> {
 /// What the container's first process is.
 #[derive(Debug, Clone, Copy)]
 pub enum First<'a> {
-    /// What an application's image says.
+    /// The program of an application image.
     Program(&'a Program),
-    /// The init of a system.
+    /// A system image's init.
     Init,
-    /// The same; this one wants more to be mounted.
+    /// systemd, which needs additional mounts.
     Systemd,
 }
 
@@ -118,7 +116,7 @@ fn is_below_run(path: &str) -> bool {
     std::path::Path::new(path).starts_with("/run")
 }
 
-/// What systemd would mount itself, and does not begin without.
+/// Mounts that systemd requires but cannot create in a container.
 fn for_systemd() -> [Value; 2] {
     [
         mount(
@@ -126,7 +124,7 @@ fn for_systemd() -> [Value; 2] {
             "tmpfs",
             "nosuid,noexec,nodev,mode=1777,size=5m",
         ),
-        // The container's cgroup namespace shows it its own part alone: `subtree`.
+        // The cgroup namespace shows the container only its own subtree (`subtree`).
         mount("/sys/fs/cgroup", "cgroup2", "nosuid,noexec,nodev"),
     ]
 }
@@ -233,7 +231,7 @@ mod test {
             gauges: Cgroups::detect("test")
                 .expect("read")
                 .gauges("none")
-                .expect("this machine has cgroups"),
+                .expect("this host has cgroups"),
             cgroup: None,
         };
         let config = config(&order, First::Systemd).expect("a system");

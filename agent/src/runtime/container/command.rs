@@ -1,5 +1,5 @@
-//! Describes a command for the runtime that is to run it in a container: with the limits and
-//! rights of the container's own process, and another program.
+//! Builds the OCI process description for an `exec` command, with the same limits and privileges as
+//! the container's own process.
 
 use std::io;
 
@@ -8,16 +8,15 @@ use serde_json::{Value, json};
 
 use crate::runtime::exec::merged;
 
-/// `process.json`. `config` is the container's own `config.json`, which was written when it
-/// started. So a command never has more rights than the container, also when a newer agent
-/// would give containers others.
+/// Builds `process.json` from the `config.json` that the container started with. A command thus
+/// never has more privileges than its container, even if a newer agent has other defaults.
 pub fn describe(config: &[u8], command: &ExecCommand) -> io::Result<Value> {
     let mut config: Value = serde_json::from_slice(config)?;
     let process = config.get_mut("process").map(Value::take);
     let mut process = process.unwrap_or_default();
-    // Without these two the runtime would give the command all rights.
+    // Without these two, crun would give the command all privileges.
     if process["noNewPrivileges"] != true || !process["capabilities"].is_object() {
-        return Err(io::Error::other("the container's rights are not known"));
+        return Err(io::Error::other("the container's privileges are unknown"));
     }
     process["args"] = json!(command.arguments);
     let usual = process["env"].as_array().into_iter().flatten();
@@ -55,7 +54,7 @@ mod test {
     }
 
     #[test]
-    fn a_command_has_the_container_s_rights_and_its_own_words() {
+    fn a_command_has_the_container_s_privileges_and_its_own_arguments() {
         let mut command = ExecCommand {
             arguments: vec!["ls".to_owned(), "$(id)\"".to_owned()],
             ..ExecCommand::default()

@@ -1,9 +1,7 @@
-//! A container's terminal and its two sockets, served by one thread that waits for
-//! all of them at once.
+//! Serves a container's terminal, control socket and serial socket from one thread with `poll`.
 //!
-//! What is printed goes to the log first and then to whoever is connected; a reader
-//! who is too slow holds up the container's printing, as a serial line does. With
-//! nobody there the log takes what it has room for.
+//! Output goes to the log first and then to the connected client. A slow client blocks the
+//! container's output, as on a serial line. Without a client, the log takes what fits.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -36,7 +34,7 @@ impl Endpoint {
         Ok(Self { listener, client })
     }
 
-    /// What there is to wait for.
+    /// The descriptor to poll.
     fn file(&self) -> BorrowedFd<'_> {
         match &self.client {
             Some(client) => client.as_fd(),
@@ -44,7 +42,7 @@ impl Endpoint {
         }
     }
 
-    /// Takes the next client, or reads from the one that is there.
+    /// Accepts a client, or reads from the connected one.
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         let Some(client) = &mut self.client else {
             if let Ok((client, _)) = self.listener.accept()
@@ -64,7 +62,7 @@ impl Endpoint {
         }
     }
 
-    /// Writes what fits; how much. Without a client everything is gone at once.
+    /// Returns how many bytes were written. Without a client, all are discarded.
     fn write(&mut self, bytes: &[u8]) -> usize {
         let Some(client) = &mut self.client else {
             return bytes.len();
@@ -84,32 +82,30 @@ fn is_later(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
-/// The container's terminal, seen from outside.
+/// The master side of the container's terminal.
 struct Terminal {
     outside: File,
-    /// Held so that the terminal does not end when nobody inside has it open.
+    /// Keeps the terminal from hanging up while no process in the container has it open.
     _inside: OwnedFd,
 }
 
-/// Why the waiting ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The watched process has ended.
+    /// The watched process has exited.
     Ended,
-    /// The agent asks for something.
+    /// The agent sent a command.
     Asked(Order),
 }
 
-/// Everything that is waited for.
 pub struct Console {
     control: Endpoint,
     asked: Vec<u8>,
     serial: Endpoint,
     log: File,
     terminal: Option<Terminal>,
-    /// Printed and not yet taken by the client.
+    /// Output that the client has not read yet.
     printed: Vec<u8>,
-    /// Typed and not yet taken by the container.
+    /// Input that the container has not read yet.
     typed: Vec<u8>,
 }
 
@@ -137,7 +133,7 @@ impl Console {
         })
     }
 
-    /// A container begins, with this terminal.
+    /// Attaches the terminal of a newly started container.
     pub fn attach(&mut self, outside: OwnedFd) -> io::Result<()> {
         let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
         // SAFETY: takes flags and gives a descriptor, or fails.
@@ -155,13 +151,12 @@ impl Console {
         Ok(())
     }
 
-    /// Says something to the agent, if one is there.
+    /// Sends a QMP event to the agent, if it is connected.
     pub fn tell(&mut self, text: &str) {
         self.control.write(text.as_bytes());
     }
 
-    /// Serves everybody, also those who read the container's files about itself, until
-    /// something has to be done.
+    /// Serves the terminal, the sockets and the `/proc` view until an event occurs.
     pub fn wait(&mut self, process: &OwnedFd, view: &mut View) -> io::Result<Event> {
         loop {
             if let Some(order) = self.next_order() {
@@ -169,7 +164,7 @@ impl Console {
             }
             let ready = self.ready(process, view)?;
             if ready.process {
-                // Its last words go into the log, whoever else waits for them.
+                // Log the final output, even if the client is not reading.
                 self.printed.clear();
                 while self.print() > 0 {
                     self.printed.clear();
@@ -224,7 +219,7 @@ impl Console {
         })
     }
 
-    /// From the container to the log and the client; how much.
+    /// Copies output to the log and the client. Returns the number of bytes.
     fn print(&mut self) -> usize {
         let Some(terminal) = &mut self.terminal else {
             return 0;
@@ -234,7 +229,7 @@ impl Console {
         }
         let mut chunk = [0; CHUNK_BYTES];
         let count = terminal.outside.read(&mut chunk).unwrap_or(0);
-        // A full log drops the newest, and its reader says so.
+        // A full log drops the newest output, and its reader marks the gap.
         let _ = self.log.write(&chunk[..count]);
         let taken = self.serial.write(&chunk[..count]);
         self.printed.extend_from_slice(&chunk[taken..count]);
@@ -250,7 +245,7 @@ impl Console {
         let mut chunk = [0; CHUNK_BYTES];
         let count = self.serial.read(&mut chunk);
         self.typed.extend_from_slice(&chunk[..count]);
-        // As on any terminal, who types ahead of a program that does not read loses it.
+        // As on any terminal, excess input is lost if the program does not read.
         self.typed.truncate(CHUNK_BYTES);
         self.type_in();
     }
@@ -273,7 +268,7 @@ impl Console {
         }
     }
 
-    /// Answers questions up to the next that asks for something.
+    /// Answers QMP commands up to the first that requires an action.
     fn next_order(&mut self) -> Option<Order> {
         while let Some(end) = self.asked.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.asked.drain(..=end).collect();

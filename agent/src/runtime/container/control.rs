@@ -1,20 +1,19 @@
-//! What the agent asks of a keeper, in the words that it has for machines (QMP).
+//! The subset of QMP that a container shim implements.
 
 use serde_json::{Value, json};
 
-/// Longer than any question.
+/// Longer than any command.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// What a keeper can do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Ask the container to switch itself off.
+    /// Ask the container to shut down.
     PowerButton,
-    /// End it now.
+    /// Kill the container.
     Quit,
 }
 
-/// The answer to one line, and what is to be done.
+/// Returns the reply to one line, and the action that it requires.
 #[must_use]
 pub fn answer(line: &[u8]) -> (String, Option<Order>) {
     let question: Value = serde_json::from_slice(line).unwrap_or_default();
@@ -34,14 +33,14 @@ pub fn answer(line: &[u8]) -> (String, Option<Order>) {
     (format!("{answer}\n"), order)
 }
 
-/// The container has switched itself off.
+/// The event for a container that has shut itself down.
 #[must_use]
 pub fn switched_off() -> String {
     let data = json!({ "guest": true, "reason": "guest-shutdown" });
     format!("{}\n", json!({ "event": "SHUTDOWN", "data": data }))
 }
 
-/// The container begins anew.
+/// The event for a container that restarts.
 #[must_use]
 pub fn restarted() -> String {
     format!(
@@ -55,7 +54,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn questions_get_an_answer_with_their_number() {
+    fn a_reply_has_the_id_of_its_command() {
         let (text, order) = answer(br#"{"execute":"system_powerdown","id":7}"#);
         assert_eq!(text, "{\"id\":7,\"return\":{}}\n");
         assert_eq!(order, Some(Order::PowerButton));

@@ -1,5 +1,5 @@
-//! Disks of containers: a file with a file system of the size of the type, so that
-//! a full disk is the container's own trouble; and loop devices to mount it by.
+//! Creates container disks and attaches them to loop devices. A disk is an ext4 file of fixed size,
+//! so a full disk affects only its own container.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,16 +14,14 @@ use std::time::{Duration, Instant};
 use crate::host::copy::copy;
 use crate::host::{durable, settled};
 
-/// Makes file systems.
 pub const MAKER: &str = "/sbin/mkfs.ext4";
-/// Gives loop devices.
 pub const LOOPS: &str = "/dev/loop-control";
 
 const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4c82;
 const LOOP_CONFIGURE: libc::Ioctl = 0x4c0a;
 const LOOP_GET_STATUS64: libc::Ioctl = 0x4c05;
 const READ_ONLY: u32 = 1;
-/// The device lets go of its file with the last mount.
+/// Detach the file when the last user of the device is gone.
 const AUTOCLEAR: u32 = 4;
 /// Writes bypass the host's page cache. That cache counts towards the container's memory, so
 /// a container whose memory is full of unwritten data could not write it back, and the kernel
@@ -31,11 +29,11 @@ const AUTOCLEAR: u32 = 4;
 const DIRECT_IO: u32 = 16;
 /// With direct I/O the kernel may otherwise choose sectors larger than the file system's blocks.
 const SECTOR_BYTES: u32 = 512;
-/// Sizes of which an empty disk is kept: those of the types, and some that people choose.
+/// Number of sizes for which a blank disk is cached: those of the instance types, and some others.
 const BLANKS_MAX: usize = 16;
-/// Others take a free device in between; a host has a few hundred guests.
+/// Another process may take a free device first, and a host has a few hundred instances.
 const TRIES: usize = 64;
-/// A container that was killed: the kernel writes its disk back by itself.
+/// How long the kernel may take to write back the disk of a killed container.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(20);
 
 /// `struct loop_info64`.
@@ -78,9 +76,8 @@ const NOTHING: Info = Info {
     init: [0; 2],
 };
 
-/// Makes the disk unless it is there: a crash leaves a whole one or none. An empty one of the
-/// same size is copied, which takes a tenth of the time of making it. Both have the same UUID,
-/// which nobody looks for.
+/// Creates the disk unless it exists. A crash leaves a complete disk or none. Copying a cached
+/// blank disk takes a tenth of the time of formatting. The copies share a UUID, which nothing uses.
 pub fn ensure(path: &Path, mib: u64, blanks: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
@@ -94,7 +91,7 @@ pub fn ensure(path: &Path, mib: u64, blanks: &Path) -> io::Result<()> {
 
 static MAKING: Mutex<()> = Mutex::new(());
 
-/// An empty disk that was never used. None of a rare size, when there are many already.
+/// The cached blank disk of this size. `None` if it is missing and the cache is full.
 fn blank(directory: &Path, mib: u64) -> io::Result<Option<File>> {
     // Several guests may want the first one at once.
     let _turn = MAKING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -114,11 +111,11 @@ fn make(file: &File, mib: u64) -> io::Result<()> {
     format(file, &[])
 }
 
-/// Writes an empty file system into a file, as large as that is.
+/// Creates an empty file system that fills the file.
 pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
     let made = Command::new(MAKER)
         .args(["-q", "-F", "-m", "0"])
-        // The file is new and reads as zeros: nothing has to be written for that.
+        // A new file reads as zeros, so nothing has to be zeroed.
         .args(["-E", "assume_storage_prezeroed=1,nodiscard"])
         .args(more)
         .arg("/proc/self/fd/0")
@@ -131,13 +128,13 @@ pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
     Err(io::Error::other(format!("mkfs.ext4: {said}")))
 }
 
-/// A loop device with this file, open; its path is for mounting while it is. An
-/// image's file is shared by all who read it, and so is what the host caches of it.
+/// Attaches a file to a loop device. The returned path can be mounted while the returned file is
+/// open. Read-only users of an image share one device, and thus its page cache.
 ///
-/// The caller must open the file anew for each call. A device that was given this very
-/// descriptor is not noticed, and the disk would be mounted twice.
+/// The caller must open the file again for each call. A device that was given this same descriptor
+/// is not detected, and the disk would be mounted twice.
 pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, String)> {
-    // A device keeps its file open. If nobody else does, there is no need to ask all devices.
+    // A device keeps its file open, so a file that is open only once needs no scan of the devices.
     let is_unused = settled::is_open_once(file).unwrap_or(false);
     if !is_unused && let Some(found) = wait_for(file, is_read_only)? {
         return Ok((found.device, found.path));
@@ -170,7 +167,7 @@ pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, Str
             error => return Err(error),
         }
     }
-    Err(io::Error::other("no loop device stays free"))
+    Err(io::Error::other("cannot allocate a loop device"))
 }
 
 /// Waits until no device has this file any more.
@@ -196,7 +193,7 @@ fn wait_for(file: BorrowedFd<'_>, may_share: bool) -> io::Result<Option<Attached
 
 /// A loop device that has a file.
 pub struct Attached {
-    /// Held open, it keeps the file.
+    /// Keeps the file attached while it is open.
     pub device: File,
     path: String,
     flags: u32,
@@ -233,8 +230,8 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
     Ok(None)
 }
 
-/// Any other error leaves open whose file the device has: attaching the disk once more
-/// could mount one file system twice.
+/// After any other error the device's file is unknown, and attaching the disk again could mount one
+/// file system twice.
 fn is_unused(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
@@ -264,7 +261,7 @@ mod test {
     }
 
     #[test]
-    fn a_disk_is_made_once_and_takes_no_room() {
+    fn a_disk_is_made_once_and_is_sparse() {
         let dir = tempfile::tempdir().expect("directory");
         let blanks = dir.path().join("blanks");
         for name in ["first", "second"] {

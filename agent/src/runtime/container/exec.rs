@@ -33,7 +33,7 @@ use crate::sandbox::{Host, stderr};
 const BEGIN: Duration = Duration::from_secs(15);
 const STEP: &str = "run command";
 
-/// What a command needs of the container's keeper.
+/// The shim's namespaces and the container's OCI configuration.
 struct Shim {
     mounts: File,
     processes: File,
@@ -50,7 +50,7 @@ impl Shim {
             clocks: File::open(path("ns/time_for_children"))?,
             config: std::fs::read(path("root") + container::CONFIG)?,
         };
-        // Looked at after all was opened: so nothing of it is another process's.
+        // Checked after opening, so that none of them belongs to a process that reused the pid.
         match process::is_alive(run, boot_id) {
             true => Ok(shim),
             false => Err(io::Error::from(io::ErrorKind::NotFound)),
@@ -58,7 +58,7 @@ impl Shim {
     }
 }
 
-/// An attendant that was started, and our ends of what it has.
+/// A running helper process, and the agent's ends of its channels.
 struct Helper {
     child: Child,
     line: UnixStream,
@@ -134,10 +134,11 @@ fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io
 }
 
 impl Helper {
-    /// Waits for the attendant's word. Without it nothing of the command is left.
+    /// Waits until the helper reports that the command has started. Otherwise the command is
+    /// killed.
     async fn begun(self) -> Result<Running, Failed> {
         let (mut child, mut line, errors) = (self.child, self.line, self.errors);
-        // Waited for by a task of its own: it is collected also when nobody asks any more.
+        // A separate task reaps the helper even if the caller is cancelled.
         let ended = tokio::spawn(async move { child.wait().await });
         let word = timeout(BEGIN, line.read_u8()).await;
         if !matches!(word, Ok(Ok(_))) {
@@ -164,14 +165,14 @@ impl Helper {
     }
 }
 
-/// The runtime will give it an address that it alone can see.
+/// The helper binds it to a path that only crun can see.
 fn unbound_socket() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     Ok(socket)
 }
 
-/// The terminal that the runtime has sent by now, and both of its directions.
+/// Receives the terminal that crun has already sent, and opens it in both directions.
 fn open_terminal(
     socket: &UnixListener,
 ) -> io::Result<(Option<OwnedFd>, pipe::Sender, pipe::Receiver)> {
@@ -183,8 +184,7 @@ fn open_terminal(
     Ok((Some(terminal), keys, screen))
 }
 
-/// Makes a pipe the property of a user of the container, who may then open it by the name
-/// `/dev/stdout`.
+/// Changes a pipe's owner to the command's user, who can then open it as `/dev/stdout`.
 fn give(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
     let id = |name: &str| {
         let id = user[name].as_u64().and_then(|id| u32::try_from(id).ok());
@@ -195,7 +195,7 @@ fn give(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
-/// In the child: what it is given keeps its numbers.
+/// In the child: clears close-on-exec on the inherited descriptors.
 pub(super) fn keep_open(numbers: &[RawFd]) -> io::Result<()> {
     for number in numbers {
         // SAFETY: the files are open in the parent until after the fork.
@@ -205,14 +205,14 @@ pub(super) fn keep_open(numbers: &[RawFd]) -> io::Result<()> {
     Ok(())
 }
 
-/// Why a runtime that has ended has started nothing.
+/// The error message of a crun that exited without starting the command.
 async fn words(errors: pipe::Receiver) -> String {
     let said = match errors.into_nonblocking_fd() {
         Ok(errors) => stderr::last(errors).await,
         Err(error) => error.to_string(),
     };
     match said.is_empty() {
-        true => "the container takes no command now; try again".to_owned(),
+        true => "the container cannot run a command now; try again".to_owned(),
         false => said,
     }
 }

@@ -1,18 +1,17 @@
-//! The process beside a command that somebody runs in a container: this program started
-//! anew, one per command.
+//! The helper process that supervises one `exec` command in a container. It is a hidden subcommand
+//! of the agent binary.
 //!
 //! ```text
-//!  agent ─spawn─► attendant ─fork─► crun exec ─fork─► the command, in the container
-//!    └────line──────┘
+//!  agent ─spawn─► helper ─fork─► crun exec ─fork─► the command, in the container
+//!    └───socket─────┘
 //! ```
 //!
-//! The runtime must be started where the keeper started it before: among the keeper's
-//! mounts, and in the pid namespace that the container's processes are counted in. The
-//! attendant stays outside of both, and of the container's limits. So the container can
-//! neither end it nor keep it from ending the command when the line to the agent breaks:
-//! the client has left, lost the right to it, or the agent is dead.
+//! crun must run where the shim ran it: in the shim's mount namespace, and in the pid namespace
+//! that contains the container. The helper stays outside of both, and of the container's cgroup. So
+//! the container can neither kill it nor keep it from killing the command when the agent's socket
+//! closes, because the client has left or lost its permission, or the agent has died.
 //!
-//! One thread, no runtime.
+//! The helper is single-threaded and has no async runtime.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -36,38 +35,38 @@ use crate::host::process::{self, Family};
 
 /// The hidden subcommand; the number of the descriptor with the [`Order`] follows.
 pub const SUBCOMMAND: &str = "exec";
-/// Between the request to end and the end by force.
+/// Time between SIGHUP and SIGKILL.
 const GRACE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
-/// What shells say of a command that a signal has ended.
+/// Shells add this to the number of the signal that killed a command.
 const BY_SIGNAL: i32 = 128;
-/// And of one that cannot be started.
+/// The shell's exit code for a command that cannot be started.
 const CANNOT_START: u8 = 126;
 
-/// All that an attendant needs to know: numbers of open files.
+/// The descriptors that the helper inherits.
 ///
 /// None of them is a directory. The runtime enters the working directory, which the
 /// client has named, before it closes what it has inherited: `/proc/self/fd/N` would
 /// lead to a directory of the host.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Order {
-    /// The line to the agent.
+    /// The socket to the agent.
     pub line: RawFd,
-    /// The keeper's mount namespace.
+    /// The shim's mount namespace.
     pub mounts: RawFd,
-    /// The pid namespace that the keeper has made for the container.
+    /// The pid namespace that the shim has created for the container.
     pub processes: RawFd,
-    /// The time namespace that the keeper has made for the container.
+    /// The time namespace that the shim has created for the container.
     pub clocks: RawFd,
     /// See `Cgroups::open_procs`.
     pub cgroups: Vec<RawFd>,
-    /// The runtime's description of the command: see `process`.
+    /// The OCI process description, from `command::describe`.
     pub process: RawFd,
-    /// A socket without an address where the agent waits for the command's terminal.
+    /// An unbound socket on which the agent waits for the command's terminal.
     pub terminal: Option<RawFd>,
 }
 
-/// Attends to one command. The exit code is the command's.
+/// Supervises one command, and exits with its exit code.
 #[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     match spawn_helper(order) {
@@ -92,7 +91,7 @@ fn spawn_helper(order: RawFd) -> io::Result<u8> {
     }
     // SAFETY: the agent gave this number for the line alone.
     let mut line = unsafe { UnixStream::from_raw_fd(order.line) };
-    // Signals to a session of the command can never reach the agent's.
+    // A new session, so that signals to the command's session can never reach the agent.
     rustix::process::setsid()?;
     let processes = Some(LinkNameSpaceType::ProcessID);
     move_into_link_name_space(borrow(order.processes), processes)?;
@@ -100,12 +99,12 @@ fn spawn_helper(order: RawFd) -> io::Result<u8> {
     leave_pipes()?;
     let id = runtime.id();
     let is_child = move |family: Family| family.parent == id;
-    // The container's root can stop the command before it begins.
+    // The container's root can stop the command before it starts.
     if !comes_before_end(&begun, &line)? {
         end(&mut runtime, is_child)?;
         return Ok(CANNOT_START);
     }
-    // Says the command's pid when it begins, and ends without a word when it cannot.
+    // crun writes the command's pid when it starts, and closes the pipe empty on failure.
     if begun.read(&mut [0; 32])? == 0 {
         runtime.wait()?;
         return Ok(CANNOT_START);
@@ -121,8 +120,8 @@ fn spawn_helper(order: RawFd) -> io::Result<u8> {
     }
     let status = runtime.wait()?;
     if let Some(signal) = status.signal() {
-        // The runtime's memory is the container's. Where that has run out, the kernel may
-        // end the runtime and leave the command.
+        // crun's memory is charged to the container, so the OOM killer may kill crun and leave the
+        // command running.
         end(&mut runtime, is_member)?;
         return Ok(exit_code(BY_SIGNAL + signal));
     }
@@ -139,7 +138,7 @@ fn borrow<'a>(number: RawFd) -> BorrowedFd<'a> {
     unsafe { BorrowedFd::borrow_raw(number) }
 }
 
-/// Starts the runtime; with it comes what tells that the command has begun.
+/// Starts crun. Also returns the pipe on which it reports that the command has started.
 fn start(order: Order) -> io::Result<(Child, io::PipeReader)> {
     let (begun, tell) = io::pipe()?;
     fcntl_setfd(&tell, FdFlags::empty())?;
@@ -147,7 +146,7 @@ fn start(order: Order) -> io::Result<(Child, io::PipeReader)> {
     let mut command = Command::new(RUNTIME);
     command.args(["--root", STATE, "--cgroup-manager", "disabled"]);
     if order.terminal.is_some() {
-        // On a terminal the runtime colours its complaints, and the agent cannot use them.
+        // On a terminal crun colours its errors, and the agent cannot use them.
         command.args(["--log", "/proc/self/fd/1"]);
         command.stdin(Stdio::null()).stderr(Stdio::null());
         command.stdout(io::stderr());
@@ -164,8 +163,8 @@ fn start(order: Order) -> io::Result<(Child, io::PipeReader)> {
     Ok((command.spawn()?, begun))
 }
 
-/// From here on the command alone has its input and output: who writes to one that has
-/// closed its input is to learn of it.
+/// Leaves the pipes to the command alone, so that a writer notices when the command closes its
+/// input.
 fn leave_pipes() -> io::Result<()> {
     let nothing = File::options().read(true).write(true).open("/dev/null")?;
     for number in [libc::STDIN_FILENO, libc::STDOUT_FILENO] {
@@ -182,11 +181,11 @@ fn console() -> String {
     format!("{BASE}/console")
 }
 
-/// In the runtime, before it is that: takes its place among the container's processes.
+/// Runs before crun's exec: joins the container's cgroups and the shim's namespaces.
 fn enter(order: &Order) -> io::Result<()> {
     shim::spare_nobody()?;
     for procs in &order.cgroups {
-        // `0` means: whoever writes this.
+        // `0` means the writing process.
         rustix::io::write(borrow(*procs), b"0")?;
     }
     let none = Rlimit {
@@ -198,14 +197,13 @@ fn enter(order: &Order) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::HUP))?;
     let mounts = Some(LinkNameSpaceType::Mount);
     move_into_link_name_space(borrow(order.mounts), mounts)?;
-    // The runtime knows the container's first process by when it began, as the container's
-    // clocks say. By others it would take it for a stranger, and the container for ended.
+    // crun identifies the container's init by its start time in the container's time namespace.
+    // From another one the time would not match, and crun would consider the container stopped.
     let clocks = Some(LinkNameSpaceType::Time);
     move_into_link_name_space(borrow(order.clocks), clocks)?;
     shim::see_own_processes()?;
     if let Some(socket) = order.terminal {
-        // These mounts are the runtime's own. It does not need the image, so nobody
-        // misses what this hides.
+        // This mount namespace is private to crun, which does not need the image that this hides.
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         rustix::mount::mount(c"tmpfs", BASE, c"tmpfs", flags, None)?;
         rustix::net::bind(borrow(socket), &SocketAddrUnix::new(console())?)?;
@@ -214,7 +212,7 @@ fn enter(order: &Order) -> io::Result<()> {
     Ok(())
 }
 
-/// The session that the runtime has made for the command. `None` when that has ended.
+/// The session that crun has created for the command. `None` if the command has exited.
 fn session(runtime: &Child) -> Option<u32> {
     let id = runtime.id();
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok()?;
@@ -222,11 +220,11 @@ fn session(runtime: &Child) -> Option<u32> {
     Some(Family::of(first)?.session)
 }
 
-/// Waits until there is something to read. False when the line to the agent breaks first.
+/// Waits until `something` is readable. False if the agent's socket closes first.
 fn comes_before_end(something: &impl AsFd, line: &UnixStream) -> io::Result<bool> {
     let mut files = [
         PollFd::new(something, PollFlags::IN),
-        // The agent says nothing on it: whatever happens there is its end.
+        // The agent never writes to it, so readable means closed.
         PollFd::new(line, PollFlags::IN),
     ];
     loop {
@@ -238,26 +236,25 @@ fn comes_before_end(something: &impl AsFd, line: &UnixStream) -> io::Result<bool
     }
 }
 
-/// Ends the command and what it has started, as the end of a login does: who listens may
-/// tidy up, and who does not is ended by force. A daemon that has left the session on
-/// purpose stays. Returns when the runtime has ended as well: until then it may still
-/// start something.
+/// Terminates the command and its descendants like a logout: SIGHUP, then SIGKILL. A daemon that
+/// has left the session keeps running. Returns only when crun has exited too, because until then it
+/// may still start a process.
 fn end(runtime: &mut Child, is_meant: impl Fn(Family) -> bool) -> io::Result<()> {
     let send = |signal| process::signal_families(&is_meant, signal);
     let deadline = Instant::now() + GRACE;
     let mut left = send(Signal::HUP)?;
     while left > 0 && Instant::now() < deadline {
         std::thread::sleep(PAUSE);
-        // Who was stopped hears the first signal when he goes on.
+        // A stopped process handles SIGHUP only when it continues.
         left = send(Signal::CONT)?;
     }
     let mut pause = PAUSE;
     while left > 0 || runtime.try_wait()?.is_none() {
-        // Who stands still makes no new processes while others are ended.
+        // Stopped processes cannot fork while the others are killed.
         send(Signal::STOP)?;
         left = send(Signal::KILL)?;
         std::thread::sleep(pause);
-        // Who waits for a disk ends when that answers.
+        // A process that waits for a disk exits only when the disk responds.
         pause = GRACE.min(pause * 2);
     }
     Ok(())

@@ -83,15 +83,15 @@ fn start_copy(
     })
 }
 
-/// Mounts and users of the container's own process: the child of the one that the keeper has
-/// started (`container::first`). While the runtime makes the container there is none.
+/// Opens the mount and user namespaces of the container's init, a child of the process that the
+/// shim started (`container::first`). Fails while crun is still creating the container.
 fn open_spaces(shim: &Run, boot_id: &str) -> io::Result<[File; 2]> {
     let absent = || io::Error::from(io::ErrorKind::NotFound);
     let runtime = process::child_of(shim.pid, |_| true).ok_or_else(absent)?;
     let first = process::child_of(runtime, process::is_first).ok_or_else(absent)?;
     let open = |name: &str| File::open(format!("/proc/{first}/ns/{name}"));
     let spaces = [open("mnt")?, open("user")?];
-    // Looked at after both were opened: so neither is another process's.
+    // Checked after opening, so that neither belongs to a process that reused a pid.
     let is_child = |pid, parent| Family::of(pid).is_some_and(|family| family.parent == parent);
     let is_it =
         is_child(first, runtime) && is_child(runtime, shim.pid) && process::is_alive(shim, boot_id);

@@ -1,13 +1,11 @@
-//! The process that copies files into a container or out of it: this program started anew,
-//! one per copy. So it works also where the container has no program for it.
+//! The helper process that copies files into or out of a container. It is a hidden subcommand of
+//! the agent binary, so the container needs no tools.
 //!
-//! It sees the files as the container does, with all that is mounted there, because it is in
-//! the mount namespace of the container's first process. Links lead to where they lead the
-//! container. It is root of the container's users and of nobody else, and it stays in the
-//! host's pid namespace, where nothing in the container can find it. All that it has open is
-//! the archive.
+//! It joins the mount namespace of the container's init, so it sees the same mounts and resolves
+//! links as the container does. It is root only in the container's user namespace, and stays in the
+//! host's pid namespace, where the container cannot see it. It has only the archive open.
 //!
-//! One thread, no runtime.
+//! The helper is single-threaded and has no async runtime.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -25,7 +23,7 @@ use super::{base, pack};
 /// The hidden subcommand; the number of the descriptor with the [`Order`] follows.
 pub const SUBCOMMAND: &str = "files";
 
-/// All that the process needs to know. The path is a user's text, and no argument.
+/// The helper's parameters. The path is user input, so it is not passed as an argument.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Order {
     /// The mount namespace of the container's first process.
@@ -40,7 +38,7 @@ pub struct Order {
     pub into: bool,
 }
 
-/// Copies. What went wrong is said on standard error.
+/// Runs the hidden subcommand. Errors go to standard error.
 #[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     base::exit_code(copy(order))
@@ -61,12 +59,12 @@ fn copy(order: RawFd) -> io::Result<()> {
     }
 }
 
-/// Takes the place of the container's root, and closes all that leads anywhere else.
+/// Becomes the container's root, and closes the descriptors that lead outside.
 fn enter(order: &Order) -> io::Result<()> {
     // SAFETY: the agent opened these numbers for this process alone.
     let own = |number: RawFd| unsafe { OwnedFd::from_raw_fd(number) };
     for procs in &order.cgroups {
-        // `0` means: whoever writes this.
+        // `0` means the writing process.
         rustix::io::write(own(*procs), b"0")?;
     }
     base::limit_memory()?;
@@ -86,7 +84,7 @@ fn give(path: &str, archive: File) -> io::Result<()> {
     done.map_err(|error| explain(path, &error))
 }
 
-/// Says what is at the path, and unpacks what comes then.
+/// Prints the file type of the path, then unpacks the incoming archive.
 fn take(path: &str, archive: File) -> io::Result<()> {
     let found = std::fs::metadata(path);
     let (to, word) = match &found {

@@ -1,9 +1,8 @@
-//! The first process of the pid namespace that a container's processes are counted in. It
-//! lets the runtime make the container and then ends as the container does, with an exit
-//! code that says how.
+//! Pid 1 of the namespace that contains a container's processes. It runs crun to create the
+//! container, and exits with the container's exit code.
 //!
-//! The runtime would do the same, and keep twice the memory for it. Only systemd gets it:
-//! that wants to be alone in its cgroup, and a runtime that leaves does so a moment too late.
+//! crun could do this itself, but would use twice the memory. It does so only for systemd, which
+//! must be alone in its cgroup: a detaching crun exits slightly too late.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,13 +16,13 @@ use super::shim::{see_own_processes, spare_nobody};
 use super::subtree::Subtree;
 use super::{GUEST, RUNTIME, STATE, root};
 
-/// How it tells that the container's process was ended by a signal, as the runtime does.
+/// Added to the signal number in the exit code of a killed container, as crun does.
 pub const BY_SIGNAL: i32 = 128;
-/// Where the runtime writes the number that the container's process has in the namespace.
+/// crun's pid file for the container's init.
 const NUMBER: &str = "/tmp/first";
 
-/// Starts it in the namespaces that the caller has made for its children. The container's
-/// terminal comes to the `socket`. `door` is that of systemd's cgroup.
+/// Forks the process into the namespaces that the caller has created for its children. crun sends
+/// the container's terminal to `socket`. `procs` is `cgroup.procs` of systemd's cgroup.
 pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
     // SAFETY: this process has one thread, so the child may do whatever it wants.
     match unsafe { libc::fork() } {
@@ -33,7 +32,7 @@ pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
                 eprintln!("{error}");
                 libc::EXIT_FAILURE
             });
-            // SAFETY: ends this process, and nothing of its parent's.
+            // SAFETY: exits without running the parent's exit handlers.
             unsafe { libc::_exit(code) }
         }
         pid => Pid::from_raw(pid).ok_or_else(|| io::ErrorKind::NotFound.into()),
@@ -41,7 +40,7 @@ pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
 }
 
 fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
-    // Dies with the keeper.
+    // Dies with the shim.
     // SAFETY: a plain system call.
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) } < 0 {
         return Err(io::Error::last_os_error());
@@ -67,14 +66,14 @@ fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
     }
 }
 
-/// Waits in the runtime's place. The exit code is the container's, or that of a runtime that
-/// could not make it.
+/// Runs crun detached and waits for the container. Returns the container's exit code, or crun's if
+/// it failed.
 fn stand_in(mut runtime: Command) -> io::Result<i32> {
     // SAFETY: writes a file, in a process with one thread.
     unsafe { runtime.pre_exec(spare_nobody) };
     let runtime = Pid::from_child(&runtime.spawn()?);
-    // SAFETY: plain system calls. What the keeper has open is the keeper's alone, and nothing
-    // here uses it.
+    // SAFETY: plain system calls. The closed descriptors belong to the shim, and nothing here uses
+    // them.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"nube-first".as_ptr());
         if libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) < 0 {
@@ -86,7 +85,7 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
         if let Some(code) = first.and_then(|first| ended.remove(&first)) {
             return Ok(code);
         }
-        // All processes of the container whose parents have ended come here as well.
+        // This also reaps the container's orphans.
         let Some((pid, status)) = wait(WaitOptions::empty())? else {
             continue;
         };
@@ -99,7 +98,7 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
             let number = std::fs::read_to_string(NUMBER)?;
             first = Some(number.trim().parse().map_err(io::Error::other)?);
         } else if first.is_none_or(|first| first == pid.as_raw_nonzero().get()) {
-            // It may end before the runtime does.
+            // The init may exit before crun does.
             ended.insert(pid.as_raw_nonzero().get(), code);
         }
     }

@@ -1,13 +1,12 @@
-//! Keepers of containers are forked from a process that has begun already. Each of them
-//! started anew would load this whole program for itself, which takes some milliseconds and
-//! two mebibytes of memory; so they share those pages.
+//! A fork server starts the container shims, so that they share the agent binary's memory pages.
+//! Executing the binary for each shim would cost some milliseconds and 2 MiB of memory.
 //!
 //! ```text
-//!  agent ─line─► nursery ─fork─► … ─fork─► keeper: born as machines are (`spawn`)
+//!  agent ─socket─► fork server ─fork─► … ─fork─► shim, set up like QEMU (`sandbox::spawn`)
 //! ```
 //!
-//! The nursery has one thread and knows nothing of any guest. It ends with its agent, and the
-//! keepers go on.
+//! The fork server is single-threaded and keeps no state about instances. It exits with its agent,
+//! and the shims keep running.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read};
 use std::mem::MaybeUninit;
@@ -26,13 +25,13 @@ use serde::{Deserialize, Serialize};
 use crate::runtime::container;
 use crate::sandbox::spawn::{Launch, Orders, check};
 
-/// The hidden subcommand. Standard input is the line to the agent.
+/// The hidden subcommand. Standard input is the socket to the agent.
 pub const SUBCOMMAND: &str = "containers";
-/// A keeper gets about twenty.
+/// A shim inherits about twenty.
 const FILES_MAX: usize = 64;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// That of this agent. It begins with the first container.
+/// Started with the first container.
 static FORK_SERVER: Mutex<Option<ForkServer>> = Mutex::new(None);
 
 struct ForkServer {
@@ -40,18 +39,17 @@ struct ForkServer {
     process: Child,
 }
 
-/// What a keeper is born with. All numbers are those of open files in the agent.
+/// A request to fork a shim. All numbers are descriptors in the agent.
 #[derive(Serialize, Deserialize)]
 struct Birth {
     orders: Orders,
-    /// Where it complains.
     stderr: RawFd,
-    /// Takes the number of the error that keeps it from beginning.
+    /// The pipe that receives the error number if the shim cannot start.
     failure: RawFd,
 }
 
-/// Lets a keeper begin, whose last inherited file is its order (`container::Order`). Returns
-/// when it has begun. An error is that of its last step.
+/// Starts a shim, whose last inherited descriptor holds its `container::Order`. Returns when it has
+/// started, or with the error of the step that failed.
 pub(super) fn start(_launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> {
     let (mut failure, tell) = io::pipe()?;
     let birth = Birth {
@@ -62,7 +60,7 @@ pub(super) fn start(_launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Re
     let mut fork_server = FORK_SERVER.lock().unwrap_or_else(PoisonError::into_inner);
     let known = fork_server.as_ref().ok_or(ErrorKind::NotConnected.into());
     if known.and_then(|known| birth.send(&known.line)).is_err() {
-        // There was none yet, or somebody has ended it.
+        // There was no fork server yet, or it was killed.
         birth.send(&fork_server.insert(ForkServer::start()?).line)?;
     }
     drop(fork_server);
@@ -83,7 +81,7 @@ impl ForkServer {
             .arg(SUBCOMMAND)
             .env_clear()
             .current_dir("/")
-            // What a terminal sends to the agent would end it as well.
+            // Keeps terminal signals for the agent away from it.
             .process_group(0)
             .stdin(far)
             .stdout(Stdio::null())
@@ -100,7 +98,7 @@ impl Drop for ForkServer {
     }
 }
 
-/// Runs the hidden subcommand until the agent has ended.
+/// Runs the hidden subcommand until the agent exits.
 #[must_use]
 pub fn run() -> ExitCode {
     while let Ok((birth, files)) = receive() {
@@ -111,14 +109,14 @@ pub fn run() -> ExitCode {
                 let number = io::Error::last_os_error()
                     .raw_os_error()
                     .unwrap_or(libc::EIO);
-                // The last file is the pipe for failures. If the agent has stopped waiting,
-                // nobody needs the reason.
+                // The last descriptor is the failure pipe. A write error means that the agent has
+                // stopped waiting.
                 let report = |pipe| rustix::io::write(pipe, &number.to_ne_bytes());
                 files.last().map(report);
                 continue;
             }
-            // It ends as soon as it has a child. Without one the agent sees the end of its
-            // pipes.
+            // The middle process exits right after it forks. If that fails, the agent sees EOF on
+            // its pipes.
             // SAFETY: a plain system call.
             middle => unsafe { libc::waitpid(middle, std::ptr::null_mut(), 0) },
         };
@@ -138,7 +136,7 @@ fn receive() -> io::Result<(Birth, Vec<OwnedFd>)> {
             files.extend(some);
         }
     }
-    // Nothing comes when the agent has ended, and that is no birth.
+    // When the agent exits, the empty message fails to parse.
     Ok((serde_json::from_slice(&text[..received.bytes])?, files))
 }
 
@@ -151,7 +149,7 @@ impl Birth {
 
     fn send(&self, line: &OwnedFd) -> io::Result<()> {
         let text = serde_json::to_vec(self)?;
-        // SAFETY: whoever starts a keeper holds these open until it has begun.
+        // SAFETY: the caller keeps these open until the shim has started.
         let borrow = |number: RawFd| unsafe { BorrowedFd::borrow_raw(number) };
         let files: Vec<_> = self.numbers().into_iter().map(borrow).collect();
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
@@ -168,7 +166,7 @@ impl Birth {
         Ok(())
     }
 
-    /// In a child of the nursery. Only the keeper, a child of that, gets past the first step.
+    /// Runs in a child of the fork server. Only the shim, its descendant, gets past `become_guest`.
     fn begin(&self, files: Vec<OwnedFd>) -> ExitCode {
         let placed = self.place(files);
         if let Err(error) = placed.and_then(|()| self.orders.become_guest()) {
@@ -191,11 +189,11 @@ impl Birth {
             .map_or(ExitCode::FAILURE, |order| container::run(*order))
     }
 
-    /// Gives the files the numbers that they have in the agent, because the order names them.
+    /// Gives the descriptors the numbers that they have in the agent, because `Order` uses those.
     fn place(&self, files: Vec<OwnedFd>) -> io::Result<()> {
         let numbers = self.numbers();
         let above = numbers.iter().max().map_or(0, |highest| highest + 1);
-        // First out of each other's way.
+        // First move them above all target numbers.
         let files: Result<Vec<_>, _> = files
             .into_iter()
             .map(|file| fcntl_dupfd_cloexec(file, above))
@@ -204,7 +202,7 @@ impl Birth {
             // SAFETY: a plain system call; this process has no file of that number.
             check(unsafe { libc::dup3(file.as_raw_fd(), number, libc::O_CLOEXEC) })?;
         }
-        // SAFETY: as above. The line is the nursery's alone; standard output leads nowhere.
+        // SAFETY: as above. The socket belongs to the fork server; standard output is `/dev/null`.
         unsafe {
             check(libc::dup2(libc::STDOUT_FILENO, libc::STDIN_FILENO))?;
             check(libc::dup2(self.stderr, libc::STDERR_FILENO))

@@ -1,12 +1,10 @@
-//! Holds a container's file system still while its disk is copied.
+//! Freezes a container's file system while its disk is copied.
 //!
-//! The kernel writes back what is in memory, and then lets everybody wait who wants to
-//! write; who reads, computes or talks goes on. The copy needs no repair, which one of a
-//! disk that is written to would.
+//! The kernel writes back dirty data and then blocks writers; everything else keeps running. The
+//! copy is therefore clean and needs no repair.
 //!
-//! Whatever happens, the file system thaws: an attendant does it when the agent dies or
-//! takes too long, the agent when it is done or its attendant has died, and the next agent
-//! if both were killed.
+//! The file system is always thawed: by a helper process if the agent dies or takes too long, by
+//! the agent when it is done or the helper has died, and by the next agent if both were killed.
 
 use std::fs::File;
 use std::io;
@@ -20,8 +18,8 @@ use super::root::DISK;
 use crate::host::process;
 use crate::host::process::Run;
 
-/// The hidden subcommand of the attendant. It waits for the end of its standard input, and
-/// thaws the file system that its standard output is a directory of.
+/// The hidden subcommand of the helper. It waits for EOF on standard input, then thaws the file
+/// system of the directory that is its standard output.
 pub const SUBCOMMAND: &str = "thaw";
 /// For how long a container may be unable to write. Programs and their clients give up
 /// after that; a shorter time refuses copies of large disks.
@@ -30,7 +28,7 @@ const FROZEN_S_MAX: i64 = 60;
 const FREEZE: libc::Ioctl = 0xc004_5877;
 const THAW: libc::Ioctl = 0xc004_5878;
 
-/// A file system that nobody can write to.
+/// A frozen file system, which is thawed on drop.
 pub struct Frozen {
     disk: File,
     helper: Child,
@@ -39,7 +37,7 @@ pub struct Frozen {
 impl Frozen {
     /// Freezes the file system of this directory. Blocks until it is written back.
     pub fn freeze(disk: File) -> io::Result<Self> {
-        // Most of it while others still write: then they wait for less.
+        // Write most of the data back before the freeze, to keep it short.
         rustix::fs::syncfs(&disk)?;
         let helper = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)
@@ -47,18 +45,18 @@ impl Frozen {
             .current_dir("/")
             .stdin(Stdio::piped())
             .stdout(disk.try_clone()?)
-            // What a terminal sends to the agent would end it as well.
+            // Keeps terminal signals for the agent away from it.
             .process_group(0)
             .spawn()?;
-        // Whatever fails from here on thaws.
+        // From here on, any failure thaws.
         let frozen = Self { disk, helper };
         order(&frozen.disk, FREEZE)?;
         nube_failpoint::reach("disk-frozen");
         Ok(frozen)
     }
 
-    /// Lets writers go on. An error says that they did so before: then what was copied is
-    /// of no single moment.
+    /// Fails if the helper has already thawed the file system, in which case the copy is
+    /// inconsistent.
     pub fn thaw(self) -> io::Result<()> {
         order(&self.disk, THAW).map_err(|error| {
             if error.raw_os_error() != Some(libc::EINVAL) {
@@ -80,10 +78,10 @@ impl Drop for Frozen {
     }
 }
 
-/// The directory where a keeper has mounted the disk of its container.
+/// Opens the directory where a shim has mounted its container's disk.
 pub fn disk_of(shim: &Run, boot_id: &str) -> io::Result<File> {
     let disk = File::open(format!("/proc/{}/root{DISK}", shim.pid))?;
-    // Looked at after it was opened: so it is not another process's.
+    // Checked after opening, so that it does not belong to a process that reused the pid.
     match process::is_alive(shim, boot_id) {
         true => Ok(disk),
         false => Err(io::Error::from(io::ErrorKind::NotFound)),
@@ -119,7 +117,7 @@ pub fn run() -> ExitCode {
 }
 
 fn order(disk: &impl AsFd, what: libc::Ioctl) -> io::Result<()> {
-    // SAFETY: both take no argument that is looked at.
+    // SAFETY: both ioctls ignore their argument.
     match unsafe { libc::ioctl(disk.as_fd().as_raw_fd(), what, 0) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),

@@ -1,9 +1,8 @@
-//! A file system of a few files whose text is made when somebody reads it. This process
-//! answers the kernel's questions (FUSE) among its other work: there is no daemon whose death
-//! would leave containers with broken files.
+//! A FUSE file system with a few files that are generated on each read. The shim serves it itself,
+//! so there is no shared daemon whose death would break all containers.
 //!
-//! Requests and answers are structures of the kernel's `fuse.h`, written here as bytes. What
-//! is in them comes from the kernel, also when a container asks.
+//! Requests and replies are the structures of the kernel's `fuse.h`, encoded by hand. The kernel
+//! builds every request, even when a container causes it.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,22 +11,21 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use rustix::fs::OFlags;
 use rustix::mount::MountFlags;
 
-/// Gives connections between a mount and whoever answers for it.
 pub const DEVICE: &str = "/dev/fuse";
-/// The least that the kernel accepts: a request with the smallest write.
+/// The smallest buffer that the kernel accepts.
 const REQUEST_BYTES: usize = 8192;
 const HEADER_BYTES: usize = 40;
 /// Version 7.31 of the protocol; each newer kernel speaks it.
 const VERSION: [u32; 2] = [7, 31];
-/// For how long the kernel may remember names and owners, which never change.
+/// How long the kernel may cache names and attributes, which never change.
 const REMEMBERED_S: u64 = 1 << 30;
-/// Every read comes here, whatever was read before.
+/// `FOPEN_DIRECT_IO`: reads bypass the page cache.
 const DIRECT: u32 = 1;
 const DIRECTORY: u32 = 0o040_555;
 const FILE: u32 = 0o100_444;
 const ROOT: u64 = 1;
 
-// Kinds of requests, as `fuse.h` numbers them.
+// Opcodes from `fuse.h`.
 const LOOK_UP: u32 = 1;
 const FORGET: u32 = 2;
 const GET_ATTRIBUTES: u32 = 3;
@@ -40,25 +38,23 @@ const INTERRUPT: u32 = 36;
 const DESTROY: u32 = 38;
 const FORGET_MANY: u32 = 42;
 
-/// The files, from the side that makes them.
+/// The server side of the file system.
 pub struct Files {
     device: File,
-    /// Names and sizes. `sendfile`, with which some programs copy, ends at the size, so it
-    /// must be true: a text is always as long as it was at first.
+    /// Names and sizes. `sendfile` stops at the size, so each file's length must never change.
     files: Vec<(&'static str, u64)>,
     owner: u32,
-    /// What was last read of each: a file that is read in parts is one text.
+    /// The last content of each file, so that a read in several parts is consistent.
     texts: Vec<Vec<u8>>,
 }
 
-/// What is to be answered.
 enum Answer {
     Nothing,
     Refusal(i32),
     Bytes(Vec<u8>),
 }
 
-/// One question: its kind, the file it is about, and what follows.
+/// A FUSE request.
 struct Question<'a> {
     kind: u32,
     number: u64,
@@ -67,7 +63,7 @@ struct Question<'a> {
 }
 
 impl Files {
-    /// Shows the files in a directory; they belong to this user and group.
+    /// Mounts the files at a directory. `owner` is their uid and gid.
     pub fn mount(at: &str, files: Vec<(&'static str, u64)>, owner: u32) -> io::Result<Self> {
         let device = File::options().read(true).write(true).open(DEVICE)?;
         rustix::fs::fcntl_setfl(&device, OFlags::NONBLOCK)?;
@@ -86,12 +82,12 @@ impl Files {
         })
     }
 
-    /// Answers one question, if there is one. `make` says what a file holds now.
+    /// Serves one request, if there is one. `make` generates a file's content.
     pub fn answer(&mut self, make: impl FnOnce(&str) -> io::Result<String>) -> io::Result<()> {
         let mut request = [0; REQUEST_BYTES];
         let length = match self.device.read(&mut request) {
             Ok(length) => length,
-            // There is none, or whoever asked has given up.
+            // There is no request, or it was interrupted.
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(()),
             Err(error) => return Err(error),
@@ -108,8 +104,7 @@ impl Files {
         let mut answer = Bytes::default().u32(length).u32(error.cast_unsigned());
         answer = answer.u64(question.number);
         answer.0.extend(body);
-        // Whoever asked may have given up. An answer that the kernel does not like is an error
-        // to him, and nobody else's.
+        // The request may have been interrupted. A rejected reply fails only that request.
         let _ = self.device.write(&answer.0);
         Ok(())
     }
@@ -120,9 +115,9 @@ impl Files {
         make: impl FnOnce(&str) -> io::Result<String>,
     ) -> Answer {
         let answer = match question.kind {
-            // Nobody waits for an answer to these.
+            // These requests have no reply.
             FORGET | FORGET_MANY | INTERRUPT => return Answer::Nothing,
-            // No more than what every kernel does, and the shortest writes.
+            // No optional features, and the smallest write size.
             INITIALISE => {
                 let version = Bytes::default().u32(VERSION[0]).u32(VERSION[1]);
                 version.zeros(12).u32(4096).zeros(40)
@@ -174,7 +169,7 @@ impl Files {
         Answer::Bytes(rest[..count.min(rest.len())].to_vec())
     }
 
-    /// Nothing is ever written, and no time is known.
+    /// Appends a `fuse_attr` with read-only modes and zero timestamps.
     fn attributes(&self, before: Bytes, node: u64) -> Bytes {
         let mut files = (ROOT + 1..).zip(&self.files);
         let size = files.find(|(known, _)| *known == node);
@@ -204,7 +199,7 @@ impl<'a> Question<'a> {
     }
 }
 
-/// The number from there on; 0 behind the end.
+/// The number at an offset, or 0 beyond the end.
 fn short(bytes: &[u8], at: usize) -> u32 {
     let four = bytes
         .get(at..at + 4)
@@ -219,7 +214,7 @@ fn long(bytes: &[u8], at: usize) -> u64 {
     eight.map_or(0, u64::from_ne_bytes)
 }
 
-/// A structure of the kernel's, field by field.
+/// Builds a kernel structure field by field.
 #[derive(Default)]
 struct Bytes(Vec<u8>);
 
@@ -249,7 +244,7 @@ mod test {
     #[test]
     fn files_are_made_when_they_are_read() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
-        // Its mounts are its own, and end with it.
+        // The thread's mount namespace is destroyed when it exits.
         std::thread::spawn(read_and_write)
             .join()
             .expect("as it should");

@@ -1,4 +1,4 @@
-//! A container's disk becomes larger: at once while it runs, else before it starts.
+//! Grows a container's disk, either online or before it starts.
 
 use std::fs::File;
 use std::io;
@@ -9,24 +9,22 @@ use std::process::{Command, Output};
 
 use super::disk;
 
-/// Checks a file system that is about to be enlarged.
 const CHECKER: &str = "/sbin/e2fsck";
-/// Enlarges one that is not mounted.
 const RESIZER: &str = "/sbin/resize2fs";
-/// A last group of blocks that is too small for its own tables is left out.
+/// ext4 leaves out a last block group that is too small for its own metadata.
 const LEFT_OUT_BYTES: u64 = 4 << 20;
 
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4c07;
 const EXT4_RESIZE: libc::Ioctl = 0x4008_6610;
 
-/// Enlarges the disk while its file system is mounted at this directory. The kernel wants
-/// `CAP_SYS_RESOURCE` for it; without that the next start does it.
+/// Grows the disk while it is mounted at this directory. That needs `CAP_SYS_RESOURCE`; without it,
+/// the disk grows at the next start.
 pub fn running(path: &Path, mounted: &File, mib: u64) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     lengthen(&file, mib)?;
     let attached = disk::attached(file.as_fd())?;
     let attached = attached.ok_or_else(|| io::Error::other("the disk is not mounted"))?;
-    // SAFETY: takes no argument that is looked at.
+    // SAFETY: the ioctl ignores its argument.
     check(unsafe { libc::ioctl(attached.device.as_raw_fd(), LOOP_SET_CAPACITY, 0) })?;
     let block_bytes = rustix::fs::fstatfs(mounted)?.f_bsize.cast_unsigned();
     let blocks = (mib << 20) / block_bytes;
@@ -42,7 +40,7 @@ pub fn resting(path: &Path, mib: u64) -> io::Result<()> {
     }
     disk::wait_until_free(&file)?;
     lengthen(&file, mib)?;
-    // The second one wants the first; its code 1 says that it has repaired something.
+    // resize2fs requires a check first. Exit code 1 means that e2fsck repaired something.
     let checked = tool(CHECKER, &["-f", "-p"], &file)?;
     if !matches!(checked.status.code(), Some(0 | 1)) {
         return Err(complaint(CHECKER, &checked));
@@ -80,12 +78,12 @@ fn complaint(program: &str, output: &Output) -> io::Error {
     io::Error::other(format!("{program}: {}", said.trim()))
 }
 
-/// What the file system says of its own size.
+/// Reads the file system's size from its superblock.
 fn file_system_bytes(file: &File) -> io::Result<u64> {
     let mut block = [0; 1024];
     file.read_exact_at(&mut block, 1024)?;
     let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| block[at + i]));
-    // Only file systems with wide numbers use the upper half of the count.
+    // Only file systems with the `64bit` feature use the upper half of the count.
     let is_wide = word(0x60) & 0x80 != 0;
     let upper = if is_wide { word(0x150) } else { 0 };
     let blocks = u64::from(upper) << 32 | u64::from(word(4));

@@ -1,5 +1,5 @@
-//! The namespaces that a container is born into: users of its own, and a network
-//! that belongs to them (only then may it listen on port 22).
+//! Creates a container's user namespace and its network namespace. The first must own the second,
+//! or the container could not listen on port 22.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,17 +8,16 @@ use std::os::fd::OwnedFd;
 use nube_types::limits::CONTAINER_UIDS;
 use rustix::fs::{Mode, OFlags};
 
-/// As many as a system counts; `nobody` is the last but one.
+/// The size of a system's uid range; `nobody` is the second to last.
 pub const UIDS: u32 = CONTAINER_UIDS;
-/// Where containers' users begin: above people's and above machines' processes.
+/// First host uid for containers, above those of user accounts and QEMU processes.
 const FIRST: u32 = 0x1000_0000;
-/// Machines' uids whose containers have ranges of their own: eight agents on one
-/// computer, far more than real ones.
+/// Number of instance uids that get distinct ranges: enough for eight agents on one host.
 const RANGES: u32 = 1 << 15;
 /// Enough for the process that makes namespaces, and for a signal handler on top.
 const STACK_BYTES: usize = 64 << 10;
 
-/// First of the users that belong to the guest with this uid.
+/// First host uid of the range of the instance with this uid.
 #[must_use]
 pub const fn first_uid(guest_uid: u32) -> u32 {
     FIRST + (guest_uid % RANGES) * UIDS
@@ -31,17 +30,15 @@ const INOTIFY_LIMITS: [(&std::ffi::CStr, &[u8]); 2] = [
     (c"/proc/sys/user/max_inotify_watches", b"65536"),
 ];
 
-/// Both namespaces, held open. They end with the last who holds or uses them.
+/// The kernel destroys each namespace when its last descriptor and process are gone.
 #[derive(Debug)]
 pub struct Spaces {
-    /// Users.
     pub user: OwnedFd,
-    /// Network.
     pub network: OwnedFd,
 }
 
 impl Spaces {
-    /// Makes them by way of a short-lived process. Blocks shortly.
+    /// Creates the namespaces in a short-lived child process. Blocks briefly.
     ///
     /// That process shares the memory of this one, as after `vfork`. A `fork` would copy the
     /// agent's page tables, and make all its threads take page faults afterwards.
@@ -51,18 +48,17 @@ impl Spaces {
         let shared = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
         let flags = shared | libc::CLONE_NEWUSER | libc::CLONE_NEWNET | libc::SIGCHLD;
         let top = stack.as_mut_ptr_range().end.cast();
-        // SAFETY: this thread stands still until the child has ended, so the child is the only
+        // SAFETY: this thread is suspended until the child has exited, so the child is the only
         // user of `stack` and `opened`. It neither allocates nor takes locks.
         let child = unsafe { libc::clone(open_own, top, flags, (&raw mut opened).cast()) };
         if child < 0 {
             let error = io::Error::last_os_error();
-            let text =
-                format!("this host's kernel gives no user namespaces to containers: {error}");
+            let text = format!("cannot create a user namespace for the container: {error}");
             return Err(io::Error::other(text));
         }
-        // A process that has ended keeps its user namespace until it is waited for.
+        // An exited process keeps its user namespace until it is reaped.
         let mapped = map_users(child, first_uid);
-        // SAFETY: a child of this function, which nobody else waits for.
+        // SAFETY: a child of this function, which nothing else waits for.
         unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) };
         mapped?;
         Ok(opened.ok_or(io::ErrorKind::Interrupted)??)
@@ -80,7 +76,7 @@ extern "C" fn open_own(opened: *mut libc::c_void) -> libc::c_int {
         }
         Ok(Spaces { user, network })
     });
-    // SAFETY: `Spaces::create` passes a place of this type, and waits.
+    // SAFETY: `Spaces::create` passes a pointer to this type, and waits.
     unsafe { *opened.cast::<Option<rustix::io::Result<Spaces>>>() = Some(spaces) };
     0
 }

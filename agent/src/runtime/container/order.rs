@@ -8,47 +8,43 @@ use serde::{Deserialize, Serialize};
 use super::view::Share;
 use crate::host::cgroup::Gauges;
 
-/// All that a keeper needs to know. Users' texts reach it in a file without a
-/// name, never as an argument.
+/// The shim's parameters. They contain user input, so they are passed in a memfd, never as
+/// arguments.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Order {
-    /// Open files, by their number in the keeper.
+    /// Descriptor numbers in the shim.
     pub files: Descriptors,
-    /// First user of the host that belongs to the container alone.
+    /// First host uid of the container's range.
     pub first_uid: u32,
     /// RFC 1123 label.
     pub hostname: String,
-    /// What systemd and the micro image make their machine id of.
+    /// systemd and the micro image derive their machine-id from it.
     pub machine_uuid: String,
-    /// Domain in which short names are looked up.
+    /// DNS search domain.
     pub domain: Option<String>,
-    /// Who it is, as files: see `driver::qemu::seed`.
+    /// Seed files, from `guest::seed`.
     pub seed: Vec<(String, Vec<u8>)>,
-    /// What it is told of its size.
+    /// The size that the container sees in `/proc`.
     pub share: Share,
-    /// Where its use is counted.
     pub gauges: Gauges,
     /// Its cgroup of version 2, if the host has any.
     pub cgroup: Option<PathBuf>,
 }
 
-/// See [`Order::files`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Descriptors {
     /// The image's file system, read-only.
     pub base: RawFd,
-    /// The container's own.
+    /// The container's own disk.
     pub disk: RawFd,
-    /// Its user namespace.
     pub user: RawFd,
-    /// Its network namespace.
     pub network: RawFd,
-    /// Gives a byte when the port is in that, or ends without one.
+    /// A pipe that yields one byte when the network port exists, or EOF on failure.
     pub is_connected: RawFd,
-    /// Listens for the control channel.
+    /// Listening QMP socket.
     pub control: RawFd,
-    /// Listens for the console.
+    /// Listening console socket.
     pub serial: RawFd,
-    /// Takes all that the container prints.
+    /// The buffer for the container's output.
     pub serial_log: RawFd,
 }

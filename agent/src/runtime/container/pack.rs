@@ -1,10 +1,8 @@
-//! Packs all that a container sees into an archive: an image like the one that it began
-//! with. `base` unpacks it.
+//! Packs a container's root file system into an image archive, which `base` can unpack.
 //!
-//! A separate process mounts the image and the disk on top of each other, as a keeper does,
-//! and then becomes root of the container's own users. So the kernel tells it the owners of
-//! files as the container sees them, and whatever the container has prepared for it is met
-//! with no more rights than the container had.
+//! A helper process overlays the disk on the image, as a shim does, and then becomes root in the
+//! container's user namespace. So it sees file owners as the container does, and handles hostile
+//! files with no more privileges than the container had.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -27,7 +25,7 @@ use super::{attributes, base};
 /// standard output is the archive. The image and the container's first uid are arguments.
 pub const SUBCOMMAND: &str = "pack";
 
-/// Packs the files of this image and this disk, which nobody else has mounted.
+/// Packs the files of this image and this disk, which must not be mounted elsewhere.
 pub async fn pack(image: &Path, first_uid: u32, disk: File, archive: &File) -> io::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command
@@ -65,7 +63,7 @@ fn pack_here(image: &Path, first_uid: u32) -> io::Result<()> {
     rustix::thread::set_thread_gid(Gid::ROOT)?;
     rustix::thread::set_thread_uid(Uid::ROOT)?;
     base::limit_memory()?;
-    // Now, and not when an instance is to begin with it.
+    // Fail now, rather than when an instance is launched from the image.
     base::check_start()?;
     write(Path::new("/"), Path::new(""), File::from(archive))
 }
@@ -117,7 +115,7 @@ fn add(
     known: &mut BTreeMap<(u64, u64), PathBuf>,
 ) -> io::Result<()> {
     let kind = found.file_type();
-    // Sockets end with who listens, and each container gets the usual devices.
+    // Sockets are useless without their listener, and each container gets the standard devices.
     if kind.is_socket() || kind.is_char_device() || kind.is_block_device() {
         return Ok(());
     }
@@ -140,7 +138,7 @@ fn add(
         builder.append_pax_extensions(records)?;
     }
     if kind.is_fifo() {
-        // The library would name it by where it is.
+        // The `tar` crate would name a FIFO by its source path.
         header.set_entry_type(EntryType::Fifo);
         return builder.append_data(&mut header, path, io::empty());
     }

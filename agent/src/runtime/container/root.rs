@@ -1,6 +1,5 @@
-//! What a container sees as its root: the image's file system below, its own disk on
-//! top. Both are mounted in a namespace that only its keeper, the process that starts and
-//! watches it, is in.
+//! Mounts a container's root: an overlay of its own disk on the image's file system. The mounts
+//! exist only in the shim's mount namespace.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -16,12 +15,11 @@ use rustix::mount::{
 
 use super::{disk, speed};
 
-/// A file system in memory that hides the host's directory of this name from the
-/// keeper alone. Everything else is below it.
+/// A tmpfs that covers the host's directory for the shim alone. All other paths are below it.
 pub const TOP: &str = "/tmp";
 /// The finished root.
 pub const ROOT: &str = "/tmp/root";
-/// The image as it came.
+/// The unmodified image.
 pub const BASE: &str = "/tmp/base";
 /// Files that stand for some of `/proc`, so that a container sees its own size (`view.rs`).
 pub const VIEW: &str = "/tmp/view";
@@ -45,14 +43,13 @@ struct Attributes {
 
 const MOUNT_ATTR_IDMAP: u64 = 0x0010_0000;
 
-/// Mounts that are made from now on stay in this namespace; what the host unmounts
-/// is unmounted here as well, or its device would never be free.
+/// Keeps new mounts in this namespace. The host's unmounts still propagate here, or their devices
+/// would never become free.
 pub fn keep_mounts_here() -> io::Result<()> {
     let flags = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
     Ok(rustix::mount::mount_change("/", flags)?)
 }
 
-/// What a root is made of.
 pub struct Layers<'a> {
     /// The image's file system.
     pub base: BorrowedFd<'a>,
@@ -71,7 +68,7 @@ pub struct Layers<'a> {
 /// Mounts everything. The caller has a mount namespace of its own.
 pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     keep_mounts_here()?;
-    // The container's users pass through to their root, and list nothing.
+    // The container's users may traverse this directory, but not list it.
     mount("tmpfs", TOP, "tmpfs", MountFlags::NODEV, "mode=0711")?;
     for path in [ROOT, BASE, DISK, VIEW] {
         fs::create_dir(path)?;
@@ -114,8 +111,8 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     }
 }
 
-/// Writes the disk back and lets go of it, so that the next keeper finds it free. An agent
-/// that copies or enlarges the disk at this moment lets go of it a little later.
+/// Unmounts the disk, so that the next shim finds it free. An agent that is copying or growing the
+/// disk releases it a little later.
 pub fn release() -> io::Result<()> {
     for path in [ROOT, DISK, BASE] {
         rustix::mount::unmount(path, UnmountFlags::DETACH)?;
@@ -129,8 +126,7 @@ fn mount(source: &str, to: &str, kind: &str, flags: MountFlags, data: &str) -> i
         .map_err(|error| io::Error::other(format!("mount {kind} for the container: {error}")))
 }
 
-/// Shows the files of a mount as if they belonged to a container's users: the image
-/// is kept once, whoever reads it.
+/// Makes an idmapped mount, so that one copy of the image serves all containers.
 fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let tree = rustix::mount::open_tree(rustix::fs::CWD, path, flags)?;
@@ -153,7 +149,7 @@ fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
     };
     if code < 0 {
         let error = io::Error::last_os_error();
-        let text = format!("show the image's files to the container (Linux 5.19 can): {error}");
+        let text = format!("create an idmapped mount of the image (needs Linux 5.19): {error}");
         return Err(io::Error::other(text));
     }
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
@@ -198,8 +194,8 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
     file.set_len(own.len() as u64 + 1)
 }
 
-/// What the link `/sbin/init` in the root says. A container may have written it: it
-/// is looked up in the root and never followed out of it.
+/// The target of the link `/sbin/init`. The container controls it, so it is resolved inside the
+/// root and never followed.
 #[must_use]
 pub fn init_program() -> Option<String> {
     let top = rustix::fs::open(ROOT, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;

@@ -1,17 +1,15 @@
-//! Which system calls a container may make: those that Podman and Docker allow by default
-//! (`syscalls.txt`), without those that let people out before and that no service needs.
+//! The seccomp filter for containers: the default allowlist of Podman and Docker (`syscalls.txt`),
+//! without calls that have enabled escapes and that services do not need.
 //!
-//! What is not listed does not exist: programs that know newer calls than the list fall back
-//! to older ones.
+//! Unlisted calls return `ENOSYS`, so that programs fall back from newer calls to older ones.
 
 use serde_json::{Value, json};
 
 const USUAL: &str = include_str!("syscalls.txt");
 
-/// Not for containers, whatever others allow: mounts, namespaces, programs and modules for
-/// the kernel, other processes' memory, keys of the kernel, clocks, and ways around checks
-/// of others. Said to be forbidden and not missing, because programs ask for these and tell
-/// the difference.
+/// Always refused: mounts, namespaces, BPF, kernel modules, other processes' memory, keyrings,
+/// clocks, and ways to bypass checks. They return `EPERM` instead of `ENOSYS`, because programs
+/// probe for them and distinguish the two.
 const REFUSED: &[&str] = &[
     "mount",
     "umount2",
@@ -70,14 +68,13 @@ const REFUSED: &[&str] = &[
     "vhangup",
 ];
 
-/// Not for containers either, but systemd complains of each service it starts if this is
-/// forbidden, and does without if there is no such call.
+/// Refused with `ENOSYS`. With `EPERM`, systemd logs an error for each service that it starts.
 const MISSING: &str = "name_to_handle_at";
 
 /// Flags of `clone` that make namespaces: mount, cgroup, uts, ipc, user, pid, net.
 const NEW_NAMESPACES: u32 = 0x7e02_0000;
-/// Families of sockets that services use. The others reach past the container's network,
-/// or lead to parts of the kernel that few people look at.
+/// Socket families that services use. The others reach beyond the container's network, or expose
+/// little-audited kernel code.
 const FAMILIES: [i32; 5] = [
     libc::AF_UNIX,
     libc::AF_INET,
@@ -85,8 +82,8 @@ const FAMILIES: [i32; 5] = [
     libc::AF_NETLINK,
     libc::AF_PACKET,
 ];
-/// What a process may say of itself: Linux, with or without 32-bit fields of `uname`, and
-/// the question what it is now.
+/// Allowed arguments of `personality`: Linux, with or without the 32-bit and legacy `uname` flags,
+/// and the query for the current value.
 const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
 
 /// `linux.seccomp` of the runtime's bundle.
@@ -113,14 +110,14 @@ pub fn filter() -> Value {
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": libc::ENOSYS,
-        // Calls of other architectures have other numbers: they end the caller.
+        // Calls of other architectures have other numbers, and kill the caller.
         "architectures": ["SCMP_ARCH_X86_64"],
         "syscalls": rules,
     })
 }
 
-/// Whatever their arguments. `clone` has a rule of its own, and the flags of `clone3` are in
-/// memory, where no filter sees them: callers go on with `clone`.
+/// Calls that are allowed with any arguments. `clone` has its own rule. A filter cannot inspect the
+/// flags of `clone3`, which are in memory, so callers must fall back to `clone`.
 fn allowed() -> Vec<&'static str> {
     let lines = USUAL.lines().filter(|line| !line.starts_with('#'));
     let names = lines.flat_map(str::split_whitespace);

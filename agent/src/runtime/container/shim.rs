@@ -1,5 +1,5 @@
-//! One container's life: root, runtime, terminal; again when it restarts itself;
-//! and the word to the agent when it ends.
+//! The container shim: mounts the root, runs crun and serves the terminal. It restarts the
+//! container when required, and reports its exit to the agent.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -33,20 +33,17 @@ use crate::host::process;
 
 /// The runtime needs a tenth of a second; a busy host, seconds.
 const BEGIN: Duration = Duration::from_secs(15);
-/// Between two beginnings of an application that ends at once; it doubles up to the
-/// longest one.
+/// Delay before an application that exited quickly is restarted. It doubles up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Whom the kernel ends first when memory is used up: the largest process, after it has
-/// added this many thousandths of the container's memory to the size of each. All processes
-/// end with the keeper and with the runtime, so those two come last.
+/// Values of `oom_score_adj`, in thousandths of the container's memory. The whole container dies
+/// with the shim or with crun, so the OOM killer should choose those two last.
 const SPARED: &str = "-999";
 const USUAL: &str = "0";
-/// More than a keeper has, for hosts where the agent may not spare anybody.
+/// Above the shim's value, for hosts where the agent may not set a negative one.
 const FIRST_TO_END: &str = "200";
 
-/// Keeps a container until it ends. What went wrong is said on standard error, where
-/// the agent reads it.
+/// Runs a container until it exits. Errors go to standard error, where the agent reads them.
 #[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     match keep(order) {
@@ -112,7 +109,7 @@ fn keep(order: RawFd) -> io::Result<()> {
         let mut end = container.serve(&mut console, &mut view)?;
         if container.begins_again(&end) {
             console.tell(&control::restarted());
-            // Who runs for a while has earned a quick start.
+            // Reset the backoff after a long run.
             let earned = begun.elapsed() > PAUSE_MAX;
             pause = if earned { PAUSE_MIN } else { pause * 2 }.min(PAUSE_MAX);
             end = rest(&mut console, &mut view, pause)?;
@@ -141,7 +138,7 @@ fn protect_runtime() -> io::Result<()> {
     Ok(rustix::mount::mount_remount(RUNTIME, flags, c"")?)
 }
 
-/// The agent makes the port while this process mounts. One that failed or died says nothing.
+/// Waits for the port, which the agent creates while this process mounts. EOF means failure.
 fn await_network(order: &Order) -> io::Result<()> {
     // SAFETY: the agent gave this number for this alone.
     let mut is_connected = unsafe { File::from_raw_fd(order.files.is_connected) };
@@ -151,7 +148,7 @@ fn await_network(order: &Order) -> io::Result<()> {
     }
 }
 
-/// Waits before an application begins again, unless it is to end meanwhile.
+/// Waits before an application restarts, unless the agent stops it meanwhile.
 fn rest(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<End> {
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
     let it_value = Timespec::try_from(pause).map_err(io::Error::other)?;
@@ -167,7 +164,7 @@ fn rest(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<E
     })
 }
 
-/// Its name, its mounts, and who else may see its files: nobody.
+/// Sets up the shim's umask, descriptors, name, OOM score and mount namespace.
 fn settle(order: &Order) -> io::Result<()> {
     // Users of the container read files that are made here; an agent that is a service
     // has a stricter mask.
@@ -193,7 +190,7 @@ fn settle(order: &Order) -> io::Result<()> {
     Ok(())
 }
 
-/// What the runtime and the container read, anew for each beginning.
+/// Writes the files that crun and the container read, before each start.
 fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     let (top, owner) = (root::TOP, Some(order.first_uid));
     let seed = format!("{top}/seed");
@@ -228,11 +225,11 @@ enum End {
 }
 
 struct Container {
-    /// The one that ends as the container does (`first`), and all others with it.
+    /// Pid 1 of the namespace (`first`). All other processes die with it.
     first: Pid,
     process: OwnedFd,
     program: Option<Program>,
-    /// Somebody pressed the power button.
+    /// The power button was pressed.
     is_asked: bool,
 }
 
@@ -247,14 +244,13 @@ impl Container {
         let socket = format!("{}/console", root::TOP);
         let _ = fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket)?;
-        // Children go into a new pid namespace; from the one before, ended by now,
-        // there is no way on.
+        // Children go into a new pid namespace. The previous run's is dead, and must be left first.
         let own = File::open("/proc/self/ns/pid")?;
         move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::ProcessID))?;
         // SAFETY: this process has one thread.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWPID | UnshareFlags::NEWTIME) }?;
         set_clocks()?;
-        // What the runtime knew of the container's run before.
+        // Remove crun's state of the previous run.
         match fs::remove_dir_all(STATE) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -264,12 +260,12 @@ impl Container {
         let Some(terminal) = terminal_of(&listener, &process, view)? else {
             kill_process(first, Signal::KILL)?;
             waitpid(Some(first), WaitOptions::empty())?;
-            // The runtime has said why.
-            return Err(io::Error::other("the container did not begin"));
+            // crun has printed the cause.
+            return Err(io::Error::other("the container did not start"));
         };
-        // The container's processes come from one that was there before.
+        // The container's processes are already forked, so they do not inherit this.
         spare(first)?;
-        // The container's own process waits for the runtime's next word.
+        // The container's init is still waiting for crun.
         subtree.map_or(Ok(()), |subtree| subtree.leave(first))?;
         console.attach(terminal)?;
         Ok(Self {
@@ -280,7 +276,7 @@ impl Container {
         })
     }
 
-    /// Whether it is an application whose owner wants it again after this end.
+    /// Whether the application's restart policy applies to this exit.
     fn begins_again(&self, end: &End) -> bool {
         let restart = self
             .program
@@ -315,8 +311,8 @@ impl Container {
         Ok(match status.and_then(WaitStatus::exit_status) {
             _ if is_cut => End::Cut,
             Some(0) => End::SwitchedOff,
-            // How the kernel tells a pid namespace of `poweroff` and `reboot`. To
-            // applications these are numbers like others.
+            // The kernel reports `poweroff` and `reboot` in a pid namespace as these signals. For
+            // applications they are ordinary exit codes.
             Some(code) if is_system && code == BY_SIGNAL + libc::SIGINT => End::SwitchedOff,
             Some(code) if is_system && code == BY_SIGNAL + libc::SIGHUP => End::Restarted,
             Some(code) => End::Failed(format!("the container ended with exit code {code}")),
@@ -328,7 +324,7 @@ impl Container {
         })
     }
 
-    /// Each init has a signal of its own for it.
+    /// Each init has its own shutdown signal.
     fn press_power_button(&self) {
         let init = root::init_program().unwrap_or_default();
         let signal = match (&self.program, init.rsplit('/').next()) {
@@ -340,15 +336,15 @@ impl Container {
         let parent = self.first.as_raw_nonzero().get().cast_unsigned();
         let init = process::child_of(parent, process::is_first);
         if let Some(pid) = init.and_then(|pid| libc::pid_t::try_from(pid).ok()) {
-            // SAFETY: a plain system call. The pid cannot be another's: its parent has not
-            // collected it, or this would not have been asked.
+            // SAFETY: a plain system call. The pid was just found among its parent's children, so
+            // it had not been reaped and reused.
             unsafe { libc::kill(pid, signal) };
         }
     }
 }
 
-/// The clocks of the next children begin now: so the container knows how long it is up, and
-/// when each of its processes began.
+/// Starts the new time namespace's clocks at zero, so that the container sees its own uptime and
+/// process start times.
 fn set_clocks() -> io::Result<()> {
     let since = |name, clock| format!("{name} -{} 0\n", clock_gettime(clock).tv_sec);
     let monotonic = since("monotonic", ClockId::Monotonic);
@@ -356,8 +352,8 @@ fn set_clocks() -> io::Result<()> {
     fs::write("/proc/self/timens_offsets", offsets)
 }
 
-/// The terminal that the runtime has made; `None` if it ended or took too long. It connects
-/// long before it sends the terminal, and in between it looks at the files that it mounts.
+/// Receives the terminal from crun; `None` if crun exited or timed out. crun connects long before
+/// it sends the terminal, and accesses the FUSE files in between.
 fn terminal_of(
     listener: &UnixListener,
     runtime: &OwnedFd,
@@ -374,8 +370,8 @@ fn terminal_of(
     receive(&stream).map(Some)
 }
 
-/// Waits until something can be read, and answers meanwhile for the container's files about
-/// itself: whoever reads them would wait for this process, and this process for him.
+/// Waits until `file` is readable. Serves the FUSE files meanwhile, because crun and this process
+/// would otherwise deadlock.
 fn comes(
     file: BorrowedFd<'_>,
     runtime: &OwnedFd,
@@ -399,7 +395,7 @@ fn comes(
     }
 }
 
-/// Sees to it that others are ended before this process.
+/// Makes the OOM killer choose other processes first.
 fn spare(pid: Pid) -> io::Result<()> {
     let path = format!("/proc/{pid}/oom_score_adj");
     match fs::write(&path, SPARED) {
@@ -409,10 +405,10 @@ fn spare(pid: Pid) -> io::Result<()> {
     }
 }
 
-/// In a process that was just forked: it and its children are ended before the keeper.
+/// After a fork: makes the OOM killer choose this process and its children before the shim.
 pub(super) fn spare_nobody() -> io::Result<()> {
     let path = "/proc/self/oom_score_adj";
-    // Who may spare itself may also say how far its children can.
+    // With CAP_SYS_RESOURCE, the write also sets the lowest value that children may choose.
     let number = match fs::write(path, SPARED) {
         Ok(()) => USUAL,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => FIRST_TO_END,
@@ -421,7 +417,7 @@ pub(super) fn spare_nobody() -> io::Result<()> {
     fs::write(path, number)
 }
 
-/// In a process that was just forked: `/proc` is that of its own pid namespace.
+/// After a fork: mounts `/proc` for the process's own pid namespace.
 pub(super) fn see_own_processes() -> io::Result<()> {
     // SAFETY: the process was just forked and has one thread.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
@@ -442,5 +438,5 @@ pub fn receive(stream: &UnixStream) -> io::Result<OwnedFd> {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
     });
-    received.ok_or_else(|| io::Error::other("the runtime gave no terminal"))
+    received.ok_or_else(|| io::Error::other("crun sent no terminal"))
 }

@@ -1,8 +1,7 @@
-//! How fast a container reads and writes its disk, so that it leaves something to its
-//! neighbours.
+//! Throttles a container's disk I/O, so that it cannot starve its neighbours.
 //!
-//! The disk has a loop device of its own, and the kernel limits devices. So the limit also
-//! holds for what the kernel writes back later, which version 1 of cgroups counts for nobody.
+//! The limit is on the disk's own loop device. So it also covers the kernel's writeback, which
+//! cgroup version 1 charges to no container.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,8 +12,8 @@ const VERSION_1: &str = "/sys/fs/cgroup/blkio";
 const WRITE_LIMITS: &str = "blkio.throttle.write_bps_device";
 const DEVICES: &str = "/sys/dev/block";
 
-/// Limits the device of a container's disk. `cgroup` is the container's of version 2, and the
-/// limit ends with it.
+/// Limits the device of a container's disk. `cgroup` is the container's version 2 cgroup, and the
+/// limit is removed with it.
 pub fn limit(device: &str, cgroup: Option<&Path>) -> io::Result<()> {
     let number = number_of(device)?;
     let (bytes, operations) = (CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_PER_S);
@@ -32,7 +31,7 @@ pub fn limit(device: &str, cgroup: Option<&Path>) -> io::Result<()> {
     write(&number, bytes, operations)
 }
 
-/// Takes the limit from a device that a container may have had before.
+/// Removes the limit that an earlier container may have left on a device.
 pub fn free(device: &str) -> io::Result<()> {
     match has_version_1()? {
         true => write(&number_of(device)?, 0, 0),
@@ -44,7 +43,7 @@ fn has_version_1() -> io::Result<bool> {
     fs::exists(Path::new(VERSION_1).join(WRITE_LIMITS))
 }
 
-/// Version 1 keeps the limits of devices that nobody uses any more.
+/// Version 1 keeps the limits of detached devices.
 fn free_unused() -> io::Result<()> {
     let known = fs::read_to_string(Path::new(VERSION_1).join(WRITE_LIMITS))?;
     let numbers = known.lines().filter_map(|line| line.split(' ').next());
@@ -62,13 +61,13 @@ fn number_of(device: &str) -> io::Result<String> {
     Ok(number.trim().to_owned())
 }
 
-/// What the container's processes do counts for the cgroup that the agent is in, and what the
-/// kernel does later for the topmost one.
+/// Sets the limit in the agent's cgroup, which is charged for the container's processes, and in the
+/// root cgroup, which is charged for writeback.
 fn write(number: &str, bytes: u64, operations: u64) -> io::Result<()> {
     let top = PathBuf::from(VERSION_1);
     let own = fs::read_to_string("/proc/self/cgroup")?;
     let own = own.lines().find_map(|line| line.split_once(":blkio:/"));
-    // In a container of its own, the agent sees its cgroup as the topmost one.
+    // An agent that runs in a container sees its own cgroup as the root.
     let own = own
         .map(|(_, path)| top.join(path))
         .filter(|own| own.is_dir());

@@ -63,8 +63,8 @@ pub async fn assemble(
         user: inherited.add(spaces.user),
         network: inherited.add(spaces.network),
         is_connected: inherited.add(is_connected),
-        control: inherited.add(listen(socket::QMP).map_err(fault("listen for the keeper"))?),
-        serial: inherited.add(listen(socket::SERIAL).map_err(fault("listen for the keeper"))?),
+        control: inherited.add(listen(socket::QMP).map_err(fault("listen for the shim"))?),
+        serial: inherited.add(listen(socket::SERIAL).map_err(fault("listen for the shim"))?),
         serial_log: inherited.add(serial_log),
     };
     let gauges = host.cgroups.gauges(&spec.instance.hex());
@@ -76,7 +76,7 @@ pub async fn assemble(
     let order = serde_json::to_vec(&order);
     let order = order.map_err(|error| DriverError::host("describe container", error))?;
     let order = in_memory(&order).map_err(fault("describe container"))?;
-    // The last one is how the keeper finds the others.
+    // The shim reads the last descriptor to find the others.
     inherited.add(order);
     let launch = Launch {
         program: PathBuf::new(),
@@ -86,7 +86,7 @@ pub async fn assemble(
             .cgroups
             .open_procs(&spec.instance.hex())
             .map_err(fault("open cgroup"))?,
-        // It mounts. What it starts is nobody on this host.
+        // The shim needs root to mount. The container is unprivileged on the host.
         uid: 0,
         group: None,
         view: View::Host,

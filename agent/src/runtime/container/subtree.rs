@@ -1,14 +1,14 @@
-//! The cgroups that a container divides among its services. systemd needs them to know
-//! which process belongs to which service, and does not begin without.
+//! Delegates a cgroup subtree to a container. systemd needs it to track the processes of each
+//! service, and does not start without one.
 //!
 //! ```text
-//!  nube/NODE/INSTANCE    limits of the container; its keeper, the runtime, commands of `exec`
-//!    └─ guest            the container's own: all that it sees
+//!  nube/NODE/INSTANCE    the container's limits; its shim, crun and `exec` commands
+//!    └─ guest            the root of what the container sees
 //!         ├─ init.scope
 //!         └─ system.slice …
 //! ```
-//! They are of version 2 on every host, and no controller is passed on to them. So the
-//! container's limits are out of its reach, and what its units say of limits has no effect.
+//! The subtree is always version 2, and no controller is delegated. So the container cannot change
+//! its limits, and the limits in its units have no effect.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -22,17 +22,17 @@ const NAME: &str = "guest";
 /// the kernel.
 const CGROUPS_MAX: &str = "1024";
 const DEPTH_MAX: &str = "16";
-/// What its owner writes to, as the kernel's documentation says of delegation.
+/// The files that the kernel's documentation says to hand over for delegation.
 const OWN_FILES: [&str; 3] = ["cgroup.procs", "cgroup.subtree_control", "cgroup.threads"];
 
-/// The doors of both cgroups.
+/// The `cgroup.procs` files of the container's cgroup and of the shim's.
 pub struct Subtree {
     inside: File,
     outside: File,
 }
 
 impl Subtree {
-    /// Gives the container a cgroup below its keeper's. That of an earlier start is as good.
+    /// Creates the container's cgroup below the shim's, or reuses that of an earlier start.
     pub fn create(shim: Option<&File>, owner: u32) -> io::Result<Self> {
         let shim = shim.ok_or_else(|| {
             let text = "the image starts with systemd, which needs cgroups of version 2; mount \
@@ -67,7 +67,7 @@ impl Subtree {
         self.inside.as_raw_fd()
     }
 
-    /// Takes the calling process into the container's cgroup, and with it all that it starts.
+    /// Moves the calling process, and thus its future children, into the container's cgroup.
     pub fn join(procs: RawFd) -> io::Result<()> {
         // SAFETY: reads a constant.
         match unsafe { libc::write(procs, c"0".as_ptr().cast(), 1) } {
@@ -76,8 +76,8 @@ impl Subtree {
         }
     }
 
-    /// Takes the runtime out again: the container would see a process there that it cannot
-    /// name.
+    /// Moves crun out again. The container would otherwise see a process that has no pid in its
+    /// namespace.
     pub fn leave(&self, runtime: Pid) -> io::Result<()> {
         let pid = runtime.as_raw_nonzero().to_string();
         rustix::io::write(&self.outside, pid.as_bytes()).map(drop)?;
@@ -95,7 +95,7 @@ mod test {
     use crate::host::cgroup::{Cgroups, Limits};
 
     #[tokio::test]
-    async fn who_joins_is_the_container_s_and_found_by_the_host() {
+    async fn a_process_in_the_subtree_is_found_by_the_host() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let node = format!("subtree{:08x}", std::process::id());
         let cgroups = Cgroups::detect(node).expect("detected");
@@ -105,7 +105,7 @@ mod test {
             tasks: 20,
         };
         cgroups.ensure("aa", &limits).expect("made");
-        let shim = cgroups.version_2("aa").expect("this machine has version 2");
+        let shim = cgroups.version_2("aa").expect("this host has version 2");
         let own = shim.join(NAME);
         let shim = File::open(shim).expect("opened");
         Subtree::create(Some(&shim), 300_000_000).expect("made");

@@ -1,9 +1,8 @@
 //! Shows a container the memory and processors that it has rented, in the files of `/proc`
 //! and `/sys` where programs look for them. Otherwise it would see those of the host.
 //!
-//! The keeper, the process that runs the container (`keeper.rs`), answers each read. Clocks
-//! need no file, because the container has a time namespace. System calls such as `sysinfo`
-//! still return the values of the host.
+//! The container shim (`shim.rs`) serves each read. Clocks need no file, because the container has
+//! a time namespace. System calls such as `sysinfo` still return the host's values.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -25,10 +24,10 @@ pub const FILES: [(&str, &str); 6] = [
     ("swaps", "/proc/swaps"),
     ("online", "/sys/devices/system/cpu/online"),
 ];
-/// `/proc/stat` counts time in so many parts of a second.
+/// `/proc/stat` counts time in ticks of this many per second.
 const TICKS: u128 = 100;
 const MINUTE_S: f64 = 60.0;
-/// Tasks in the cgroup that are not the container's: its keeper and the runtime.
+/// Tasks in the cgroup that are not the container's: the shim and crun.
 const OWN_TASKS: u64 = 2;
 
 /// The size of the container, as it was rented.
@@ -179,9 +178,9 @@ impl Times {
         (self.passed, self.user, self.system) = (passed, user, system);
     }
 
-    /// `/proc/stat`. The work is divided evenly among the processors, and what is known only
-    /// for the whole host is 0. Columns have a fixed width, so that a program that reads in
-    /// parts gets whole lines even if the text is made anew in between.
+    /// `/proc/stat`. CPU time is divided evenly among the processors, and host-wide counters are 0.
+    /// Columns have a fixed width, so that a program that reads in parts gets whole lines even if
+    /// the text is regenerated in between.
     fn text(&self, vcpus: u32, begun_at_s: u64, tasks: u64) -> String {
         let mut text = String::new();
         let mut line = |name: &str, divisor: u32| {
@@ -279,7 +278,7 @@ Buffers:                   0 kB
 Cached:                65536 kB
 ";
         assert!(text.starts_with(start), "{text}");
-        // The limit leaves room for the keeper: more than all may be in use.
+        // The limit includes the shim's overhead, so usage may exceed the total.
         usage.memory_bytes = 130 << 20;
         assert!(memory(128 << 20, &usage).contains("MemFree:                   0 kB"));
         let full = memory(128 << 20, &usage);

@@ -1,22 +1,19 @@
-//! Instant start: a guest continues from a kept moment instead of booting.
+//! Boot snapshots: a VM resumes from a snapshot of its image instead of booting.
 //!
 //! ```text
-//!  first start:  the guest boots ─► `make`, meanwhile: a machine without a tenant
-//!                boots the same image ─► waits for its identity ─► memory, devices
-//!  later ones:   own machine, same parts ─► memory, copied when written ─► own ids
-//!                in place ─► devices ─► runs ─► fresh entropy ─► says who it is
+//!  first start:  the guest boots; meanwhile `builder` boots the same image in a VM without
+//!                a tenant ─► it waits for its identity ─► save memory and device state
+//!  later starts: same hardware ─► copy-on-write memory ─► patch the UUID ─► load device
+//!                state ─► run ─► fresh entropy ─► the guest prints its instance id
 //! ```
 //!
-//! An image takes part when its kernel's command line says so (`machine::can_wait`):
-//! its guests stop before they take an identity, if the host says so. What the waiting
-//! machine wrote to its disk belongs to the moment, and each guest that continues gets a
-//! copy of it; small images write nothing. A guest continues only if nothing was written to
-//! its own disk before.
-//! Whatever is in doubt boots: another QEMU, other arguments, another size, a file that
-//! is not whole, a guest that does not say who it is.
+//! An image opts in on its kernel command line (`machine::can_wait`). If the seed asks for it, its
+//! guest then waits before it applies an identity. What it has written to its disk by then is part
+//! of the snapshot, and each resumed VM gets a copy; small images write nothing. A VM resumes only
+//! if its own disk is untouched. It boots in any case of doubt: a different QEMU, arguments or
+//! size, a corrupt file, or a guest that does not confirm its identity.
 //!
-//! Memory is kept in a sealed memory file: machines open it for writing, because
-//! this QEMU cannot do otherwise, and nobody can write to it.
+//! Memory is kept in a sealed memfd, because QEMU always opens it for writing.
 
 mod builder;
 mod file;
@@ -57,62 +54,56 @@ use crate::sandbox::record::Record;
 pub(crate) use self::builder::{CGROUP, SnapshotBuilder};
 pub(crate) use self::resume::is_unfinished;
 
-/// Raise it when guests or this program keep or continue moments differently: older moments
-/// are not used then.
+/// Raise it when guests or the agent build or resume snapshots differently. That invalidates older
+/// snapshots.
 const FORMAT: u32 = 2;
-/// Seed file that says whether to wait, and how long the others are.
+/// The seed file that holds `wait`, or else the time and the lengths of the other files.
 const SEED: &str = "moment";
 const SEED_BYTES: usize = 64;
-/// The kernel reads no more of a file than it had when the guest waited. To learn the new
-/// lengths it would have to load its driver again, which takes a quarter of a second.
+/// The guest kernel reads no more of a seed file than its length at snapshot time, so the files are
+/// padded. Reloading its driver to get the new lengths would take a quarter of a second.
 const WAITING_BYTES: usize = 512 << 10;
 const _: () = assert!(
     WAITING_BYTES > SSH_KEYS_PER_INSTANCE_MAX * (SSH_PUBLIC_KEY_BYTES_MAX + 2)
         && WAITING_BYTES > USER_DATA_BYTES_MAX
 );
-/// The memory file has this name in the list of a machine's memory (`/proc/PID/maps`), where
-/// the agent looks for the place of the ids.
+/// The memfd's name, by which the agent finds the guest's memory in `/proc/PID/maps`.
 const MEMORY_NAME: &str = "nube-moment";
-/// QEMU's own name of a machine's memory. With another one it refuses to continue.
+/// QEMU's own name for a VM's memory. It refuses to resume with any other.
 const MEMORY_ID: &str = "pc.ram";
-/// Memory that kept moments may take on a host, as a part of all it has.
+/// Snapshots may take this fraction (1/n) of the host's memory.
 const RESIDENT_PART: u64 = 8;
-/// One moment from which nobody can continue may be bad luck. After this many the image is at
-/// fault, and each further try would only delay a guest.
+/// One snapshot that fails to resume may be bad luck. After this many the image is at fault, and
+/// further attempts would only delay guests.
 const FAILURES_MAX: u32 = 2;
 
-/// Names all that a moment depends on.
+/// Hash of everything that a snapshot depends on.
 type Key = String;
 
-/// A moment that guests can continue from.
 #[derive(Debug)]
 pub struct BootSnapshot {
-    /// Sealed: each machine has its own copy of what it writes.
+    /// Sealed, and mapped copy-on-write by each VM.
     memory: OwnedFd,
     memory_mib: u64,
-    /// The machine's devices, as QEMU writes them. Sealed as well.
+    /// QEMU's device state. Also sealed.
     devices: OwnedFd,
-    /// Places in the memory that hold ids of the machine in which it was made.
+    /// Where the memory contains the UUID of the builder's VM.
     marks: Vec<Mark>,
-    /// The disk on top of the image's; none when nothing was written to it.
+    /// The overlay on the image's disk. `None` if nothing was written to it.
     disk: Option<File>,
-    /// A guest of this agent has continued from it.
+    /// A guest has resumed from it since this agent started.
     has_served: AtomicBool,
 }
 
-/// How a machine begins.
 #[derive(Debug, Clone, Copy)]
 pub enum StartMode<'a> {
-    /// With its firmware.
     Boot,
-    /// As above, and waits for its identity. The file is its memory.
+    /// Boot, then wait for an identity. The file backs the VM's memory.
     Capture(&'a OwnedFd),
-    /// Where another one waited.
     Resume(&'a BootSnapshot),
 }
 
 impl StartMode<'_> {
-    /// The seed of a guest that begins so.
     pub fn seed(self, mut files: SeedFiles) -> SeedFiles {
         let told = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
         let mut text = match self {
@@ -134,7 +125,7 @@ impl StartMode<'_> {
         files
     }
 
-    /// The file that the machine's memory lies in.
+    /// The file that backs the VM's memory.
     pub fn memory(self) -> io::Result<Option<OwnedFd>> {
         match self {
             Self::Boot => Ok(None),
@@ -143,7 +134,7 @@ impl StartMode<'_> {
         }
     }
 
-    /// Arguments besides those of a machine that boots.
+    /// QEMU arguments in addition to those for a normal boot.
     pub fn arguments(self, memory: RawFd, memory_mib: u64) -> Vec<OsString> {
         let share = match self {
             Self::Capture(_) => "on",
@@ -163,7 +154,7 @@ impl StartMode<'_> {
     }
 }
 
-/// The same machine without anything of its tenant.
+/// The same VM without any tenant data.
 fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
     GuestSpec {
         instance,
@@ -177,7 +168,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
             is_eth0: false,
             network: NetworkId(0),
             network_number: 0,
-            // Of a network that exists nowhere (RFC 5737).
+            // From a range reserved for documentation (RFC 5737).
             address: Ipv4Addr::new(192, 0, 2, 2),
             prefix_length: 24,
             gateway: Ipv4Addr::new(192, 0, 2, 1),
@@ -197,7 +188,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
     }
 }
 
-/// All that a moment for this guest depends on; `None` when the guest has to boot.
+/// The key of this guest's snapshot. `None` if the guest has to boot.
 fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     let boot = spec.image.boot.as_ref()?;
     if !machine::can_wait(&boot.cmdline) || spec.cold || spec.metadata_only || spec.without_token {
@@ -220,7 +211,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     };
     let spec = anonymous(spec, InstanceId(0));
     let arguments = command_line::arguments(&spec, accelerator, &numbers).ok()?;
-    // A package that is upgraded brings another file.
+    // A package upgrade changes the file's inode, size or time.
     let qemu = std::fs::metadata(&config.qemu).ok()?;
     let program = (qemu.ino(), qemu.len(), qemu.mtime(), qemu.mtime_nsec());
     let processor = match accelerator {
@@ -229,7 +220,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     };
     let image = &spec.image;
     let files = (&image.disk_sha256, &boot.kernel_sha256, &boot.initrd_sha256);
-    // The kernel has remembered how large its disk is.
+    // The guest kernel has cached the size of its disk.
     let disk_mib = spec.disk_mib;
     let all = format!("{FORMAT} {program:?} {processor} {files:?} {disk_mib} {arguments:?}");
     Some(hex::encode(Sha256::digest(all)))
@@ -246,31 +237,30 @@ fn processor(cpuinfo: &str) -> String {
     lines.collect::<Vec<_>>().join(";")
 }
 
-/// The moments of one host: on disk, and in memory those that were used last.
+/// A host's boot snapshots: stored on disk, with the most recently used ones in memory.
 #[derive(Debug)]
 pub struct BootSnapshots {
     directory: PathBuf,
     resident_bytes_max: u64,
     shared: Mutex<Shared>,
-    /// Tells whenever the making of one has come to an end.
+    /// Notified whenever a build ends.
     ends: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     ready: BTreeMap<Key, (Instant, Arc<BootSnapshot>)>,
-    /// Being made.
+    /// Being built.
     under_way: BTreeSet<Key>,
-    /// How many were made that no guest could continue from.
+    /// How many snapshots of each key failed to resume.
     failures: BTreeMap<Key, u32>,
-    /// Could not be made, or failed too often. Tried again after a restart of the agent.
+    /// Could not be built, or failed too often. Tried again after the agent restarts.
     given_up: BTreeSet<Key>,
-    /// Guests that boot because there is no moment yet.
+    /// Guests that boot because there is no snapshot yet.
     booting: BTreeMap<Key, BTreeSet<InstanceId>>,
 }
 
 impl BootSnapshots {
-    /// Those in a directory, which may be absent.
     pub fn open(directory: PathBuf) -> Self {
         file::sweep(&directory);
         let memory = rustix::system::sysinfo();
@@ -283,7 +273,7 @@ impl BootSnapshots {
         }
     }
 
-    /// A moment that is ready. Blocks while it is read.
+    /// Finds a snapshot in memory or on disk. Blocks while it is read.
     fn find(&self, key: &Key) -> Option<Arc<BootSnapshot>> {
         {
             let mut shared = lock(&self.shared);
@@ -298,15 +288,14 @@ impl BootSnapshots {
         match file::read(&self.directory, key) {
             Ok(snapshot) => snapshot.map(|snapshot| self.add(key, snapshot)),
             Err(error) => {
-                tracing::warn!(%error, "a kept moment cannot be used; it is made anew");
+                tracing::warn!(%error, "a boot snapshot is unusable and will be rebuilt");
                 file::remove(&self.directory, key);
                 None
             }
         }
     }
 
-    /// Guests continue from it from now on. Those that were not used for longest
-    /// leave the memory.
+    /// Makes a snapshot available, and evicts the least recently used ones from memory.
     fn add(&self, key: &Key, snapshot: BootSnapshot) -> Arc<BootSnapshot> {
         let snapshot = Arc::new(snapshot);
         let mut shared = lock(&self.shared);
@@ -329,8 +318,8 @@ impl BootSnapshots {
         snapshot
     }
 
-    /// Removes a moment that a guest could not continue from, so that another one is made.
-    /// Guests that fail on the same moment count once, and leave its successor alone.
+    /// Removes a snapshot that failed to resume, so that it is rebuilt. Several failures of the
+    /// same snapshot count once, and do not affect its successor.
     fn discard(&self, key: &Key, snapshot: &BootSnapshot) {
         let mut shared = lock(&self.shared);
         let current = shared.ready.get(key);
@@ -347,7 +336,7 @@ impl BootSnapshots {
         }
     }
 
-    /// Guests boot from now on.
+    /// Guests with this key boot from now on.
     fn give_up(&self, key: &Key) {
         let mut shared = lock(&self.shared);
         shared.ready.remove(key);
@@ -356,12 +345,12 @@ impl BootSnapshots {
         file::remove(&self.directory, key);
     }
 
-    /// Larger guests boot: the memory of one would be more than all moments together may take.
+    /// A guest boots if its memory alone exceeds the budget for all snapshots.
     fn has_space_for(&self, spec: &GuestSpec) -> bool {
         spec.memory_mib << 20 <= self.resident_bytes_max
     }
 
-    /// The turn to make one, for the first who asks.
+    /// Claims the build of a snapshot. True only for the first caller.
     fn begin(&self, key: &Key) -> bool {
         let mut shared = lock(&self.shared);
         !shared.ready.contains_key(key)
@@ -378,8 +367,7 @@ impl BootSnapshots {
     }
 }
 
-/// A memory file, still empty. Every user may open it: this QEMU opens it by the
-/// number of its descriptor once more.
+/// An empty memfd. Any user may open it, because QEMU reopens it through `/proc/self/fd`.
 fn memory_file(name: &str, bytes: u64) -> io::Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     let file = rustix::fs::memfd_create(name, flags)?;
@@ -387,13 +375,13 @@ fn memory_file(name: &str, bytes: u64) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
-/// From now on nobody changes it. Refused while a machine has it mapped for writing.
+/// Makes the file immutable. Fails while a VM has a shared writable mapping of it.
 fn seal(file: &OwnedFd) -> io::Result<()> {
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     Ok(rustix::fs::fcntl_add_seals(file, seals)?)
 }
 
-/// The same file with a place of its own to read from.
+/// Reopens the file, to get an independent offset.
 fn reopen(file: &OwnedFd) -> io::Result<OwnedFd> {
     let path = format!("/proc/self/fd/{}", file.as_fd().as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;

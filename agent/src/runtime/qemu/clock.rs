@@ -1,5 +1,5 @@
-//! Sets a VM's clock after its processors stood still: when it resumes from a boot
-//! snapshot or from a pause. In between, kvmclock keeps the time.
+//! Sets a VM's clock after it resumes from a boot snapshot or from a pause. At other times kvmclock
+//! keeps it correct.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,7 +12,7 @@ use crate::sandbox::watch::Channel;
 
 /// A guest starts its agent late in its boot, which takes minutes on an overloaded host.
 const GUEST_AGENT_WAIT: Duration = Duration::from_secs(600);
-/// The clock may be behind by the time that its setting took. A slower one is repeated.
+/// The clock may be behind by the duration of the request. A slower request is repeated.
 const ERROR_MAX: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 10;
 

@@ -2,7 +2,7 @@
 //! change of the result.
 //!
 //! QEMU opens nothing by its path. The agent opens every disk, socket, tap and seed
-//! file, and the arguments refer to them by number, so QEMU needs no rights on any
+//! file, and the arguments refer to them by number, so QEMU needs no access to any
 //! directory. No text from a user gets into the arguments, only numbers and ids. The
 //! one exception is the kernel command line, which the publisher of the image sets and
 //! which is a single argument.
@@ -26,7 +26,7 @@ const MACHINE_OPTIONS: &str = "usb=off,vmport=off,dump-guest-core=off";
 const EMULATED_CPU: &str = "qemu64,+cx16,+lahf-lm,+popcnt,+ssse3,+sse4.1,+sse4.2";
 /// Free PCI slots for disks and ports that are added while the guest runs.
 const SPARE_ROOT_PORTS: u32 = 4;
-/// QEMU's seccomp filter. It forbids system calls that a guest's machine never needs.
+/// QEMU's seccomp filter. It forbids system calls that QEMU never needs.
 const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 /// Smallest buffer for translated code of an emulated guest. QEMU's own default of up
 /// to 1 GiB costs more memory than a small guest has. With less than this, QEMU
@@ -67,7 +67,6 @@ pub struct Descriptors {
     pub seed: Vec<(&'static str, RawFd)>,
 }
 
-/// Why no arguments could be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The kernel would cut a longer command line, and other characters could hide
@@ -164,8 +163,7 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator) {
     );
 }
 
-/// Adds two flash chips with the UEFI firmware and its variables. Without them the
-/// machine has a BIOS.
+/// Adds two flash chips with the UEFI firmware and its variables. Without them the VM has a BIOS.
 fn firmware(line: &mut Line, uefi: Option<(RawFd, RawFd)>) {
     let Some((program, variables)) = uefi else {
         return;
@@ -203,7 +201,7 @@ pub fn copier(spec: &GuestSpec, base: RawFd, overlay: RawFd, qmp: RawFd) -> Vec<
 /// The node `root`: the guest's own disk on top of the image's, or beside a disc.
 fn root_disk(line: &mut Line, spec: &GuestSpec, base: RawFd, overlay: RawFd) {
     let base_format = match spec.image.disk_format {
-        // An archive never comes here; as plain bytes it would boot nothing.
+        // An archive never gets here; as a raw disk it would boot nothing.
         DiskFormat::Raw | DiskFormat::Rootfs | DiskFormat::Cd => "raw",
         DiskFormat::Qcow2 => "qcow2",
     };
@@ -241,7 +239,7 @@ fn disks(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
         "virtio-blk-pci,drive=root,id=disk0,serial=root,disable-legacy=on,bootindex=1",
     );
     if spec.image.disk_format == DiskFormat::Cd {
-        // The disk is tried first: what was installed on it starts, and before that the disc.
+        // The disk is tried first, so the CD boots only until a system is installed.
         line.pair("-device", "ide-cd,drive=base,id=cd0,bus=ide.0,bootindex=2");
     }
     if let Some(number) = descriptors.cidata {

@@ -1,16 +1,14 @@
-//! Copies the disk of a guest, as it is at one moment, into a new file.
+//! Makes a point-in-time copy of a VM's disk in a new file.
 //!
 //! ```text
-//!  runs:      its machine  ─┐
-//!  stopped:   Copier       ─┴► control channel ─► backup job: root ─► new file
+//!  running:   its QEMU ─┐
+//!  stopped:   Copier   ─┴► QMP ─► backup job: root ─► new file
 //! ```
-//! QEMU itself makes the copy with a backup job: before the guest overwrites a part of
-//! the disk, the job copies that part. So a running guest continues, and its disk does
-//! not change. If it has a guest agent, its file systems are held still while the job begins
-//! (`guest_agent::rest`). After a crash there is nothing to repair, because the new file has no
-//! name, and the next agent that connects to QEMU removes the job. The disk of a
-//! stopped guest is opened by a QEMU without a processor, with the same restrictions,
-//! because no code of ours should read what a guest may have written.
+//! QEMU makes the copy with a backup job, which copies each block before the guest overwrites it,
+//! so the guest keeps running. If it has a guest agent, its file systems are frozen while the job
+//! starts (`guest_agent::freeze`). A crash needs no repair: the new file has no name, and the next
+//! agent that connects to QEMU removes the job. A stopped VM's disk is opened by an equally
+//! confined QEMU without a CPU, because the agent should not parse what a guest may have written.
 
 use std::fs::File;
 use std::io;
@@ -48,7 +46,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// How often to check whether a cancelled job has ended. It finishes its current
 /// requests first.
 const CLEAR_POLLS_MAX: u32 = 200;
-/// How many bytes of a disk a byte of the image's compressed file may stand for.
+/// Assumed worst-case compression ratio of an image's file.
 const COMPRESSION: u64 = 4;
 /// Longest wait for a QEMU without a processor to answer. It usually takes 70 ms.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(20);
@@ -133,7 +131,7 @@ impl Copier {
         let handshake = Qmp::handshake(UnixStream::from_std(ours).map_err(fault)?);
         let connection = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await;
         let (control, mut events) = connection.map_err(fault)?.map_err(fault)?;
-        // Nobody needs them, and a full queue would hold up the answers.
+        // Discard events, because a full queue would block the replies.
         tokio::spawn(async move { while events.recv().await.is_some() {} });
         Ok(Self {
             control: Arc::new(control),
@@ -142,8 +140,8 @@ impl Copier {
     }
 }
 
-/// The largest size that the copy can have. If there is no room for it, the copy does
-/// not begin, rather than fail in the middle.
+/// The largest size that the copy can have. Without that much space the copy is refused, rather
+/// than failing midway.
 fn expected_bytes(record: &Record, overlay: &std::path::Path) -> io::Result<u64> {
     let own = std::fs::metadata(overlay)?.blocks() * 512;
     let base = std::fs::metadata(&record.disk)?.len();
@@ -151,7 +149,7 @@ fn expected_bytes(record: &Record, overlay: &std::path::Path) -> io::Result<u64>
     Ok(own.saturating_add(base).min(record.spec.disk_mib << 20))
 }
 
-/// The machine without a processor. Dropping it ends the process.
+/// A QEMU without a CPU. Dropping it kills the process.
 pub(super) struct Copier {
     pub(super) control: Arc<Qmp>,
     _process: Child,
@@ -168,7 +166,7 @@ impl Drop for Begun {
     }
 }
 
-/// The guest agent that can hold the disk still, and the mark that tells of it.
+/// The guest agent that can freeze the file systems, and the path of the marker file.
 type Guest = (Arc<GuestAgent>, PathBuf);
 
 /// Copies the disk `root` into the file, which must be an empty disk of the same size.
@@ -202,7 +200,7 @@ async fn run_job(control: &Qmp, file: &File, guest: Option<Guest>) -> Result<Dis
         "job-id": NAME, "device": "root", "target": NAME, "sync": "full", "auto-dismiss": false,
     });
     let still = freeze_guest(guest).await;
-    // From its answer on, what the guest overwrites is copied first.
+    // After the reply, each block is copied before the guest overwrites it.
     let begun = control.tell("blockdev-backup", job, None).await;
     let disk_use = let_go(still).await;
     begun.map_err(fault)?;
@@ -210,7 +208,7 @@ async fn run_job(control: &Qmp, file: &File, guest: Option<Guest>) -> Result<Dis
     loop {
         tokio::time::sleep(POLL).await;
         match job_of(control).await.map_err(fault)? {
-            None => return Err(fault("the copying ended without a word")),
+            None => return Err(fault("the backup job disappeared")),
             Some(job) if job["status"] == "concluded" => {
                 return match job["error"].as_str() {
                     None => Ok(disk_use),
@@ -225,7 +223,7 @@ async fn run_job(control: &Qmp, file: &File, guest: Option<Guest>) -> Result<Dis
     }
 }
 
-/// A guest that cannot do it is copied all the same.
+/// If the guest cannot freeze, its disk is copied anyway.
 async fn freeze_guest(guest: Option<Guest>) -> Option<Frozen> {
     let (agent, mark) = guest?;
     let still = Frozen::begin(agent, mark).await;
@@ -240,11 +238,11 @@ async fn let_go(still: Option<Frozen>) -> DiskUse {
     };
     match still.end().await {
         Ok(time) => {
-            tracing::info!(?time, "a disk was held still while its copying began");
+            tracing::info!(?time, "a disk was frozen while its copy started");
             DiskUse::AtRest
         }
         Err(error) => {
-            tracing::warn!(%error, "a disk was written to while its copying began");
+            tracing::warn!(%error, "a disk was written to while its copy started");
             DiskUse::WrittenTo
         }
     }
@@ -264,8 +262,8 @@ async fn job_of(control: &Qmp) -> Result<Option<Value>, qmp::Error> {
     Ok(jobs.find(|job| job["id"] == NAME).cloned())
 }
 
-/// Removes everything of a copy from QEMU, whoever began it and however far it came. If
-/// QEMU does not answer, it has ended and the job with it.
+/// Removes a copy's job, node and descriptor from QEMU, in any state and from any agent. If QEMU
+/// does not respond, it has exited and the job is gone.
 pub(super) async fn clear(control: &Qmp) {
     let name = json!({ "id": NAME });
     let mut found = false;

@@ -20,7 +20,7 @@ impl Inherited {
         overlay: &Path,
     ) -> Result<(RawFd, RawFd), DriverError> {
         let mut base = File::open(&record.disk).map_err(fault("open image"))?;
-        // Once more than at `prepare`: the cached file may have been replaced.
+        // Checked again after `prepare`, because the cached file may have been replaced.
         overlay::base_bytes(&mut base, record.spec.image.disk_format)
             .map_err(|error| DriverError::host("open image", error))?;
         let overlay = OpenOptions::new()
@@ -48,8 +48,8 @@ impl Inherited {
         Ok(self.add(file))
     }
 
-    /// The program of the firmware, and the guest's own variables: among them what
-    /// to boot, which an installed system writes.
+    /// The firmware code, and the guest's own variables, which include the boot entries that an
+    /// installed system writes.
     pub(super) fn uefi(&mut self, variables: &Path) -> Result<(RawFd, RawFd), DriverError> {
         let program = File::open(uefi::PROGRAM).map_err(|_| uefi::absent())?;
         let variables = uefi::variables(variables)?;
@@ -69,8 +69,8 @@ impl Inherited {
     }
 }
 
-/// QEMU opens these once more through its own descriptor, as another user: the
-/// file itself must allow it, its directories need not.
+/// QEMU reopens these through `/proc/self/fd` as another user. The file must allow that, but its
+/// directories need not.
 fn open_readable_by_all(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.metadata()?.permissions().mode() & 0o004 == 0 {

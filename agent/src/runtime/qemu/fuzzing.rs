@@ -1,5 +1,4 @@
-//! Doors for fuzzing: what a guest's QEMU says, and what becomes of users' texts in
-//! a guest's seed. Used by `tests/fuzz` alone.
+//! Entry points for `tests/fuzz`: parsing QMP, and encoding user input in a guest's seed.
 
 use crate::guest::{GuestSpec, seed};
 use crate::sandbox::qmp;
@@ -7,7 +6,7 @@ use crate::sandbox::qmp;
 /// One line of the control channel.
 pub fn qmp_line(line: &[u8]) {
     if let Some(said) = qmp::said(line) {
-        // Reasons end up in lines of the log, escaped there.
+        // Reasons are logged in escaped form.
         let _ = format!("{said:?}");
     }
 }

@@ -1,15 +1,14 @@
-//! Words with the inside of a machine, through QEMU's guest agent: a program that images
-//! for machines usually have (`qemu-guest-agent`).
+//! A client for QEMU's guest agent (`qemu-guest-agent`), which most VM images include.
 //!
 //! ```text
-//!  ask ─► one line of JSON ─► QEMU ─► port ─► guest agent ─► one line ─► answer
+//!  request ─► one line of JSON ─► QEMU ─► port ─► guest agent ─► one line ─► reply
 //! ```
-//! It answers one question at a time. The connection is made when it is first needed and
-//! kept, and made anew when an answer did not come: then what is left of earlier answers
-//! is skipped up to a mark that only a new answer has.
+//! It handles one request at a time. The connection is opened on first use and kept. After a
+//! missing reply it is reopened, and stale replies are skipped up to a delimiter that only a new
+//! reply has.
 //!
-//! Whoever is root in the guest decides what it says, so lines are bounded, each question
-//! has a deadline, and no number in an answer decides how much memory is taken here.
+//! Root in the guest controls the replies. So lines are bounded, each request has a deadline, and
+//! no number in a reply determines the size of an allocation.
 
 pub mod command;
 pub mod files;
@@ -35,10 +34,9 @@ const LINE_BYTES_MAX: usize = 4 << 20;
 /// Emulated guests on a busy host need seconds.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(100);
-/// The byte that precedes the answer to a synchronisation, and nothing else in JSON.
+/// The delimiter that precedes the reply to a synchronisation. It cannot occur in JSON.
 const MARK: u8 = 0xff;
 
-/// Why a question has no good answer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No program in the guest has opened the port.
@@ -47,19 +45,18 @@ pub enum Error {
          `qemu-guest-agent` in it; `cloudctl ssh` and `scp` work without)"
     )]
     Absent,
-    /// The machine was started before machines had that port.
+    /// The VM was started by an agent version that did not add the port.
     #[error("it has no port for a guest agent yet: stop and start it once")]
     NoPort,
-    /// The connection broke.
     #[error("guest agent: {0}")]
     Io(#[from] io::Error),
-    /// The machine itself does not answer.
+    /// QEMU itself does not respond.
     #[error(transparent)]
     LocalInstance(#[from] qmp::Error),
-    /// It is busy, or not what it should be.
+    /// The guest agent is busy or broken.
     #[error("the guest agent did not answer `{0}` in time")]
     Deadline(&'static str),
-    /// Also what the guest's owner has forbidden.
+    /// Includes commands that the guest's owner has disabled.
     #[error("the guest agent refused `{command}`: {cause}")]
     Refused {
         command: &'static str,
@@ -85,7 +82,6 @@ pub async fn is_there(control: &Qmp, within: Duration) -> Result<(), Error> {
     }
 }
 
-/// The way to the guest agent of one machine.
 #[derive(Debug)]
 pub struct GuestAgent {
     directory: PathBuf,
@@ -93,13 +89,13 @@ pub struct GuestAgent {
 }
 
 impl GuestAgent {
-    /// Of the machine in this directory. Nothing is opened yet.
+    /// For the VM in this directory. Does not connect yet.
     pub fn of(directory: PathBuf) -> Self {
         let line = Mutex::default();
         Self { directory, line }
     }
 
-    /// The connection, for a process that is to go on with it if this one dies.
+    /// Duplicates the connection, for a helper that uses it if the agent dies.
     pub async fn share(&self) -> Result<OwnedFd, Error> {
         let mut slot = self.line.lock().await;
         let line = match slot.take() {
@@ -113,11 +109,11 @@ impl GuestAgent {
         Ok(shared)
     }
 
-    /// Sends a question and waits for its answer.
+    /// Sends a request and waits for its reply.
     pub async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, Error> {
         let mut slot = self.line.lock().await;
         let asking = async {
-            // Not there while it is in use: who stops waiting leaves an unread answer.
+            // Taken out while in use, because a cancelled request leaves an unread reply.
             let mut line = match slot.take() {
                 Some(line) => line,
                 None => Line::open(&self.directory).await?,
@@ -152,11 +148,11 @@ impl Line {
         Self::synchronise(stream).await
     }
 
-    /// Skips what was said to others.
+    /// Skips replies to earlier connections.
     async fn synchronise(stream: UnixStream) -> io::Result<Self> {
         let mut line = Self(BufReader::new(stream));
         let number: u32 = rand::random();
-        // The mark also ends what an earlier connection may have left of a question.
+        // The delimiter also discards a partial request from an earlier connection.
         line.0.write_all(&[MARK]).await?;
         let arguments = json!({ "id": number });
         let question = json!({ "execute": "guest-sync-delimited", "arguments": arguments });
@@ -164,7 +160,7 @@ impl Line {
         loop {
             line.skip_mark().await?;
             let said = line.next().await?.unwrap_or_default();
-            // Others may have left marks as well.
+            // Earlier connections may have left delimiters too.
             let said = said.rsplit(|byte| *byte == MARK).next().unwrap_or_default();
             let said: Value = serde_json::from_slice(said).unwrap_or_default();
             if said["return"] == number {
@@ -218,7 +214,7 @@ mod test {
 
     use super::*;
 
-    /// What a guest sends back to a synchronisation, with its number in the place of `#`.
+    /// Sends `script` as the reply to a synchronisation, with `#` replaced by the request's id.
     async fn synchronised(script: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let (ours, mut theirs) = UnixStream::pair().expect("pair");
         let guest = async move {
@@ -243,7 +239,7 @@ mod test {
     }
 
     #[tokio::test]
-    async fn what_was_said_to_others_is_skipped() {
+    async fn stale_replies_are_skipped() {
         let script = b"{\"return\": 7}\nno JSON \xff\xff{\"return\": 1}\n\xff{\"return\": #}\n{}\n";
         let next = synchronised(script).await.expect("a line");
         assert_eq!(next.as_deref(), Some(&b"{}\n"[..]));
@@ -264,7 +260,7 @@ mod test {
     }
 
     #[test]
-    fn a_refusal_has_the_guest_s_words() {
+    fn a_refusal_has_the_guest_s_message() {
         let said = b"{\"error\": {\"class\": \"x\", \"desc\": \"has been disabled\"}}\n";
         let refused = answer("guest-exec", said).expect_err("refused");
         assert!(refused.to_string().ends_with("has been disabled"));

@@ -1,8 +1,8 @@
-//! The guest's own disk: a qcow2 file of our making on top of the image's disk.
+//! Creates a VM's own disk: a qcow2 overlay on the image's disk.
 //!
-//! Starting `qemu-img` takes 19 ms, writing the same header 0.1 ms. The file
-//! is one cluster of header, one of refcount table, one of refcounts, and an
-//! empty table of contents; a test has `qemu-img check` agree.
+//! Starting `qemu-img` takes 19 ms, while writing the same file takes 0.1 ms. It has one cluster
+//! each for the header, the refcount table and the refcounts, followed by an empty L1 table. A test
+//! verifies it with `qemu-img check`.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -14,33 +14,26 @@ use crate::host::durable;
 const MAGIC: [u8; 4] = *b"QFI\xfb";
 const CLUSTER_BITS: u32 = 16;
 const CLUSTER: u64 = 1 << CLUSTER_BITS;
-/// What one entry of the first-level table covers: a cluster of 8-byte entries.
+/// Bytes covered by one L1 entry, which points to a cluster of 8-byte entries.
 const COVERED_PER_ENTRY: u64 = CLUSTER * (CLUSTER / 8);
 const HEADER_BYTES: u32 = 104;
 const BACKING_FORMAT: u32 = 0xe279_2aca;
 /// Above this the refcounts of a fresh file do not fit one cluster.
 pub const DISK_MIB_MAX: u64 = 64 << 20;
-/// `incompatible` bit that a plain reader must know: compression type.
+/// The only accepted bit of `incompatible_features`.
 const COMPRESSION_TYPE: u64 = 1 << 3;
 
-/// Why a disk cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The image's file says it is something else, or refers to other files.
+    /// The image's file is not qcow2, or refers to other files.
     #[error("the image's disk is no self-contained qcow2 file")]
     BadBase,
-    /// The guest would see a cut file system.
+    /// The guest would see a truncated file system.
     #[error("a disk of {disk_mib} MiB is smaller than the image's {base_mib} MiB")]
-    SmallerThanBase {
-        /// What was asked for.
-        disk_mib: u64,
-        /// What the image needs.
-        base_mib: u64,
-    },
+    SmallerThanBase { disk_mib: u64, base_mib: u64 },
     /// No host has such a disk.
     #[error("a disk of {0} MiB is too large")]
     TooLarge(u64),
-    /// Reading or writing failed.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -77,7 +70,7 @@ pub fn size_bytes(overlay: &Path) -> io::Result<u64> {
     Ok(u64::from_be_bytes(std::array::from_fn(|i| header[24 + i])))
 }
 
-/// Makes the disk unless it is there: a crash leaves a whole one or none.
+/// Creates the disk unless it exists. A crash leaves a complete disk or none.
 pub fn ensure(overlay: &Path, disk_mib: u64, base: &Path, format: DiskFormat) -> Result<(), Error> {
     if overlay.exists() {
         return Ok(());
@@ -92,13 +85,13 @@ pub fn ensure(overlay: &Path, disk_mib: u64, base: &Path, format: DiskFormat) ->
             base_mib: base_bytes.div_ceil(1 << 20),
         });
     }
-    // A disc lies beside the disk, not below it.
+    // A CD is a separate drive, not a backing file.
     let below = (format != DiskFormat::Cd).then_some((base, format));
     durable::write_with(overlay, 0o600, |file| write(file, disk_mib << 20, below))?;
     Ok(())
 }
 
-/// Makes an empty file an empty disk that refers to no other file.
+/// Formats an empty file as a qcow2 disk without a backing file.
 pub fn write_empty(file: &mut File, disk_mib: u64) -> Result<(), Error> {
     match disk_mib > DISK_MIB_MAX {
         true => Err(Error::TooLarge(disk_mib)),
@@ -106,21 +99,20 @@ pub fn write_empty(file: &mut File, disk_mib: u64) -> Result<(), Error> {
     }
 }
 
-/// Whether a disk of this size is as [`ensure`] made it. What is written to it takes
-/// more of the file, and is never given back.
+/// Whether a disk of this size is as [`ensure`] created it. Any write grows the file for good.
 pub fn is_untouched(overlay: &Path, disk_mib: u64) -> io::Result<bool> {
     let (_, clusters) = clusters(disk_mib << 20);
     Ok(std::fs::metadata(overlay)?.len() == clusters * CLUSTER)
 }
 
-/// Entries of the table of contents, and the clusters of an empty disk's file.
+/// The number of L1 entries, and of clusters in an empty disk's file.
 fn clusters(bytes: u64) -> (u64, u64) {
     let entries = bytes.div_ceil(COVERED_PER_ENTRY);
     (entries, 3 + (entries * 8).div_ceil(CLUSTER).max(1))
 }
 
-/// The path of the base is for people with qemu-img; QEMU itself is always
-/// given the base as a descriptor.
+/// The backing file's path is only for inspection with `qemu-img`. QEMU always gets the base as a
+/// descriptor.
 fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::Result<()> {
     use std::os::unix::ffi::OsStrExt;
     let (base, format): (&[u8], &[u8]) = match base {
@@ -148,7 +140,7 @@ fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::
     header.extend(bytes.to_be_bytes());
     header.extend(0_u32.to_be_bytes()); // not encrypted
     header.extend((entries as u32).to_be_bytes());
-    header.extend((3 * CLUSTER).to_be_bytes()); // table of contents
+    header.extend((3 * CLUSTER).to_be_bytes()); // L1 table
     header.extend(CLUSTER.to_be_bytes()); // refcount table
     header.extend(1_u32.to_be_bytes()); // of one cluster
     header.extend(0_u32.to_be_bytes()); // no snapshots

@@ -42,7 +42,7 @@ impl Qemu {
             hurry(false).map_err(fault("set CPU weight"))?;
             match resumed {
                 Ok(spawned) => return Ok(spawned.watch(context)),
-                Err(error) => tracing::warn!(%instance, %error, "it boots instead"),
+                Err(error) => tracing::warn!(%instance, %error, "cannot resume; booting instead"),
             }
             self.snapshots.refuse(&key, &snapshot, record, &directory)?;
         }
@@ -66,7 +66,7 @@ impl Qemu {
         let mut spawned = self
             .spawn(record, StartMode::Resume(snapshot), context, lock)
             .await?;
-        // The kernel may not show its arguments yet, from which this is read otherwise.
+        // Normally read from its arguments, which the kernel may not show yet.
         spawned.process.run.resumed = true;
         let (control, pid) = (&spawned.connection.0, spawned.process.run.pid);
         if let Err(error) = snapshot.enter(control, &spawned.buffer, pid, spec).await {
@@ -93,7 +93,7 @@ impl Qemu {
     }
 }
 
-/// Opens all that the machine process gets. `place` is its directory and its cgroup.
+/// Opens everything that QEMU inherits. `place` is its directory and the name of its cgroup.
 pub(super) fn machine(
     config: &Settings,
     cgroups: &Cgroups,
@@ -125,7 +125,7 @@ pub(super) fn machine(
     let serial_log = inherited.add(serial_log);
     let mut listen = |name| {
         let socket = socket::listen(directory.path(), name);
-        let socket = socket.map_err(fault("listen for the machine"))?;
+        let socket = socket.map_err(fault("listen for QEMU"))?;
         Ok::<_, DriverError>(inherited.add(socket))
     };
     let descriptors = Descriptors {
@@ -185,8 +185,7 @@ pub(super) fn vhost(accelerator: Accelerator) -> Option<OwnedFd> {
     (accelerator == Accelerator::Kvm).then(|| tap::open_vhost().ok())?
 }
 
-/// The one group that a guest on KVM must be in: this QEMU opens /dev/kvm by
-/// itself, as the guest's user. `None` when everybody may.
+/// The group that QEMU needs to open `/dev/kvm` as the instance's user. `None` if all users may.
 fn kvm_group() -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;
     let device = std::fs::metadata("/dev/kvm")?;
@@ -194,7 +193,7 @@ fn kvm_group() -> io::Result<Option<u32>> {
         mode if mode & 0o006 == 0o006 => Ok(None),
         mode if mode & 0o060 == 0o060 => Ok(Some(device.gid())),
         _ => Err(io::Error::other(
-            "its group may not use it: guests run as users of their own",
+            "its group needs read and write access, because each VM runs as its own user",
         )),
     }
 }

@@ -11,7 +11,7 @@ use crate::host::durable;
 
 /// The firmware program, which all guests share.
 pub const PROGRAM: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
-/// The variables with which a new guest begins.
+/// The initial variables of a new guest.
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
 /// The error of a host without the firmware.

@@ -1,5 +1,5 @@
-//! What the guest printed and no agent has taken yet: a memory file that QEMU
-//! writes (its chardev's `logfile`), so nothing is lost while the agent is away.
+//! Buffers the serial output that no agent has read yet. It is a memfd that QEMU writes as its
+//! chardev's `logfile`, so output is kept while the agent is down.
 //!
 //! ```text
 //!  0        4096                                        4096 + 1 MiB
@@ -7,13 +7,12 @@
 //!                           ▲ mark      ▲ QEMU's offset
 //! ```
 //!
-//! QEMU and the agent share one open file description, so its offset tells how
-//! far QEMU has written, and moving it back makes room again. With no agent to
-//! do that, QEMU's writes fail at the seal and the newest output is dropped:
-//! memory stays flat whatever the guest prints. The mark survives the agent.
+//! QEMU and the agent share one open file description. Its offset shows how far QEMU has written,
+//! and rewinding it frees the space. Without an agent to rewind it, QEMU's writes fail at the seal
+//! and the newest output is dropped, so memory use is bounded. The mark, which is the read
+//! position, survives the agent.
 //!
-//! The machine process could have been taken over by its guest: nothing that
-//! is read here is trusted further than being bytes of a log.
+//! The guest may have compromised QEMU, so everything read here is untrusted.
 
 use std::fs::File;
 use std::io;
@@ -28,32 +27,31 @@ const NAME: &str = "nube-serial";
 /// Data begins on a page of its own.
 const START: u64 = 4096;
 const END: u64 = START + SERIAL_RING_BYTES;
-/// Full but for less than a page: writes fail as a whole.
+/// Less than a page is left, and writes fail as a whole.
 const FULL: u64 = END - 4096;
-/// Room is made when this much was taken: keeps the usual cost per guest low.
+/// Rewind after this much was read, which keeps the usual memory use per guest low.
 const REWIND_BYTES: u64 = 64 * 1024;
-/// One copy.
 const CHUNK_BYTES: usize = 8 * 1024;
-/// Enough for the end of a kernel's complaint.
+/// Enough for the end of a kernel panic.
 const LAST_WORDS_BYTES: u64 = 1024;
 
 const NOT_IN_LOG: &[u8] =
     b"\r\n[cloud-agent was away for too long: the end of that time is not in this log]\r\n";
 
-/// The agent's hands on the memory file of one run.
+/// The agent's side of one run's buffer.
 #[derive(Debug)]
 pub struct Buffer {
     /// The description that QEMU writes through.
     shared: OwnedFd,
-    /// One of our own, for reading anywhere.
+    /// A separate description, for reading at any offset.
     file: File,
     /// Everything before it was taken.
     mark: u64,
 }
 
 impl Buffer {
-    /// A fresh one, and the descriptor for QEMU (write-only: QEMU looks for
-    /// exactly that in a set).
+    /// Also returns QEMU's descriptor. It is write-only, because QEMU selects a member of an fdset
+    /// by its exact access mode.
     pub fn create() -> io::Result<(Self, OwnedFd)> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let file = File::from(rustix::fs::memfd_create(NAME, flags)?);
@@ -68,8 +66,7 @@ impl Buffer {
         Ok((buffer, inherited))
     }
 
-    /// The one that a running machine process holds. `None` when it was started
-    /// by an agent that knew nothing of it.
+    /// Opens the buffer of a running process. `None` if an older agent started it without one.
     pub fn adopt(pid: u32, pidfd: impl AsFd) -> io::Result<Option<Self>> {
         for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
             let entry = entry?;
@@ -87,7 +84,7 @@ impl Buffer {
     }
 
     fn of(shared: OwnedFd) -> io::Result<Self> {
-        // Only memory files have seals: no pipe or device got in its place.
+        // Only memfds have seals, so this rejects a substituted pipe or device.
         rustix::fs::fcntl_get_seals(&shared)?;
         let file = File::from(reopen(shared.as_fd(), OFlags::RDWR)?);
         let mut mark = [0; 8];
@@ -103,8 +100,7 @@ impl Buffer {
         })
     }
 
-    /// Fixes the size. Only after QEMU has opened its log, since that begins
-    /// with cutting it to nothing; may be repeated.
+    /// Fixes the size. Call it only after QEMU has opened its log, which truncates it. Idempotent.
     pub fn seal(&self) -> io::Result<()> {
         let seals = SealFlags::GROW | SealFlags::SHRINK;
         if rustix::fs::fcntl_get_seals(&self.file)?.contains(seals) {
@@ -114,7 +110,7 @@ impl Buffer {
         Ok(rustix::fs::fcntl_add_seals(&self.file, seals)?)
     }
 
-    /// Hands over all that was not taken, in small pieces, and makes room.
+    /// Passes all unread output to `sink` in small pieces, and frees its space.
     pub fn take(&mut self, mut sink: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut written = self.written()?;
         // An agent died between moving the offset and the mark.
@@ -142,7 +138,7 @@ impl Buffer {
         Ok(())
     }
 
-    /// Whether the guest has printed this text. Takes nothing.
+    /// Whether the guest has printed this text. Consumes nothing.
     pub fn holds(&self, text: &str) -> io::Result<bool> {
         let mut printed = vec![0; (self.written()? - START) as usize];
         let count = self.file.read_at(&mut printed, START)?;
@@ -150,7 +146,7 @@ impl Buffer {
         Ok(places.any(|place| place == text.as_bytes()))
     }
 
-    /// The end of what the guest has printed. Takes nothing.
+    /// The end of the guest's output. Consumes nothing.
     pub fn last_words(&self) -> io::Result<String> {
         let end = self.written()?;
         let begin = end.saturating_sub(LAST_WORDS_BYTES).max(START);
@@ -164,9 +160,8 @@ impl Buffer {
         self.punch(START, before)?;
         rustix::fs::seek(&self.shared, SeekFrom::Start(START))?;
         self.set_mark(START)?;
-        // What was written between the last look and the move: all beyond the
-        // offset was zeros before. (Zeros that a guest prints at this very
-        // moment are lost.)
+        // Recover what was written between the last read and the rewind. Everything beyond the
+        // offset was zero before, so only trailing zeros printed in that window are lost.
         let mut late = [0; CHUNK_BYTES];
         let count = self.file.read_at(&mut late, before)?;
         if let Some(last) = late[..count].iter().rposition(|byte| *byte != 0) {
@@ -215,7 +210,7 @@ mod test {
         bytes
     }
 
-    /// As QEMU does it: cut to nothing, then written.
+    /// As QEMU opens it: truncated first.
     fn opened() -> (Buffer, File) {
         let (buffer, inherited) = Buffer::create().expect("created");
         let machine = File::from(inherited);
@@ -242,7 +237,7 @@ mod test {
     }
 
     #[test]
-    fn with_nobody_there_the_first_mebibyte_is_kept_and_a_line_says_so() {
+    fn without_an_agent_the_first_mebibyte_is_kept_and_the_gap_is_marked() {
         let (mut buffer, mut machine) = opened();
         buffer.seal().expect("sealed");
         machine.write_all(b"taken").expect("printed");

@@ -1,6 +1,5 @@
-//! The meeting place of one guest's serial port: the ring with positions, those
-//! who follow it, and the one client that may type. It stays over stops and
-//! starts of the guest and goes with its removal.
+//! The shared state of one instance's serial port: the ring, its followers, and the one client that
+//! may type. It outlives stops and starts, until the instance is removed.
 
 use std::io;
 use std::path::Path;
@@ -18,18 +17,17 @@ use crate::sandbox::console::{Console, ConsoleEnd};
 
 /// What a reader gets at once.
 const CHUNK_BYTES: u64 = 64 * 1024;
-/// Keystrokes that may wait for a guest that does not read.
+/// Input chunks that may be queued for a guest that does not read.
 const INPUT_QUEUED: usize = 8;
 
 /// Where a run's keystrokes go; `None` while the socket is not connected.
 type Writer = Option<Arc<tokio::sync::Mutex<OwnedWriteHalf>>>;
 
-/// One guest's port.
 #[derive(Debug)]
 pub struct Port {
     log: SerialLog,
-    /// Position of the end of the log; counts on, while the ring forgets. Held
-    /// locked while the ring is read or written.
+    /// Position of the end of the log, which keeps growing when the ring drops data. Locked while
+    /// the ring is read or written.
     end: Mutex<u64>,
     printed: watch::Sender<u64>,
     writer: watch::Sender<Writer>,
@@ -39,19 +37,18 @@ pub struct Port {
 
 #[derive(Debug, Default)]
 struct Line {
-    /// Counts lives of the machine process.
+    /// Number of runs so far.
     runs: u64,
     live: bool,
     session: Option<oneshot::Sender<ConsoleEnd>>,
 }
 
-/// State behind a lock is whole after any panic: each change is one call.
+/// Ignores poisoning: each change is a single call, so a panic leaves the state consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Port {
-    /// Of the guest with this directory.
     #[must_use]
     pub fn of(directory: &Path) -> Self {
         let log = SerialLog::of(directory);
@@ -131,7 +128,7 @@ impl Port {
         Box::pin(futures::stream::unfold((port, printed, at), next))
     }
 
-    /// Takes the console over from whoever has it. `None` when nothing runs.
+    /// Takes the console over from its current client. `None` if the instance is not running.
     pub fn console(self: &Arc<Self>) -> Option<Console> {
         let (over, ended) = oneshot::channel();
         {
@@ -158,7 +155,7 @@ impl Port {
         })
     }
 
-    /// A run begins; its number names it at its end.
+    /// Starts a run, and returns the number to pass to `end`.
     pub fn begin(&self) -> u64 {
         let mut line = lock(&self.line);
         line.runs += 1;
@@ -186,7 +183,7 @@ impl Port {
         }
     }
 
-    /// The guest is gone for good.
+    /// The instance was removed.
     pub fn remove(&self) {
         let session = lock(&self.line).session.take();
         if let Some(session) = session {
@@ -196,8 +193,8 @@ impl Port {
     }
 }
 
-/// Types until the client has no more to say or the session is over: a guest
-/// that does not read must not keep the next client waiting.
+/// Forwards input until the client closes it or the session ends. A guest that does not read must
+/// not block the next client.
 async fn type_in(
     mut writer: watch::Receiver<Writer>,
     mut keystrokes: mpsc::Receiver<Bytes>,

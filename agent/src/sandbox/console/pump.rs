@@ -1,8 +1,8 @@
-//! From QEMU into the ring, for one run: a task that ends with the run.
+//! The task that copies one run's serial output into the ring.
 //!
-//! The socket's bytes are only the sign that there is more in `kept`, where all
-//! of it is, also from before this agent. Reading the socket slowly is what
-//! slows a guest that floods: its own port waits, not the host.
+//! Data on the socket only signals new output in the buffer, which has all of it, even from before
+//! this agent started. Reading the socket slowly throttles a guest that floods its console, without
+//! blocking the host.
 
 use std::io;
 use std::path::Path;
@@ -24,29 +24,25 @@ use super::port::Port;
 const CHUNK_BYTES: usize = 8 * 1024;
 /// After each full chunk: 8 KiB per 20 ms is 400 KiB/s, far above any console.
 const PAUSE: Duration = Duration::from_millis(20);
-/// After a smaller one: guests print byte by byte, and each look costs a dozen
-/// system calls. No key's echo waits for it, only what comes right behind.
+/// Pause after a smaller chunk. Guests print byte by byte, and each check costs a dozen system
+/// calls. It delays only the output that follows, never the echo of a single key.
 const BATCH: Duration = Duration::from_millis(2);
-/// QEMU writes its log just after the socket: look once more, a moment later.
+/// QEMU writes its log just after the socket, so check again after this delay.
 const SECOND_CHECK: Duration = Duration::from_millis(10);
-/// And at all times, should QEMU have been held up for longer in between.
+/// Also check periodically, in case QEMU was delayed for longer.
 const SLOW_POLL: Duration = Duration::from_secs(1);
 /// Between tries to reach a serial socket that another agent still holds.
 const SOCKET_RETRY: Duration = Duration::from_millis(500);
 
-/// Between the last line that the agent before wrote and the first of this one,
-/// when the machine was started by an agent that kept nothing.
+/// Marks the gap in the log of an instance that an older agent started without a buffer.
 const AGENT_WAS_AWAY: &[u8] =
     b"\r\n[cloud-agent was restarted: output of that time is not in this log]\r\n";
 
-/// One run's serial port.
 #[derive(Debug)]
 pub struct Pump {
-    /// For messages.
     pub instance: InstanceId,
-    /// Where its log and its clients are.
     pub port: Arc<Port>,
-    /// What QEMU keeps; `None` for a machine of an older agent.
+    /// `None` if an older agent started the instance.
     pub buffer: Option<Buffer>,
     /// The port's number of this run.
     pub run: u64,
@@ -57,7 +53,7 @@ pub struct Pump {
 }
 
 impl Pump {
-    /// Until the run is gone, or the driver stops.
+    /// Runs until the process exits or the driver stops.
     pub async fn run(
         mut self,
         directory: &Path,
@@ -80,14 +76,14 @@ impl Pump {
         };
         tokio::select! {
             () = stop.cancelled() => {
-                // The machine goes on, and is free for the next agent.
+                // The instance keeps running, and the next agent can connect.
                 self.port.connect(run, None);
                 return;
             }
             _ = gone.wait_for(|gone| *gone) => {}
             () = copying => {}
         }
-        // Its last words, printed just before the end.
+        // Collect what it printed just before it exited.
         self.look();
         self.port.end(run);
     }
@@ -132,13 +128,12 @@ impl Pump {
         self.note(appended);
     }
 
-    /// Says that the log fails when it begins to: a guest can make it fail again
-    /// as often as it likes.
+    /// Logs only the first failure of a series, because a guest can cause any number of them.
     fn note(&mut self, result: io::Result<()>) {
         if let Err(error) = &result
             && !self.failing
         {
-            tracing::warn!(instance = %self.instance, %error, "serial log");
+            tracing::warn!(instance = %self.instance, %error, "cannot write the serial log");
         }
         self.failing = result.is_err();
     }

@@ -10,7 +10,6 @@ use nube_types::limits::SERIAL_RING_BYTES;
 /// A half is thrown away when the other is full.
 const HALF_BYTES: u64 = SERIAL_RING_BYTES / 2;
 
-/// The ring of one guest.
 #[derive(Debug, Clone)]
 pub struct SerialLog {
     newer: PathBuf,
@@ -18,7 +17,6 @@ pub struct SerialLog {
 }
 
 impl SerialLog {
-    /// In a guest's directory.
     #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self {

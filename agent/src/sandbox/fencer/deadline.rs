@@ -1,7 +1,6 @@
-//! When leased guests end: 8 bytes that the agent writes and fencers read.
-//! Milliseconds of `CLOCK_BOOTTIME`, in the host's own byte order, written in
-//! place: what a crash of the host would lose means nothing on its next boot,
-//! and the file's name says which boot it is of.
+//! The lease deadline: 8 bytes that the agent writes and fencers read. They are milliseconds of
+//! `CLOCK_BOOTTIME` in native byte order, overwritten in place. They need not survive a host crash,
+//! because the value is meaningless after a reboot, and the file's name has the boot id.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,8 +10,8 @@ use std::path::{Path, PathBuf};
 use crate::host::clock::boot_time_ms;
 
 const PREFIX: &str = "deadline-";
-/// What [`check`] says of a deadline that has come: a number, for only that much comes back from
-/// a child that does not get as far as its exec.
+/// The error number of [`check`] for an expired deadline. Only a number can be returned from a
+/// child that fails before its exec.
 pub const OVER: i32 = libc::ETIME;
 
 /// The agent's end of the file.
@@ -23,7 +22,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Opens or makes the file of this boot, and sweeps those of others.
+    /// Opens or creates this boot's file, and removes those of other boots.
     pub fn open(data_dir: &Path, boot_id: &str) -> io::Result<Self> {
         let name = format!("{PREFIX}{boot_id}");
         for entry in std::fs::read_dir(data_dir)? {
@@ -45,13 +44,12 @@ impl Deadline {
         Ok(Self { path, file })
     }
 
-    /// For fencers.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// As written last; none was: over since ever.
+    /// The last written deadline, or 0 if there is none.
     #[must_use]
     pub fn read(&self) -> u64 {
         read(&self.file).unwrap_or(0)
@@ -72,7 +70,7 @@ pub fn check(file: &File) -> io::Result<()> {
     }
 }
 
-/// What the file says; an error also when it says nothing.
+/// Reads the deadline. An empty or short file is an error.
 pub fn read(file: &File) -> io::Result<u64> {
     let mut bytes = [0; 8];
     file.read_exact_at(&mut bytes, 0)?;

@@ -1,6 +1,6 @@
-//! What a fencer does all its life: wait for the deadline or for the guest's
-//! end. It asks nobody, allocates nothing while it waits, and keeps what it
-//! needs in memory, so that a host in trouble does not keep it from its work.
+//! The fencer's main loop: wait for the deadline or for the instance to exit. It depends on no
+//! other process, allocates nothing while it waits and locks its memory, so that it works even on a
+//! failing host.
 
 use std::fs::File;
 use std::io;
@@ -20,8 +20,8 @@ use rustix::time::{
 use super::deadline;
 use crate::host::clock::boot_time_ms;
 
-/// Ends the guest at the deadline that standard input names, or ends with it.
-/// The guest is this process's child and nobody else's.
+/// Kills the instance at the deadline in the file on standard input, or exits when it does. `guest`
+/// must be a child of this process.
 pub fn run(guest: u32) -> ExitCode {
     if let Err(error) = withdraw() {
         eprintln!("the fencer cannot lock its memory: {error}");
@@ -29,25 +29,25 @@ pub fn run(guest: u32) -> ExitCode {
     }
     match fence(guest) {
         Ok(()) => ExitCode::SUCCESS,
-        // Nobody reads why: what counts is that this end is the guest's end.
+        // Nothing reads the cause. This process's exit kills the instance anyway.
         Err(_) => ExitCode::FAILURE,
     }
 }
 
-/// Lets go of what the guest and the agent still use, and stays in memory.
+/// Ignores termination signals, locks memory and closes the stderr pipe shared with QEMU.
 fn withdraw() -> io::Result<()> {
     // SAFETY: plain system calls. Descriptors 0 to 2 are open: `spawn` made them.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"nube-fencer".as_ptr());
-        // Only its end and the guest's end it; its death would be the guest's.
+        // Its death would kill the instance.
         for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM] {
             libc::signal(signal, libc::SIG_IGN);
         }
-        // Pages that were used once stay: a disk that hangs must not hang this.
+        // Keep used pages resident, so that a hung disk cannot block the fencer.
         if libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) < 0 {
             return Err(io::Error::last_os_error());
         }
-        // The pipe for QEMU's complaints must end with QEMU.
+        // QEMU's stderr pipe must close when QEMU exits.
         libc::dup2(1, 2);
     }
     Ok(())
@@ -56,22 +56,22 @@ fn withdraw() -> io::Result<()> {
 fn fence(guest: u32) -> io::Result<()> {
     let pid = i32::try_from(guest).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or(Errno::SRCH)?;
-    // A child's pid is not given to others before its parent has collected it.
+    // A child's pid is not reused before its parent has reaped it.
     let guest = pidfd_open(pid, PidfdFlags::empty())?;
     // SAFETY: standard input is the deadline file and is used nowhere else.
     let file = unsafe { File::from_raw_fd(0) };
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
-    // The way to the kill is walked once while all is well.
+    // Exercise the kill path once, while the host is healthy.
     pidfd_probe(&guest)?;
     let ended = match wait(&guest, &file, &timer) {
         Ok(true) => true,
-        // Whatever keeps it from waiting must not keep the guest alive.
+        // An error while waiting must not keep the instance alive.
         Ok(false) | Err(_) => false,
     };
     if !ended {
         pidfd_send_signal(&guest, Signal::KILL)?;
     }
-    // Collects it; a guest in a stuck system call ends when that does.
+    // Reap it. A process in a stuck system call exits only when the call returns.
     loop {
         match waitid(WaitId::PidFd(guest.as_fd()), WaitIdOptions::EXITED) {
             Err(Errno::INTR) => {}
@@ -80,7 +80,7 @@ fn fence(guest: u32) -> io::Result<()> {
     }
 }
 
-/// Returns when the guest has ended (true) or must end (false).
+/// Returns true if the instance has exited, and false if it must be killed.
 fn wait(guest: &OwnedFd, file: &File, timer: &OwnedFd) -> io::Result<bool> {
     loop {
         let deadline_ms = deadline::read(file)?;
@@ -94,7 +94,7 @@ fn wait(guest: &OwnedFd, file: &File, timer: &OwnedFd) -> io::Result<bool> {
         ];
         match poll(&mut fds, None) {
             Ok(_) if !fds[0].revents().is_empty() => return Ok(true),
-            // The deadline that was known has come; there may be a later one.
+            // The known deadline has arrived, but it may have been extended.
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -129,7 +129,7 @@ fn pidfd_probe(guest: &OwnedFd) -> io::Result<()> {
     };
     match code {
         0 => Ok(()),
-        // Ended already: the wait sees it.
+        // It has already exited, which `wait` will see.
         _ if io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH) => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

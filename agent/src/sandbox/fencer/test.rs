@@ -1,5 +1,5 @@
-//! Real processes: this test program is also its own fencer and its own agent
-//! (`act_as_…`). The guest is a `sleep` of another user.
+//! Tests with real processes. The test binary also acts as the fencer and the agent (`act_as_…`),
+//! and the guest is a `sleep` under another uid.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -13,16 +13,16 @@ use crate::host::process as processes;
 use crate::sandbox::jail::View;
 use crate::sandbox::spawn::{Launch, launch};
 
-/// Far above what anything here takes on a busy machine.
+/// Far above what anything here takes on a busy host.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How far an agent in these tests prolongs, ten times a second.
+/// The lease that the test agent renews ten times a second.
 const LEASE_MS: u64 = 4_000;
-/// Nobody waits for it; it only ends what a failed test leaves behind.
+/// No test waits for it. It only kills what a failed test leaves behind.
 const FAR_MS: u64 = 300_000;
 /// Tells the agent in these tests where its files are.
 const DIRECTORY: &str = "NUBE_TEST_FENCER_DIRECTORY";
 
-/// Makes this very program a fencer.
+/// Arguments that make the test binary a fencer.
 pub(crate) fn arguments() -> Vec<OsString> {
     let path = "fencer::test::act_as_fencer";
     ["--ignored", "--exact", "--nocapture", path]
@@ -36,7 +36,7 @@ pub(crate) fn arguments() -> Vec<OsString> {
 fn act_as_fencer() {
     let last = std::env::args().next_back().expect("an argument");
     run(last.parse().expect("the guest's pid"));
-    // Not a word of a test's result to anyone.
+    // Exit without letting the test harness print a result.
     rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).expect("killed");
 }
 
@@ -111,7 +111,7 @@ fn field(pid: u32, name: &str) -> String {
         .unwrap_or_default()
 }
 
-/// The guest's parent, once it has withdrawn as fencers do.
+/// The guest's parent, once it ignores SIGTERM as a fencer does.
 pub(crate) fn fencer_of(guest: u32) -> u32 {
     let parent = || field(guest, "PPid").parse().unwrap_or(0);
     wait("a fencer", || {
@@ -158,8 +158,7 @@ impl Agent {
         text.parse().expect("a pid")
     }
 
-    /// Neither early, as the lease must carry a guest over any trouble of the
-    /// agent, nor never.
+    /// Not earlier, because the lease must carry a guest through any failure of the agent.
     fn guest_ends_at_the_deadline(&self, guest: u32) {
         let deadline = Deadline::open(self.dir.path(), "test").expect("open");
         wait("the end of the lease", || !lives(guest));
@@ -243,7 +242,7 @@ fn c1_without_a_deadline_in_force_nothing_begins() {
     try_start(&unreadable).expect_err("half a deadline is none");
 }
 
-/// What a fencer that cannot be started means: the guest does not live.
+/// A guest does not survive a fencer that fails to start.
 #[test]
 fn a_fencer_that_does_not_fence_takes_its_guest_along() {
     require_root();
@@ -267,7 +266,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
         },
         crate::sandbox::spawn::exec,
     );
-    // Its end may come even before its exec, which then fails.
+    // The guest may be killed even before its exec, which fails the launch.
     if let Ok(launched) = launched {
         wait("the guest's end", || !lives(launched.pid));
     }

@@ -1,5 +1,4 @@
-//! A leased guest has a parent that lives: the process that becomes its fencer. Here is
-//! what both do until each of them has become another program.
+//! What a leased instance's process and its parent, the future fencer, do between fork and exec.
 
 use std::ffi::{CString, OsString, c_char};
 use std::fs::File;
@@ -37,17 +36,16 @@ impl Guard {
         })
     }
 
-    /// In the guest, just before it begins: the lease may have ended since the agent decided to
-    /// start it, because the host stood still or a disk hung. The fencer would end it, but a few
-    /// moments later, and another host may run the same instance by now (C1).
+    /// Runs in the child just before it starts. The lease may have expired since the agent decided
+    /// to start it, because the host was suspended or a disk hung. The fencer would kill it, but
+    /// slightly later, and another host may already run the same instance (invariant C1).
     pub(super) fn check(&self) -> io::Result<()> {
         // SAFETY: the descriptor is open until the exec, and is not closed here.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(self.deadline) });
         fencer::check(&file)
     }
 
-    /// In the guest's parent: becomes the fencer. When that fails, this end is
-    /// the guest's end.
+    /// Runs in the parent and executes the fencer. If that fails, its exit kills the instance.
     pub(super) fn take_over(&self, guest: libc::pid_t, lifeline: &Lifeline) -> ! {
         let mut digits = [0; 12];
         let mut arguments = [std::ptr::null(); FENCER_ARGUMENTS_MAX + 3];
@@ -61,7 +59,7 @@ impl Guard {
         // SAFETY: plain system calls; both arrays end with a null pointer, and
         // what they point to outlives them.
         unsafe {
-            // What ends at the exec is all but 0 to 2 and the lifeline: the deadline becomes 0.
+            // Only descriptors 0 to 2 and the lifeline survive the exec. The deadline becomes 0.
             let is_held = libc::fcntl(lifeline.parent, libc::F_SETFD, 0) == 0;
             if is_held && libc::dup2(self.deadline, 0) == 0 {
                 let program = c"/proc/self/exe".as_ptr();
@@ -76,7 +74,7 @@ impl Guard {
 /// Writes a number as text, without allocating.
 fn decimal(number: libc::pid_t, digits: &mut [u8; 12]) -> *const c_char {
     let mut rest = number.unsigned_abs();
-    // The last byte stays zero: it ends the text.
+    // The last byte stays zero, as the terminator.
     let mut at = digits.len() - 1;
     loop {
         at -= 1;
@@ -88,15 +86,15 @@ fn decimal(number: libc::pid_t, digits: &mut [u8; 12]) -> *const c_char {
     }
 }
 
-/// A pipe whose writing end only the guest's parent has, for as long as it lives. In a pid
-/// namespace of its own the guest cannot ask who its parent is.
+/// A pipe whose write end only the parent holds, so that EOF means that it has died. `getppid` does
+/// not work from inside a new pid namespace.
 pub(super) struct Lifeline {
     guest: RawFd,
     parent: RawFd,
 }
 
 impl Lifeline {
-    /// In the parent, before the guest is born.
+    /// Call in the parent, before the fork.
     pub(super) fn new() -> io::Result<Self> {
         let mut ends = [0; 2];
         // SAFETY: writes two numbers to this stack.
@@ -105,9 +103,9 @@ impl Lifeline {
         Ok(Self { guest, parent })
     }
 
-    /// In the guest: from now on its parent's end is its own, also if the parent has ended
-    /// already. The kernel closes the files of a dying process before it tells its children,
-    /// so whoever is not seen here has not told them yet.
+    /// Runs in the child, so that it dies with its parent. Fails if the parent has already exited.
+    /// The kernel closes a dying process's files before it signals the children, so if the pipe is
+    /// still open, the signal cannot have been missed.
     pub(super) fn bind(&self) -> io::Result<()> {
         // SAFETY: plain system calls, and one structure on this stack.
         unsafe {

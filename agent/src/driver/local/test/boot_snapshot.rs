@@ -1,10 +1,10 @@
-//! Guests that continue from a kept moment, and one that cannot.
+//! Tests of resuming from a boot snapshot, and of the fallback to a full boot.
 
 use super::*;
 use crate::runtime::qemu::boot_snapshot::test::{are_ready, spoil};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_continues_from_a_kept_snapshot_or_boots() {
+async fn a_guest_resumes_from_a_boot_snapshot_or_boots() {
     let (image, files) = micro_image();
     let bench = Bench::new(15);
     let (host, _) = key_pair(bench.directory.path(), "host");
@@ -23,10 +23,7 @@ async fn a_guest_continues_from_a_kept_snapshot_or_boots() {
         println!("start to banner: {:?}", began.elapsed());
         run.resumed
     };
-    assert!(
-        !start(&specs[0]).await,
-        "there was nothing to continue from"
-    );
+    assert!(!start(&specs[0]).await, "there is no boot snapshot yet");
     let made = async || {
         for _ in 0..600 {
             if are_ready(&driver.qemu.snapshots) {
@@ -38,9 +35,9 @@ async fn a_guest_continues_from_a_kept_snapshot_or_boots() {
     made().await;
     assert!(start(&specs[1]).await, "it is there now");
     spoil(&driver.qemu.snapshots);
-    assert!(!start(&specs[2]).await, "it boots when it cannot continue");
+    assert!(!start(&specs[2]).await, "it boots when it cannot resume");
     made().await;
-    assert!(start(&specs[3]).await, "another moment was made");
+    assert!(start(&specs[3]).await, "a new snapshot was built");
     for spec in &specs {
         driver.remove(spec.instance).await.expect("removed");
     }

@@ -1,5 +1,4 @@
-//! The serial port of real machines. Their disks hold 15 bytes of program: one
-//! that says what it hears, one that never stops.
+//! Tests of the serial port with real VMs. Their boot sectors either echo input or print endlessly.
 
 use futures::StreamExt;
 use nube_types::limits::SERIAL_RING_BYTES;
@@ -14,7 +13,7 @@ const ECHO: &[u8] = &[
 /// Sends 0 to 255 on COM1, for ever, as fast as it can.
 const FLOOD: &[u8] = &[0xba, 0xf8, 0x03, 0xee, 0xfe, 0xc0, 0xeb, 0xfb];
 
-/// Generous: only a test that hangs meets it.
+/// Only a test that hangs reaches it.
 const LIMIT: Duration = Duration::from_secs(240);
 
 fn boot_sector(directory: &Path, program: &[u8]) -> (ImageSpec, ImageFiles) {
@@ -26,7 +25,7 @@ fn boot_sector(directory: &Path, program: &[u8]) -> (ImageSpec, ImageFiles) {
     (image, files)
 }
 
-/// Types until the guest's answer holds a text; a guest that boots hears nothing.
+/// Types repeatedly until the output contains a text, because a booting guest drops input.
 async fn type_until(console: &mut Console, keys: &str, expected: &str) -> String {
     let mut heard = String::new();
     let talking = async {
@@ -105,7 +104,7 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     type_until(&mut second, "<taken over>", "<taken over>").await;
     wait_for(&mut log, "<taken over>").await;
 
-    // The agent goes; what is printed now is in the log of the next one.
+    // Output printed without an agent appears in the next agent's log.
     let before = driver.serial_log(id, 1 << 20).await.expect("log");
     drop((driver, second, log));
     let directory = Directory::of(&bench.config.instances_dir, id);
@@ -127,7 +126,7 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     driver.start(id).await.expect("started again");
     let mut console = driver.console(id).await.expect("console");
     type_until(&mut console, "<again>", "<again>").await;
-    // The follower of the run before sees the next one.
+    // A follower from the previous run sees the new one.
     wait_for(&mut log, "<again>").await;
     driver.remove(id).await.expect("removed");
     assert!(matches!(
@@ -138,7 +137,7 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }
 
-/// Bytes of memory behind the machine's kept output.
+/// Memory allocated to the VM's serial buffer.
 fn kept_bytes(run: &Run) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(format!("/proc/{}/fd", run.pid)).expect("descriptors");
@@ -159,7 +158,7 @@ async fn a_flood_stays_small_with_and_without_an_agent() {
     let driver = bench.driver();
     driver.prepare(&spec, &files).await.expect("prepared");
     let run = driver.start(id).await.expect("started");
-    // Two who do not read: neither the log nor each other waits for them.
+    // Two clients that do not read must block neither the log nor other clients.
     let _slow_console = driver.console(id).await.expect("console");
     let _slow_log = driver.follow_log(id, 0).await.expect("log");
     let mut log = driver.follow_log(id, 0).await.expect("log");
@@ -196,12 +195,12 @@ async fn a_flood_stays_small_with_and_without_an_agent() {
     };
     tokio::time::timeout(LIMIT, said)
         .await
-        .expect("a line says so");
+        .expect("the log marks the gap");
     driver.remove(id).await.expect("removed");
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }
 
-/// Of the micro image: press Enter, be root.
+/// In the micro image, pressing Enter opens a root shell.
 pub async fn a_root_shell_answers(driver: &LocalDriver, instance: InstanceId) {
     let mut console = driver.console(instance).await.expect("console");
     let heard = type_until(&mut console, "\necho $((6*7))-$(id -u)\n", "42-0").await;

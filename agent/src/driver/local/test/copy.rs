@@ -1,4 +1,4 @@
-//! Copies of disks, of guests that run and of others.
+//! Tests of copying and growing the disks of running and stopped VMs.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 
 use super::*;
 
-/// Twenty bytes of each MiB of the image have a mark.
+/// An image with a 20-byte marker at offset 4096.
 fn marked_image(directory: &Path) -> (ImageSpec, ImageFiles) {
     let (image, files) = empty_image(directory);
     let mut bytes = vec![0; 1 << 20];
@@ -19,7 +19,7 @@ fn space(_: u64) -> Result<File, String> {
     tempfile::tempfile().map_err(|error| error.to_string())
 }
 
-/// The whole disk, read by another program.
+/// The whole disk, as `qemu-img` reads it.
 fn content(directory: &Path, copy: &mut File) -> Vec<u8> {
     let (qcow2, raw) = (directory.join("copy.qcow2"), directory.join("copy.raw"));
     let mut bytes = Vec::new();
@@ -75,7 +75,7 @@ async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
             .await
             .expect("copied"),
     );
-    // A caller that leaves in the middle leaves nothing that is in the way.
+    // A cancelled copy does not block the next one.
     let early = tokio::time::timeout(
         Duration::from_millis(5),
         driver.copy_disk(id, PlacementEpoch(1), &space),
@@ -95,7 +95,7 @@ async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
         .expect_err("refused");
     assert!(refused.to_string().contains("no room"), "{refused}");
 
-    // An agent that dies in the middle: the next one clears the machine.
+    // If the agent dies during a copy, the next one removes the job.
     let begun = tokio::time::timeout(
         Duration::from_millis(20),
         driver.copy_disk(id, PlacementEpoch(1), &space),
@@ -116,8 +116,7 @@ async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }
 
-/// The second placement begins with the disk of another image; the first one's stays
-/// until that is there.
+/// The first placement's disk is kept until the second one's, from another image, exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_placement_has_another_disk() {
     let bench = Bench::new(10);
@@ -142,7 +141,7 @@ async fn another_placement_has_another_disk() {
     let runs = driver.prepare(&first, &other).await.expect_err("refused");
     assert!(runs.to_string().contains("earlier placement"), "{runs}");
     driver.power_cut(id).await.expect("cut");
-    // No room for the new disk: what was there is still there.
+    // If the new disk cannot be created, the old one remains.
     let mut larger = first.clone();
     larger.disk_mib = u64::MAX >> 20;
     driver.prepare(&larger, &other).await.expect_err("no room");
@@ -171,7 +170,7 @@ async fn another_placement_has_another_disk() {
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }
 
-/// What a copy of the disk says, which is what a guest sees.
+/// Checks the size of a copy, which is the size that the guest sees.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_grows_whether_its_guest_runs_or_not() {
     let bench = Bench::new(11);
@@ -195,7 +194,7 @@ async fn a_disk_grows_whether_its_guest_runs_or_not() {
     seen(256).await;
     assert_eq!(driver.start(id).await.expect("it runs"), run, "it went on");
 
-    // Nobody could tell the machine: its next start has the size.
+    // A stopped VM gets the new size at its next start.
     driver.power_cut(id).await.expect("cut");
     spec.disk_mib = 512;
     driver.prepare(&spec, &files).await.expect("prepared");

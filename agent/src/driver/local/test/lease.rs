@@ -1,5 +1,5 @@
-//! A real machine under a fencer: it is found again by the next agent, lives
-//! while its lease is prolonged, and ends with it.
+//! Tests of a real VM under a fencer: the next agent adopts it, and it runs until its lease
+//! expires.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,14 +8,14 @@ use crate::host::clock::boot_time_ms;
 use crate::sandbox::fencer;
 use crate::sandbox::fencer::Deadline;
 
-/// Far above what a busy machine needs between two looks.
+/// Far longer than a busy host needs between two renewals.
 const LEASE_MS: u64 = 8_000;
 
-/// An agent's hub and core, as far as a fencer can tell.
+/// Renews the lease as an agent does, until the returned flag is cleared.
 fn prolong(deadline: Arc<Deadline>) -> Arc<AtomicBool> {
     let goes_on = Arc::new(AtomicBool::new(true));
     let asked = Arc::clone(&goes_on);
-    // A thread: what the runtime waits for must not end a lease.
+    // A thread, so that a blocked async runtime cannot let the lease expire.
     std::thread::spawn(move || {
         while asked.load(Ordering::Acquire) {
             deadline
@@ -28,7 +28,7 @@ fn prolong(deadline: Arc<Deadline>) -> Arc<AtomicBool> {
 }
 
 #[tokio::test]
-async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
+async fn a_leased_vm_is_adopted_and_ends_with_the_lease() {
     let mut bench = Bench::new(13);
     let deadline = Arc::new(Deadline::open(bench.directory.path(), "test").expect("deadline"));
     bench.config.fence = Some(Fence {
@@ -50,7 +50,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
     let program = std::fs::read_link(format!("/proc/{}/exe", run.pid)).expect("it runs");
     assert!(
         program.to_string_lossy().contains("qemu"),
-        "the run is the machine's, not its fencer's: {program:?}"
+        "the run must be QEMU, not its fencer: {program:?}"
     );
     let fencer = fencer::test::fencer_of(run.pid);
     let cgroups = Cgroups::detect(bench.config.node.hex()).expect("cgroups");
@@ -60,7 +60,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
         "a throttled guest must not throttle its fencer"
     );
 
-    // The agent is replaced; the lease goes on.
+    // The agent is replaced while the lease is still renewed.
     drop(driver);
     let driver = bench.driver();
     let mut ends = driver.ended();
@@ -81,7 +81,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
     assert!(boot_time_ms() >= deadline.read(), "not before the deadline");
     assert_eq!(ended.run, run);
     assert!(matches!(ended.exit, GuestExit::Crashed(_)), "{ended:?}");
-    // Nothing starts on a lease that is over, or not for long.
+    // With an expired lease, a VM either fails to start or is killed at once.
     if driver.start(guest.instance).await.is_ok() {
         next_end(&mut ends).await;
     }
@@ -91,7 +91,7 @@ async fn a_leased_machine_is_adopted_and_ends_with_the_lease() {
 }
 
 #[tokio::test]
-async fn without_a_fencer_no_leased_machine_starts() {
+async fn without_a_fencer_no_leased_vm_starts() {
     let bench = Bench::new(14);
     let (image, files) = empty_image(bench.directory.path());
     let guest = GuestSpec {

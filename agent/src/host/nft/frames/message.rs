@@ -1,9 +1,9 @@
-//! Rules as the kernel reads them: messages of attributes, which may hold others.
+//! Encodes nftables batches as netlink messages with nested attributes.
 
 use super::{Question, Subject};
 
 const FAMILY_NETDEV: u8 = 5;
-/// Of the packet filter, in the upper byte of its messages' types.
+/// `NFNL_SUBSYS_NFTABLES`, the upper byte of message types.
 const SUBSYSTEM: u16 = 10;
 const BEGIN: u16 = 0x10;
 const END: u16 = 0x11;
@@ -18,26 +18,25 @@ const CREATE: u16 = 0x400;
 const APPEND: u16 = 0x800;
 const HEADER_BYTES: usize = 16;
 
-/// For an attribute that holds others.
 const NESTED: u16 = 0x8000;
-/// Before all others, as filters of `nft` are by their name `raw`.
+/// The priority that `nft` calls `raw`, before other filters.
 const PRIORITY: i32 = -300;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
-/// Where a question puts what it has read, and where a verdict goes.
+/// Registers for the loaded value and for the verdict.
 const VALUE_REGISTER: u32 = 1;
 const VERDICT_REGISTER: u32 = 0;
 
-/// Changes to one table that the kernel makes together or not at all.
+/// An atomic set of changes to one table.
 pub struct Batch<'a> {
     table: &'a str,
     bytes: Vec<u8>,
-    /// Where the last message begins.
+    /// Offset of the last message.
     last: usize,
 }
 
 impl<'a> Batch<'a> {
-    /// Makes the table unless it is there.
+    /// Creates the table unless it exists.
     pub fn begin(table: &'a str) -> Self {
         let mut batch = Self {
             table,
@@ -49,7 +48,7 @@ impl<'a> Batch<'a> {
         batch
     }
 
-    /// With its rules.
+    /// Also removes its rules.
     pub fn remove_chain(&mut self, name: &str) {
         let table = self.table;
         self.message(REMOVE_CHAIN, REQUEST, |to| {
@@ -58,7 +57,7 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// A chain that gets all frames that enter from a device, and drops them.
+    /// Adds a chain on a device's ingress hook, with policy drop.
     pub fn add_chain(&mut self, name: &str, device: &str) {
         let table = self.table;
         self.message(NEW_CHAIN, REQUEST | CREATE, |to| {
@@ -74,7 +73,7 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// At the end of a chain. `content` is of [`rule`].
+    /// Appends a rule. `content` comes from [`rule`].
     pub fn add_rule(&mut self, chain: &str, content: &[u8]) {
         let table = self.table;
         self.message(NEW_RULE, REQUEST | CREATE | APPEND, |to| {
@@ -84,7 +83,7 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// The whole, for one answer.
+    /// Finishes the batch, and requests one acknowledgement.
     pub fn end(mut self) -> Vec<u8> {
         let flags = &mut self.bytes[self.last + 6..self.last + 8];
         let asking = u16::from_ne_bytes([flags[0], flags[1]]) | ANSWER;
@@ -113,7 +112,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// What a rule consists of, whichever chain it is in.
+/// Encodes the parts of a rule that do not depend on its chain.
 pub fn rule(
     to: &mut Vec<u8>,
     questions: impl IntoIterator<Item = Question>,
@@ -134,14 +133,14 @@ pub fn rule(
         });
     });
     if let Some(reason) = reason {
-        // A comment of `nft`: kind, length, and a text that ends with a zero.
+        // A comment in `nft`'s format: type, length and NUL-terminated text.
         let length = u8::try_from(reason.len() + 1).unwrap_or(u8::MAX);
         let comment = [&[0, length], reason.as_bytes(), &[0]].concat();
         attribute(to, 7, &comment);
     }
 }
 
-/// Reads a value and goes on only if it is the wanted one.
+/// Loads a value and compares it.
 fn question(to: &mut Vec<u8>, asked: &Question) {
     match asked.subject {
         Subject::Meta(key) => expression(to, "meta", |to| {
@@ -190,6 +189,6 @@ fn attribute(to: &mut Vec<u8>, kind: u16, value: &[u8]) {
     to.extend(length.to_ne_bytes());
     to.extend(kind.to_ne_bytes());
     to.extend_from_slice(value);
-    // The next one begins at a multiple of four.
+    // Attributes are aligned to four bytes.
     to.resize(to.len().next_multiple_of(4), 0);
 }

@@ -1,6 +1,6 @@
-//! Makes a moment: boots the image in a machine that is nobody's, until it waits for
-//! its identity. That machine is a child of the agent and ends with it; it has no
-//! network, and gets what processors the guests leave.
+//! Builds a boot snapshot: boots the image in a VM without a tenant, until the guest waits for its
+//! identity. That VM is a child of the agent and dies with it. It has no network and runs at the
+//! lowest priority.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -32,25 +32,25 @@ use crate::sandbox::qmp::Qmp;
 use crate::sandbox::record::{Directory, Record};
 use crate::sandbox::{Settings, qmp, watch};
 
-/// Of the machine under way; there is one at a time.
+/// The cgroup of the builder's VM. There is only one at a time.
 pub const CGROUP: &str = "moment";
-/// The last word of a guest before it waits.
+/// The console marker that a guest prints before it waits.
 const WAITS: &str = "nube: waits for its identity";
-/// What it says instead when something that its owner has installed would run before. The
-/// reason is in the guest's own log when it boots.
+/// Printed instead if software that the owner installed would run before that point. The guest logs
+/// the reason when it boots.
 const REFUSES: &str = "nube: cannot wait for its identity";
 /// An emulated system on a busy host, at the lowest priority.
 const BOOT_DEADLINE: Duration = Duration::from_secs(900);
 const POLL: Duration = Duration::from_millis(50);
-/// The lowest priority: it gets the processors that guests leave.
+/// The lowest priority, so that the builder does not slow down instances.
 const NICE: i32 = 19;
-/// The machine hands over half a megabyte.
+/// The device state is about half a megabyte.
 const DEVICES_DEADLINE: Duration = Duration::from_secs(60);
 const DEVICES_BYTES_MAX: u64 = 64 << 20;
 pub(super) const DEVICE_URI: &str = "fd:devices";
 const END_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Where moments are made. One at a time per host.
+/// Builds snapshots, one at a time per host.
 #[derive(Debug, Clone)]
 pub struct SnapshotBuilder {
     config: Settings,
@@ -60,11 +60,10 @@ pub struct SnapshotBuilder {
 }
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
-    DriverError::host("keep a moment", error)
+    DriverError::host("build boot snapshot", error)
 }
 
 impl SnapshotBuilder {
-    /// Of the host whose guests these parts serve.
     pub fn new(config: Settings, cgroups: Cgroups, stop: CancellationToken) -> Self {
         Self {
             config,
@@ -74,8 +73,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Makes the moment that this guest would have continued from, unless it is under
-    /// way or cannot be made. Returns at once.
+    /// Starts building this guest's snapshot in the background, unless that is in progress or
+    /// impossible.
     pub fn order(&self, snapshots: &Arc<BootSnapshots>, record: &Record, limits: Limits) {
         let Some(key) = key(&self.config, &record.spec) else {
             return;
@@ -91,7 +90,7 @@ impl SnapshotBuilder {
                 () = builder.work(&snapshots, &key, &record, limits) => {}
             }
             if let Err(error) = builder.cgroups.remove(CGROUP).await {
-                tracing::warn!(%error, "cannot remove the cgroup of a kept moment");
+                tracing::warn!(%error, "cannot remove the snapshot builder's cgroup");
             }
             snapshots.end(&key);
         });
@@ -114,10 +113,10 @@ impl SnapshotBuilder {
         match self.make(snapshots, key, record, limits).await {
             Ok(()) => {
                 let seconds = begun.elapsed().as_secs_f32();
-                tracing::info!(%image, seconds, "later guests continue from a kept moment");
+                tracing::info!(%image, seconds, "boot snapshot built");
             }
             Err(error) => {
-                tracing::warn!(%image, %error, "guests go on booting");
+                tracing::warn!(%image, %error, "cannot build a boot snapshot; guests will boot");
                 snapshots.give_up(key);
             }
         }
@@ -182,8 +181,8 @@ impl SnapshotBuilder {
                 has_served: AtomicBool::new(false),
             };
             if let Err(error) = file::write(&snapshots_directory, &key_of_file, &snapshot) {
-                // It serves this agent; the next one makes it anew.
-                tracing::warn!(%error, "a moment is kept in memory alone");
+                // It stays usable in memory, and the next agent rebuilds it.
+                tracing::warn!(%error, "cannot write a boot snapshot to disk");
                 file::remove(&snapshots_directory, &key_of_file);
             }
             Ok::<_, io::Error>(snapshot)
@@ -193,8 +192,7 @@ impl SnapshotBuilder {
         Ok(())
     }
 
-    /// Boots the machine, and returns its devices as they were when it waited. When this
-    /// returns, nobody writes to the memory any more.
+    /// Boots the VM until it waits, and returns its device state. The memory is sealed on return.
     async fn boot(
         &self,
         record: &Record,
@@ -211,7 +209,7 @@ impl SnapshotBuilder {
             tap,
             mode,
         )?;
-        let child = Child::start(launch, NICE, "moment").map_err(fault)?;
+        let child = Child::start(launch, NICE, "snapshot-build").map_err(fault)?;
         let (control, mut events) = watch::handshake(directory.path()).await.map_err(fault)?;
         tokio::spawn(async move { while events.recv().await.is_some() {} });
         buffer.seal().map_err(fault)?;
@@ -230,15 +228,17 @@ impl SnapshotBuilder {
     }
 }
 
-/// A machine that has ended says nothing more.
+/// Also polls QMP, to notice a VM that has exited.
 async fn wait_until_it_waits(buffer: &Buffer, control: &Qmp) -> Result<(), DriverError> {
     let deadline = Instant::now() + BOOT_DEADLINE;
     while !buffer.holds(WAITS).map_err(fault)? {
         if buffer.holds(REFUSES).map_err(fault)? {
-            return Err(fault("its owner has installed what begins too early"));
+            return Err(fault(
+                "software in the image starts before the snapshot point",
+            ));
         }
         if Instant::now() > deadline {
-            return Err(fault("the guest did not come to wait for its identity"));
+            return Err(fault("the guest did not reach the snapshot point in time"));
         }
         control.ask("query-status").await.map_err(fault)?;
         sleep(POLL).await;
@@ -246,7 +246,7 @@ async fn wait_until_it_waits(buffer: &Buffer, control: &Qmp) -> Result<(), Drive
     Ok(())
 }
 
-/// The machine ends its run here: QEMU writes all but the memory, which stays where it is.
+/// Stops the VM by migrating out everything but its memory, which stays in the memfd.
 async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
     leave_memory(control).await.map_err(fault)?;
     let mut channel = device_channel(control).await.map_err(fault)?;
@@ -266,8 +266,10 @@ async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
         let state = control.ask("query-migrate").await.map_err(fault)?;
         match state["status"].as_str() {
             Some("completed") => break,
-            Some("failed" | "cancelled") => return Err(fault("the machine could not be kept")),
-            _ if Instant::now() > deadline => return Err(fault("the machine takes too long")),
+            Some("failed" | "cancelled") => return Err(fault("saving the device state failed")),
+            _ if Instant::now() > deadline => {
+                return Err(fault("saving the device state timed out"));
+            }
             _ => sleep(Duration::from_millis(2)).await,
         }
     }
@@ -284,7 +286,7 @@ pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Err
     Ok(UnixStream::from_std(ours)?)
 }
 
-/// Memory in a file is not part of what QEMU writes or reads.
+/// Excludes file-backed memory from the migration stream.
 pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
     let capability = json!({ "capability": "x-ignore-shared", "state": true });
     let set = json!({ "capabilities": [capability] });
@@ -292,13 +294,13 @@ pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
     told.map(|_| ())
 }
 
-/// The machine's directory, gone with this value.
+/// The builder VM's directory, which is removed on drop.
 struct Scratch(Directory);
 
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = self.0.remove() {
-            tracing::warn!(%error, "cannot remove a directory of a kept moment");
+            tracing::warn!(%error, "cannot remove the snapshot builder's directory");
         }
     }
 }

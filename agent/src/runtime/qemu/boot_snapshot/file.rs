@@ -1,11 +1,10 @@
-//! Keeps moments on disk: memory and devices of a machine that waited for its identity, from
-//! which others continue. So a restart of the agent does not make them anew.
+//! Stores boot snapshots on disk, so that a restarted agent need not rebuild them.
 //!
 //! ```text
 //!  length of the header │ header (JSON) │ devices │ page number, page │ … │ SHA-256
 //! ```
-//! Pages of zeros are left out. A disk lies beside it, in a file of its own that guests'
-//! disks are copied from; the header has its digest. A moment is whole or it is not used.
+//! Zero pages are left out. The snapshot's disk is a separate file, whose digest is in the header.
+//! A snapshot that fails verification is not used.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -22,7 +21,7 @@ use super::{BootSnapshot, memory_file, reopen, seal};
 use crate::host::durable;
 
 const PAGE: usize = 4096;
-/// Bytes that all moments together may take on disk. Those that were not used for longest make room.
+/// Disk budget for all snapshots. The least recently used ones are evicted.
 const BYTES_MAX: u64 = 4 << 30;
 /// Devices take half a megabyte.
 const DEVICES_BYTES_MAX: u64 = 64 << 20;
@@ -51,7 +50,6 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Reads a moment; `None` when there is none.
 pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
     let file = match File::open(path(directory, key)) {
         Ok(file) => file,
@@ -91,7 +89,7 @@ pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
     let mut told = [0; digest::SHA256_OUTPUT_LEN];
     reader.inner.read_exact(&mut told)?;
     if found.as_ref() != told {
-        return Err(invalid("it is not what was written"));
+        return Err(invalid("its checksum does not match"));
     }
     let memory = memory.into();
     seal(&memory)?;
@@ -100,7 +98,7 @@ pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
         Some(told) => {
             let disk = File::open(disk_path(directory, key))?;
             if &digest_of(&disk)? != told {
-                return Err(invalid("its disk is not what was written"));
+                return Err(invalid("the checksum of its disk does not match"));
             }
             Some(disk)
         }
@@ -129,8 +127,7 @@ fn digest_of(file: &File) -> io::Result<String> {
     }
 }
 
-/// Moves the disk of the machine that is being kept to its place beside the moment, which is
-/// written afterwards.
+/// Moves the builder VM's disk next to the snapshot file, which is written afterwards.
 pub fn keep_disk(directory: &Path, key: &str, disk: &Path) -> io::Result<File> {
     let path = disk_path(directory, key);
     fs::rename(disk, &path)?;
@@ -139,7 +136,7 @@ pub fn keep_disk(directory: &Path, key: &str, disk: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// A sealed memory file with the state of a machine's devices.
+/// A sealed memfd with a VM's device state.
 pub fn devices_file(bytes: &[u8]) -> io::Result<std::os::fd::OwnedFd> {
     let file = File::from(memory_file("nube-devices", bytes.len() as u64)?);
     file.write_all_at(bytes, 0)?;
@@ -148,8 +145,7 @@ pub fn devices_file(bytes: &[u8]) -> io::Result<std::os::fd::OwnedFd> {
     Ok(file)
 }
 
-/// Writes a moment as one step, and makes room for it. Blocks for as long as the disk
-/// takes.
+/// Evicts old snapshots as needed, and writes this one atomically. Blocks.
 pub fn write(directory: &Path, key: &str, snapshot: &BootSnapshot) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
@@ -197,7 +193,7 @@ fn used_pages(memory: &File) -> io::Result<Vec<u64>> {
             break;
         }
         for (index, page) in piece[..count].chunks(PAGE).enumerate() {
-            // As one comparison of memory, which is fast in every build.
+            // A slice comparison is fast in debug builds too.
             if page != &[0; PAGE][..page.len()] {
                 used.push(at / PAGE as u64 + index as u64);
             }
@@ -207,12 +203,12 @@ fn used_pages(memory: &File) -> io::Result<Vec<u64>> {
     Ok(used)
 }
 
-/// Removes those that were not used for longest, until this many bytes more may be written.
+/// Evicts the least recently used snapshots until this many more bytes fit.
 fn allocate(directory: &Path, bytes: u64) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        // Directories are of a machine under way.
+        // Skips the directory of a build in progress.
         if path.extension().is_some_and(|ending| ending == ENDING) {
             let size = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
             let disk = path.with_extension(DISK_ENDING);
@@ -233,8 +229,8 @@ fn allocate(directory: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes what was unfinished when the agent before this one ended: directories of
-/// machines, and files that belong to no moment.
+/// Removes what an earlier agent left unfinished: builder directories, and files that belong to no
+/// snapshot.
 pub fn sweep(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -247,13 +243,13 @@ pub fn sweep(directory: &Path) {
     }
 }
 
-/// Removes a moment from the disk. Whether a rest is whole is checked when it is read.
+/// Best effort: anything left over is verified when it is read.
 pub fn remove(directory: &Path, key: &str) {
     for path in [path(directory, key), disk_path(directory, key)] {
         if let Err(error) = fs::remove_file(path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "cannot remove a kept moment");
+            tracing::warn!(%error, "cannot remove a boot snapshot");
         }
     }
 }

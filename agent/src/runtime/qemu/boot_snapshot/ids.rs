@@ -1,9 +1,9 @@
-//! Gives a guest that continues from a kept moment (see `moment.rs`) its own UUID.
+//! Gives a guest that resumes from a boot snapshot its own UUID.
 //!
-//! When a kernel boots, it copies the machine's UUID into its memory: from the firmware's
-//! tables, and from its command line, where systemd finds the machine id. So the memory of a
-//! moment has the UUID of the machine that booted. Its places are searched once. Before a
-//! guest's processors run, its own UUID is written there, in its own copy of the memory.
+//! A booting kernel copies the VM's UUID into memory from the firmware tables and from its command
+//! line, where systemd finds the machine id. A snapshot therefore contains the UUID of the
+//! builder's VM. Its offsets are searched once. Before a resumed guest runs, its own UUID is
+//! written at those offsets in its private copy of the memory.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::MEMORY_NAME;
 
-/// A kernel has far fewer places. An image that fills memory with the UUID gets no moment.
+/// A kernel has far fewer copies. An image that fills memory with the UUID gets no snapshot.
 const MARKS_MAX: usize = 256;
 /// The memory is read in pieces. They overlap, because a UUID may lie across a border.
 const PIECE_BYTES: usize = 4 << 20;
@@ -24,14 +24,14 @@ const FORM_BYTES_MAX: usize = 43;
 /// file that the guest has read, such as `/etc/machine-id`, which it changes by itself.
 const OPTION: &[u8] = b"machine_id=";
 
-/// A place in the memory where the UUID is written.
+/// One occurrence of the UUID in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
     offset: u64,
     form: Form,
 }
 
-/// How the UUID is written. Moments on disk contain the names of the variants.
+/// How the UUID is written. Snapshots on disk contain the names of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Form {
     /// With dashes.
@@ -54,7 +54,7 @@ impl Form {
     }
 }
 
-/// Finds all places of a UUID in a memory file. Blocks.
+/// Finds all occurrences of a UUID in a memory file. Blocks.
 pub fn find(memory: &File, uuid: Uuid) -> io::Result<Vec<Mark>> {
     let length = memory.metadata()?.len();
     let forms = Form::ALL.map(|form| (form, form.of(uuid)));
@@ -115,7 +115,7 @@ fn occurrences<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = u
 /// Writes the guest's own UUID into the memory of its QEMU process. Blocks for a short time.
 pub fn replace(pid: u32, marks: &[Mark], uuid: Uuid) -> io::Result<()> {
     let map = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
-    let begin = memory_begin(&map).ok_or_else(|| io::Error::other("its memory is not there"))?;
+    let begin = memory_begin(&map).ok_or_else(|| io::Error::other("guest memory is not mapped"))?;
     let memory = File::options()
         .write(true)
         .open(format!("/proc/{pid}/mem"))?;
@@ -144,7 +144,7 @@ mod test {
     const UUID: Uuid = Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
 
     #[test]
-    fn each_place_is_found_once_also_between_two_pieces() {
+    fn each_occurrence_is_found_once_also_between_two_pieces() {
         let mut file = tempfile::tempfile().expect("file");
         let border = PIECE_BYTES as u64;
         let put = |offset: u64, form: Form| {
@@ -162,7 +162,7 @@ mod test {
     }
 
     #[test]
-    fn a_machines_memory_is_found_in_its_map() {
+    fn a_vm_s_memory_is_found_in_its_map() {
         let map = "5600-5700 r--p 00000000 08:01 12 /usr/bin/qemu\n\
                    7f10000-7f20000 rw-p 00010000 00:01 99 /memfd:nube-moment (deleted)\n\
                    7f00000-7f10000 rw-p 00000000 00:01 99 /memfd:nube-moment (deleted)\n";

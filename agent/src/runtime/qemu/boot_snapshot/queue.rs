@@ -1,6 +1,6 @@
-//! Many launches of an image that has no moment here yet: a few guests boot, and the others
-//! wait until they can continue. Twenty guests that boot at once take as long as twenty boots,
-//! and every one of them is late; with a moment after the first boot, they take as long as two.
+//! Queues launches of an image that has no boot snapshot on this host yet: a few guests boot, and
+//! the others wait to resume. Twenty concurrent boots all finish after the time of twenty. With a
+//! snapshot after the first boot, they take the time of two.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::runtime::Runtime;
 use crate::runtime::qemu::Qemu;
 use crate::sandbox::record::Record;
 
-/// An emulated system boots in a minute or two. Who has waited this long boots as well.
+/// An emulated system boots in a minute or two. A guest that has waited this long boots too.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 impl Qemu {
-    /// Returns when this guest can continue from a moment, or has to boot. Changes nothing of the
-    /// guest, so that it may be deleted meanwhile.
+    /// Returns when this guest can resume or has to boot. Changes nothing of the instance, so it
+    /// may be deleted meanwhile.
     pub(in crate::runtime::qemu) async fn await_snapshot(
         &self,
         spec: &GuestSpec,
@@ -28,7 +28,7 @@ impl Qemu {
         let Some(key) = key(&self.host.config, spec) else {
             return;
         };
-        // Only what this reads matters for a moment, and the guest may have no uid yet.
+        // The uid does not matter for a snapshot, and the guest may not have one yet.
         let record = Record::new(self.host.config.uid_base, spec, files);
         let disk = self.host.directory(spec.instance).overlay(spec.epoch);
         let has_booted = disk.exists() && !is_disk_untouched(&record, &disk);
@@ -42,14 +42,13 @@ impl Qemu {
         }
         self.builder
             .order(&self.snapshots, &record, self.limits(spec));
-        // Late or not, it goes on.
+        // After a timeout the guest boots.
         let _ = timeout(WAIT_MAX, self.snapshots.done(&key)).await;
     }
 }
 
 impl BootSnapshots {
-    /// Takes one of the places for guests that boot, while there is one. One processor is left to
-    /// the machine that the moment is made in.
+    /// Takes one of the boot slots, if any is free. One CPU is left for the snapshot builder.
     pub(super) fn may_boot(&self, key: &Key, instance: InstanceId) -> bool {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let places = processors.saturating_sub(1).max(1);
@@ -61,7 +60,7 @@ impl BootSnapshots {
         booting.contains(&instance) || booting.len() < places && booting.insert(instance)
     }
 
-    /// Returns when nobody makes the moment any more.
+    /// Returns when the snapshot is no longer being built.
     pub(super) async fn done(&self, key: &Key) {
         let mut ends = self.ends.subscribe();
         while super::lock(&self.shared).under_way.contains(key) && ends.changed().await.is_ok() {}

@@ -1,8 +1,7 @@
-//! A guest continues from a kept moment, and must say who it is before it counts as
-//! started.
+//! Resumes a VM from a boot snapshot. The start succeeds only when the guest confirms its identity.
 //!
-//! Until the last step its machine is `inmigrate`: no processor has run. An agent that
-//! dies before leaves such a machine behind, and the next one ends it.
+//! Until the last step the VM is in state `inmigrate`, and no vCPU has run. If the agent dies
+//! before then, the next agent kills that VM.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -31,20 +30,20 @@ use crate::sandbox::record::{Directory, Record};
 
 /// Reading half a megabyte, on a busy host.
 const DEVICES_DEADLINE: Duration = Duration::from_secs(20);
-/// Twenty emulated guests that continue at once on two processors take ten seconds. The host
-/// may have other work, and a guest that boots instead would make more of it.
+/// Twenty emulated guests that resume at once on two CPUs take ten seconds. The host may be busier
+/// than that, and falling back to a boot would add more load.
 const IDENTITY_DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(3);
 const POLLS_PER_QUERY: u32 = 50;
-/// What a guest prints when it will never say who it is.
+/// What a guest prints if it cannot apply its identity.
 const GIVES_UP: &str = "error: no fresh entropy, or no seed";
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
-    DriverError::host("continue from a kept moment", error)
+    DriverError::host("resume from boot snapshot", error)
 }
 
 impl BootSnapshots {
-    /// What this guest can continue from. None unless everything fits: then it boots.
+    /// The snapshot that this guest can resume from. `None` if it has to boot.
     pub async fn of(
         self: &Arc<Self>,
         config: &Settings,
@@ -60,8 +59,8 @@ impl BootSnapshots {
         Some((key, found.ok()??))
     }
 
-    /// The guest boots after all, from a disk as the image has it. If nobody ever continued from
-    /// there, the moment is discarded.
+    /// Prepares the fallback to a boot by resetting the guest's disk. Discards the snapshot if no
+    /// guest has ever resumed from it.
     pub fn refuse(
         &self,
         key: &Key,
@@ -80,8 +79,7 @@ impl BootSnapshots {
 }
 
 impl BootSnapshot {
-    /// Puts a copy of the moment's disk in the place of the guest's, which is still as
-    /// the image's.
+    /// Replaces the guest's untouched disk with a copy of the snapshot's.
     pub async fn lay_disk(
         &self,
         directory: &Directory,
@@ -101,8 +99,8 @@ impl BootSnapshot {
         copied.map_err(fault)?.map_err(fault)
     }
 
-    /// Gives a machine that waits for it the moment's devices, and the memory the guest's
-    /// own ids. Returns when the guest has said who it is.
+    /// Patches the UUID in the waiting VM's memory and loads the device state. Returns when the
+    /// guest has printed its instance id.
     pub async fn enter(
         &self,
         control: &Qmp,
@@ -138,7 +136,7 @@ impl BootSnapshot {
             match status["status"].as_str() {
                 Some("running") => break,
                 _ if Instant::now() > deadline => {
-                    return Err(fault("the machine does not begin to run"));
+                    return Err(fault("the VM did not start running in time"));
                 }
                 _ => sleep(POLL).await,
             }
@@ -155,7 +153,7 @@ impl BootSnapshot {
                 }
                 sleep(POLL).await;
             }
-            // A machine that has ended says nothing more.
+            // Fails if the VM has exited.
             control.ask("query-status").await.map_err(fault)?;
         }
         // This run's console is in no log, because the guest boots next.
@@ -166,8 +164,7 @@ impl BootSnapshot {
     }
 }
 
-/// Whether a machine still waits for the moment that it was to continue from. One that
-/// does not answer is gone.
+/// Whether a VM is still waiting for its snapshot's device state. False if it does not respond.
 pub async fn is_unfinished(control: &Qmp) -> bool {
     let status = control.ask("query-status").await;
     status.is_ok_and(|status| status["status"] == "inmigrate")

@@ -1,4 +1,4 @@
-//! Moments without machines: what is written and read, kept and forgotten.
+//! Tests of storing, caching and evicting boot snapshots, without VMs.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -23,7 +23,7 @@ fn snapshot(memory_mib: u64) -> BootSnapshot {
     }
 }
 
-/// From now on guests find a moment whose devices no machine takes.
+/// Replaces each snapshot with one whose device state QEMU rejects.
 pub fn spoil(snapshots: &BootSnapshots) {
     let keys: Vec<_> = lock(&snapshots.shared).ready.keys().cloned().collect();
     for key in keys {
@@ -69,7 +69,7 @@ fn a_snapshot_is_read_as_it_was_written_or_not_at_all() {
 }
 
 #[test]
-fn a_guest_that_continues_is_told_how_long_its_files_are() {
+fn a_resuming_guest_gets_the_lengths_of_its_seed_files() {
     let files = || vec![("a", vec![7; 5]), (ENTROPY, vec![1; 64]), ("b", Vec::new())];
     assert_eq!(StartMode::Boot.seed(files()), files());
 
@@ -90,11 +90,11 @@ fn a_guest_that_continues_is_told_how_long_its_files_are() {
 }
 
 #[test]
-fn nobody_can_write_to_a_kept_memory() {
+fn snapshot_memory_cannot_be_written() {
     let snapshot = snapshot(1);
     let path = format!("/proc/self/fd/{}", snapshot.memory.as_raw_fd());
     let file = File::options().read(true).write(true).open(path);
-    let file = file.expect("machines open it for writing");
+    let file = file.expect("QEMU opens it for writing");
     assert!(file.write_at(b"x", 0).is_err() && file.set_len(0).is_err());
 }
 
@@ -150,9 +150,9 @@ async fn of_many_first_guests_few_boot_and_the_others_wait() {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     assert_eq!(booting.count(), processors.saturating_sub(1).clamp(1, 1000));
     let again = snapshots.may_boot(&key, InstanceId(1));
-    assert!(again, "who has a place keeps it");
+    assert!(again, "a guest keeps its boot slot");
 
-    assert!(snapshots.begin(&key), "the first who asks makes the moment");
+    assert!(snapshots.begin(&key), "the first caller builds it");
     let mut waiting = std::pin::pin!(snapshots.done(&key));
     assert!(futures::poll!(&mut waiting).is_pending());
     snapshots.end(&key);

@@ -1,4 +1,4 @@
-//! The arguments as golden files, and what must never be among them.
+//! Golden files for QEMU's arguments, and checks that no user input reaches them.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -155,7 +155,7 @@ fn a_command_line_is_one_element_and_printable() {
 }
 
 #[test]
-fn a_machine_that_asks_the_metadata_service_says_so_as_ec2_does() {
+fn a_vm_that_uses_the_metadata_service_has_an_ec2_serial_number() {
     let mut spec = spec();
     spec.metadata_only = true;
     let uuid = uuid_of(&spec);

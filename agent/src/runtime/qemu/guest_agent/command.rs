@@ -1,5 +1,5 @@
-//! Commands that the guest agent runs. It takes all of their input first, and gives their
-//! output when they have ended: they are for short answers, not for keys and screens.
+//! Runs commands through the guest agent. It takes all input first and returns the output after the
+//! command exits, so commands cannot be interactive.
 
 use std::io;
 use std::sync::Arc;
@@ -19,28 +19,27 @@ use crate::runtime::exec::{Failed, Running, merged};
 
 /// All of the input is one line for the guest agent.
 const INPUT_BYTES_MAX: usize = 1 << 20;
-/// Time between two questions whether a command has ended. It doubles up to the longest.
+/// Interval between polls for a command's exit. It doubles up to the maximum.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
-/// What shells say of a command that a signal has ended.
+/// Shells add this to the number of the signal that killed a command.
 const BY_SIGNAL: u64 = 128;
 const STEP: &str = "run command";
-/// What a login as root has, whatever the guest agent was started with.
+/// The environment of a root login, independent of the guest agent's own.
 pub const ENVIRONMENT: [&str; 4] = [
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME=/root",
     "USER=root",
     "LANG=C.UTF-8",
 ];
-/// A session of its own, so that all that a command has started can be ended with it. It
-/// says as shells do, with 126 or 127, that there is no such program.
+/// Gives each command its own session, so that its descendants can be killed with it. Like a shell,
+/// it exits with 126 or 127 if it cannot run the program.
 const SESSION: &str = "setsid";
 /// Enters the directory `$0`.
 const IN_DIRECTORY: &str = "cd -- \"$0\" && exec \"$@\"";
-/// Ends the session `$0` as the end of a login does.
+/// Terminates the session `$0` like a logout.
 const END: &str = "kill -HUP \"-$0\"; sleep 1; kill -KILL \"-$0\"";
 
-/// How a command ended, and what it said.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ended {
     pub code: u8,
@@ -48,7 +47,7 @@ pub struct Ended {
     pub errors: Vec<u8>,
 }
 
-/// Begins when all of the input has come. Refuses what needs more than a guest agent.
+/// Starts the command once all input has arrived. Refuses a terminal or another user.
 pub fn run(agent: Arc<GuestAgent>, asked: &ExecCommand) -> Result<Running, Failed> {
     let refuse = |cause: &str| Err(Failed::from(DriverError::host(STEP, cause)));
     if asked.terminal_size.is_some() {
@@ -69,7 +68,7 @@ pub fn run(agent: Arc<GuestAgent>, asked: &ExecCommand) -> Result<Running, Faile
     let ended = async move {
         let input = read_all(typed).await.map_err(fault(STEP))?;
         let ended = agent.run(&words, &env, &input).await.map_err(explain)?;
-        // Nobody may read them any more: then nobody misses the rest.
+        // A write error means that the client no longer reads the output.
         let _ = says.write_all(&ended.output).await;
         let _ = complains.write_all(&ended.errors).await;
         Ok(ended.code)
@@ -87,7 +86,7 @@ fn explain(error: Error) -> Failed {
     match error {
         Error::TooLong(_) => Failed {
             code: 1,
-            reason: "it ran, and said more than 3 MiB: have it write to a file, and fetch that"
+            reason: "the command's output exceeds 3 MiB: write it to a file, and fetch that"
                 .to_owned(),
         },
         error => DriverError::host(STEP, error).into(),
@@ -100,14 +99,14 @@ async fn read_all(from: pipe::Receiver) -> io::Result<Vec<u8>> {
     from.take(most).read_to_end(&mut input).await?;
     match input.len() > INPUT_BYTES_MAX {
         true => Err(io::Error::other(
-            "its input is longer than 1 MiB: copy a file into the machine, and read that",
+            "its input is longer than 1 MiB: copy a file into the VM, and read that",
         )),
         false => Ok(input),
     }
 }
 
 impl GuestAgent {
-    /// Runs a program to its end. If the caller stops waiting, the program is ended.
+    /// Runs a program until it exits. It is killed if the caller is cancelled.
     pub async fn run(
         self: &Arc<Self>,
         words: &[String],
@@ -154,7 +153,7 @@ fn ended(status: &Value) -> Ended {
     }
 }
 
-/// A command under way. Ends with this value.
+/// A running command, which is killed on drop.
 struct Session {
     agent: Arc<GuestAgent>,
     pid: Option<Value>,
@@ -169,7 +168,7 @@ impl Drop for Session {
         tokio::spawn(async move {
             let words = ["-c", END, &pid.to_string()];
             let end = json!({ "path": "sh", "arg": words });
-            // A guest that does not answer is ended by others, and its commands with it.
+            // If the guest does not respond, the command ends at the latest with the VM.
             let _ = agent.ask("guest-exec", end).await;
         });
     }
@@ -182,7 +181,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn an_end_is_read_from_whatever_a_guest_says() {
+    fn an_exit_status_is_parsed_from_any_reply() {
         let of = |status: Value| {
             let Ended { code, output, .. } = ended(&status);
             (code, output)

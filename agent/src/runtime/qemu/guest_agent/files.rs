@@ -1,6 +1,5 @@
-//! Files on their way into a machine and out of it. They travel in an archive, which lies in
-//! the guest for the moment: `tar` makes it there or unpacks it, and the guest agent reads and
-//! writes it in pieces.
+//! Copies files into and out of a VM through a temporary archive in the guest. `tar` creates or
+//! unpacks it there, and the guest agent reads or writes it in pieces.
 
 use std::io;
 use std::sync::Arc;
@@ -19,16 +18,16 @@ use crate::runtime::exec::{Failed, Running};
 
 /// Each piece is a line for the guest agent.
 const PIECE_BYTES: u64 = 512 << 10;
-/// Says what is at the path `$0`, and makes room for an archive. Without a directory there,
-/// `$1` must be one.
+/// Prints the file type of `$0`, and creates a directory for the archive. Unless `$0` is a
+/// directory, `$1` must be one.
 const POLL: &str = "if [ -d \"$0\" ]; then echo d; \
     elif ! [ -d \"$1\" ]; then echo \"there is no directory $1\" >&2; exit 1; \
     elif [ -e \"$0\" ]; then echo f; else echo -; fi; \
     exec mktemp -d /var/tmp/nube-XXXXXXXX";
 /// Unpacks the archive of the directory `$0` into `$1`.
 const UNPACK: &str = "exec tar -xf \"$0/archive\" -C \"$1\"";
-/// Packs `$1`, which is in the directory `$0`, and says where. GNU's `tar` ends with 1 when a
-/// file has changed meanwhile, as a log does.
+/// Packs `$1`, which is in the directory `$0`, and prints the archive's directory. GNU tar exits
+/// with 1 if a file changed meanwhile, as logs do.
 const PACK: &str = "[ -e \"$0/$1\" ] || [ -L \"$0/$1\" ] || \
     { echo \"$0/$1: No such file or directory\" >&2; exit 1; }; \
     d=$(mktemp -d /var/tmp/nube-XXXXXXXX) && echo \"$d\" && \
@@ -104,7 +103,7 @@ async fn give(agent: Arc<GuestAgent>, path: &str, says: &mut pipe::Sender) -> Re
     }
 }
 
-/// What a shell in the guest says. An error has its complaint.
+/// Runs a shell script in the guest and returns its output. An error has the last line of stderr.
 async fn script(agent: &Arc<GuestAgent>, text: &str, arguments: [&str; 2]) -> Result<String> {
     let [first, second] = arguments;
     let words = ["sh", "-c", text, first, second].map(str::to_owned);
@@ -126,11 +125,11 @@ async fn script(agent: &Arc<GuestAgent>, text: &str, arguments: [&str; 2]) -> Re
     }))
 }
 
-/// A directory in the guest that holds an archive. It goes with this value.
+/// A directory in the guest that holds an archive. It is removed on drop.
 struct Scratch {
     agent: Arc<GuestAgent>,
     path: String,
-    /// Of the open archive, as the guest agent calls it.
+    /// The guest agent's handle for the open archive.
     handle: Option<Value>,
 }
 
@@ -138,7 +137,9 @@ impl Scratch {
     fn of(agent: Arc<GuestAgent>, said: &str) -> Result<Self> {
         let path = said.trim().to_owned();
         if !path.starts_with("/var/tmp/nube-") {
-            return Err(io::Error::other("the guest made no room for the files"));
+            return Err(io::Error::other(
+                "the guest did not create a temporary directory",
+            ));
         }
         let handle = None;
         Ok(Self {
@@ -164,7 +165,7 @@ impl Scratch {
         let written = self.ask("guest-file-write", data).await?;
         match written["count"] == piece.len() {
             true => Ok(()),
-            false => Err(io::Error::other("the guest has no room for the files")),
+            false => Err(io::Error::other("the guest has no space for the files")),
         }
     }
 
@@ -175,7 +176,7 @@ impl Scratch {
         BASE64.decode(piece).map_err(io::Error::other)
     }
 
-    /// Writes to the disk what the guest agent still has.
+    /// Also flushes the guest agent's buffer.
     async fn close(&mut self) -> Result<()> {
         let handle = json!({ "handle": self.handle.take() });
         self.ask("guest-file-close", handle).await.map(|_| ())
@@ -191,7 +192,7 @@ impl Drop for Scratch {
                 let handle = json!({ "handle": handle });
                 let _ = agent.ask("guest-file-close", handle).await;
             }
-            // A guest that does not answer keeps it until its owner looks there.
+            // If the guest does not respond, the directory is left behind.
             let _ = agent.ask("guest-exec", remove).await;
         });
     }

@@ -1,11 +1,10 @@
-//! Holds a machine's file systems still while a copy of its disk begins.
+//! Freezes a VM's file systems while a copy of its disk starts.
 //!
-//! The guest writes back what is in memory, and then lets everybody wait who wants to write.
-//! A copy that begins then needs no repair, and has all that programs had written. The copying
-//! itself goes on after that, while the guest writes again.
+//! The guest writes back dirty data and then blocks writers. A copy that starts then needs no
+//! repair, and contains everything that programs had written. It continues after the thaw.
 //!
-//! Whatever happens, the guest writes again: an attendant sees to it when the agent dies or
-//! takes too long, and a mark beside the guest's record tells the next agent.
+//! The guest is always thawed: by a helper process if the agent dies or takes too long, and by the
+//! next agent, which finds a marker file next to the instance's record.
 
 use std::fs::File;
 use std::io;
@@ -24,21 +23,21 @@ use tokio::time::{Instant, sleep, timeout};
 use super::command::ENVIRONMENT;
 use super::{Error, GuestAgent};
 
-/// The hidden subcommand of the attendant. It waits for a byte on its standard input. If there
-/// is none, it lets the guest write whose agent's port is its standard output.
+/// The hidden subcommand of the helper. Unless a byte arrives on standard input, it sends a thaw
+/// request to standard output, which is the guest agent's port.
 pub const SUBCOMMAND: &str = "thaw-machine";
-/// Writing back what is in memory, while programs still write.
+/// For `sync`, while programs still write.
 const SYNC_DEADLINE: Duration = Duration::from_secs(30);
-/// The same of the rest, while they wait, and again for letting them go on.
+/// For the freeze, and again for the thaw.
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// Longer than both steps.
 const HELPER_S: i64 = 15;
-/// By then QEMU has taken what the attendant has written.
+/// By then QEMU has read the helper's request.
 const SILENCE_S: i64 = 2;
 const PAUSE: Duration = Duration::from_secs(1);
 const THAW: &str = "guest-fsfreeze-thaw";
 
-/// A machine whose programs cannot write to its disk. They can again when this value is gone.
+/// A VM with frozen file systems, which are thawed on drop.
 pub struct Frozen {
     agent: Arc<GuestAgent>,
     mark: PathBuf,
@@ -48,9 +47,9 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Holds all file systems still. The mark is a file that exists meanwhile.
+    /// Freezes all file systems. The marker file `mark` exists until they are thawed.
     pub async fn begin(agent: Arc<GuestAgent>, mark: PathBuf) -> Result<Self, Error> {
-        // The more is written back now, the shorter others wait. It may be forbidden.
+        // Syncing first shortens the freeze. The guest may have disabled commands.
         let env = ENVIRONMENT.map(str::to_owned);
         let words = ["sync".to_owned()];
         let _ = timeout(SYNC_DEADLINE, agent.run(&words, &env, b"")).await;
@@ -60,7 +59,7 @@ impl Frozen {
             .current_dir("/")
             .stdin(Stdio::piped())
             .stdout(agent.share().await?)
-            // What a terminal sends to the agent would end it as well.
+            // Keeps terminal signals for the agent away from it.
             .process_group(0)
             .spawn()?;
         File::create(&mark)?;
@@ -71,21 +70,21 @@ impl Frozen {
             since: Instant::now(),
             is_over: false,
         };
-        // From here on a failure lets the guest write.
+        // From here on, any failure thaws.
         match still.ask("guest-fsfreeze-freeze").await?.as_u64() {
             Some(1..) => {
                 nube_failpoint::reach("machine-still");
                 Ok(still)
             }
-            _ => Err(io::Error::other("the guest has no file system that can be held").into()),
+            _ => Err(io::Error::other("the guest has no file system that can be frozen").into()),
         }
     }
 
-    /// Lets programs write again. Returns for how long they could not; an error says that
-    /// they may have done so before.
+    /// Thaws the file systems and returns how long they were frozen. An error means that they may
+    /// have been thawed earlier.
     pub async fn end(mut self) -> Result<Duration, Error> {
         let Some(1..) = self.ask(THAW).await?.as_u64() else {
-            return Err(io::Error::other("the guest wrote too early").into());
+            return Err(io::Error::other("the guest was thawed too early").into());
         };
         self.is_over = true;
         if let Some(mut line) = self.helper.stdin.take() {
@@ -104,14 +103,14 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         if !self.is_over {
-            // This tells the attendant as well.
+            // EOF makes the helper thaw too.
             drop(self.helper.stdin.take());
             tokio::spawn(let_write(Arc::clone(&self.agent), self.mark.clone()));
         }
     }
 }
 
-/// Lets a guest write that the mark tells of, however long it takes to answer.
+/// Thaws the guest if the marker file exists, and retries until the guest responds.
 pub async fn let_write(agent: Arc<GuestAgent>, mark: PathBuf) {
     while mark.exists() {
         match agent.ask(THAW, json!({})).await {
@@ -123,7 +122,7 @@ pub async fn let_write(agent: Arc<GuestAgent>, mark: PathBuf) {
     }
 }
 
-/// The mark of the guest in this directory.
+/// The path of the marker file in an instance's directory.
 #[must_use]
 pub fn mark_of(directory: &Path) -> PathBuf {
     directory.join("still")
@@ -137,7 +136,7 @@ pub fn run() -> ExitCode {
     if is_done {
         return ExitCode::SUCCESS;
     }
-    // The first byte ends what the agent may have left of a question.
+    // The first byte discards a partial request that the agent may have left.
     let thaw = format!("{{\"execute\": \"{THAW}\"}}\n");
     let _ = rustix::io::write(&port, &[&[super::MARK], thaw.as_bytes()].concat());
     while comes(&port, SILENCE_S) && matches!(rustix::io::read(&port, &mut [0; 4096]), Ok(1..)) {}

@@ -17,8 +17,8 @@ fn port() -> (tempfile::TempDir, Arc<Port>) {
     (directory, port)
 }
 
-/// A run whose socket is connected: its number, what the machine reads, and the
-/// halves that only have to stay open.
+/// A run with a connected socket: its number, QEMU's read half, and the halves that only have to
+/// stay open.
 fn connected(port: &Port) -> (u64, OwnedReadHalf, (OwnedReadHalf, OwnedWriteHalf)) {
     let run = port.begin();
     let (agent, machine) = UnixStream::pair().expect("pair");
@@ -49,7 +49,7 @@ async fn a_follower_gets_the_newest_and_then_each_line_once() {
             assert_eq!(next(follower).await, line);
         }
     }
-    // The next agent counts anew and finds the same log.
+    // The next agent starts its own count and finds the same log.
     let port = Arc::new(Port::of(directory.path()));
     let mut after = port.follow(6);
     assert_eq!(next(&mut after).await, "onetwo");
@@ -99,7 +99,7 @@ async fn the_second_console_takes_over_and_the_first_is_told() {
 
     let second = port.console().expect("a console");
     assert_eq!(first.ended.await, ConsoleEnd::TakenOver);
-    // Whoever was replaced types no more.
+    // The replaced client's input is dropped.
     let late = first.input.send("late".into()).await;
     second.input.send("two".into()).await.expect("typed");
     machine.read_exact(&mut heard).await.expect("heard");
@@ -109,7 +109,7 @@ async fn the_second_console_takes_over_and_the_first_is_told() {
     assert!(port.console().is_none());
 
     let (_, _machine, _held) = connected(&port);
-    // The end of the run before, told late, ends nothing.
+    // A late report of the previous run's end has no effect.
     port.end(run);
     let third = port.console().expect("a console");
     port.remove();
