@@ -8,7 +8,7 @@ use crate::args::Global;
 use crate::config::{Credentials, Locations, named};
 use crate::files::read_text;
 
-/// It does not connect yet.
+/// Builds the client without connecting.
 pub fn open(global: &Global) -> Result<Client> {
     let profile = Locations::of(global)?.read()?;
     let ca_pem = read_text(&profile.ca)?;

@@ -1,5 +1,5 @@
-//! Names completed while one types: the shell runs this program with COMPLETE
-//! set, and it asks the cloud that the line on the prompt would mean.
+//! Dynamic shell completion of resource names. The shell runs this program with COMPLETE set, and
+//! it queries the cluster that the partial command line selects.
 
 use std::ffi::{OsStr, OsString};
 
@@ -9,7 +9,7 @@ use crate::args::Global;
 use crate::config::Contexts;
 use crate::names;
 
-/// Completes names of a kind, as `ssh_key`.
+/// Completes the names of one resource kind, such as `ssh_key`.
 pub fn names(kind: &'static str) -> ArgValueCompleter {
     // Too slow for each start of this program.
     #[cfg(test)]
@@ -20,7 +20,7 @@ pub fn names(kind: &'static str) -> ArgValueCompleter {
     ArgValueCompleter::new(move |typed: &OsStr| live(kind, typed))
 }
 
-/// Completes names of contexts; no cloud is asked.
+/// Completes context names without contacting a cluster.
 pub fn contexts() -> ArgValueCompleter {
     ArgValueCompleter::new(|typed: &OsStr| {
         let read = Contexts::path(&|name| std::env::var_os(name)).and_then(|p| Contexts::read(&p));
@@ -50,8 +50,7 @@ fn beginning(names: impl Iterator<Item = String>, typed: &OsStr) -> Vec<Completi
         .collect()
 }
 
-/// The flags of the unfinished line that say which cloud is meant; it does not
-/// parse as a whole yet.
+/// Extracts the flags that select a cluster from a partial command line, which clap cannot parse.
 fn on_the_line(
     line: impl Iterator<Item = OsString>,
     env: impl Fn(&str) -> Option<OsString>,

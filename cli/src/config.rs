@@ -1,13 +1,13 @@
-//! Which cloud is meant, and what its file says. Two kinds of file: a cloud's
-//! own `client.toml`, and the user's `config.toml` with named contexts.
+//! Selects a cluster and reads its client configuration, from either the cluster's `client.toml` or
+//! a named context in the user's `config.toml`.
 //!
 //! ```text
 //! --context ─► --config, --dir ─► NUBE_CONTEXT ─► NUBE_CONFIG, NUBE_DIR
 //!     ─► `current` in config.toml ─► client.toml in the default directory
 //! ```
 //!
-//! The command line beats the environment. Two places named at the same level
-//! are refused: a guess here would delete things in the wrong cloud.
+//! The command line overrides the environment. Two choices at the same level are an error, because
+//! a wrong guess could delete resources in the wrong cluster.
 
 mod contexts;
 mod profile;
@@ -24,7 +24,7 @@ pub use profile::{Credentials, Profile, check_endpoint, read_token};
 /// Paths that follow from flags and environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Locations {
-    /// The file that names the cloud.
+    /// The `client.toml` or `config.toml` to read.
     pub config: PathBuf,
     /// The context in it; `None` for a `client.toml`.
     pub context: Option<String>,
@@ -76,7 +76,7 @@ impl Locations {
         self.config_dir().join("keys")
     }
 
-    /// Reads the file; its paths come back absolute.
+    /// Reads the profile and makes its paths absolute.
     pub fn read(&self) -> Result<Profile> {
         let Some(context) = &self.context else {
             return self.read_client_file();
@@ -101,11 +101,11 @@ impl Locations {
             None => {
                 return Err(Error::new(
                     Exit::Unavailable,
-                    format!("no cloud is known: {what} does not exist"),
+                    format!("no cluster is configured: {what} does not exist"),
                 )
                 .hint(
-                    "`cloudctl init` or `up` makes one on this machine; `cloudctl context add` names \
-                     another one, --config and --dir point at its client.toml",
+                    "`cloudctl init` or `up` creates one on this host; `cloudctl context add` \
+                     names another one, --config and --dir point at its client.toml",
                 ));
             }
             Some(text) => text,
@@ -117,8 +117,7 @@ impl Locations {
         profile.settle(&what, self.config_dir())
     }
 
-    /// What a program started by this one needs to find the same cloud:
-    /// variables to set, or to remove.
+    /// Environment variables to set or remove, so that a child process selects the same cluster.
     pub fn environment(&self) -> Vec<(&'static str, Option<OsString>)> {
         match &self.context {
             Some(context) => vec![
@@ -138,7 +137,7 @@ impl Locations {
     }
 }
 
-/// The directory of the cloud on this machine: what `up` makes.
+/// The directory of this host's cluster.
 pub fn cloud_dir(global: &Global) -> Result<PathBuf> {
     let dir = match &global.dir {
         Some(dir) => dir.clone(),
@@ -147,12 +146,12 @@ pub fn cloud_dir(global: &Global) -> Result<PathBuf> {
     std::path::absolute(&dir).context(format!("`{}`", dir.display()))
 }
 
-/// An empty variable means the same as none.
+/// Treats an empty value as unset.
 pub fn named(value: &Option<String>) -> Option<&str> {
     value.as_deref().filter(|value| !value.is_empty())
 }
 
-/// Both a context and a file are named: the one on the command line is meant.
+/// If both a context and a file are given, the one on the command line wins.
 fn context_wins(
     global: &Global,
     context: &str,
@@ -168,10 +167,10 @@ fn context_wins(
         return Ok(place_from_env);
     }
     let text = match context_from_env {
-        true => "NUBE_CONTEXT names one cloud, and NUBE_CONFIG or NUBE_DIR another",
-        false => "--context names one cloud, and --config or --dir another",
+        true => "NUBE_CONTEXT names one cluster, and NUBE_CONFIG or NUBE_DIR another",
+        false => "--context names one cluster, and --config or --dir another",
     };
-    Err(Error::usage(text).hint("say --context alone; `--context local` is the client.toml"))
+    Err(Error::usage(text).hint("use --context alone; `--context local` is the client.toml"))
 }
 
 fn default_dir() -> Result<PathBuf> {

@@ -1,5 +1,4 @@
-//! The question before what cannot be undone. Somebody must type the name of
-//! what will be lost; a script says --yes.
+//! Confirmation of irreversible actions. The user types the resource's name, or passes --yes.
 
 use std::io::{BufRead, IsTerminal, Write};
 
@@ -8,8 +7,8 @@ use nube_present::text::escape;
 
 use crate::args::Confirm;
 
-/// Asks unless --yes was given. `loss` says what will be gone, as
-/// `project web and its network`.
+/// Prompts unless --yes was given. `loss` describes what is deleted, such as `project web and its
+/// network`.
 pub fn ask(confirm: Confirm, loss: &str, name: &str) -> Result<()> {
     if confirm.yes {
         return Ok(());
@@ -29,7 +28,7 @@ fn answer(
     let (loss, name) = (escape(loss), escape(name));
     if !terminal {
         return Err(Error::usage(format!(
-            "this deletes {loss} for good, and nobody can be asked"
+            "this permanently deletes {loss}, and there is no terminal to confirm on"
         ))
         .hint("--yes does it without asking"));
     }
@@ -79,7 +78,7 @@ mod test {
     }
 
     #[test]
-    fn where_nobody_can_be_asked_it_is_refused() {
+    fn it_is_refused_without_a_terminal() {
         let text = typed("web\n", false).expect_err("no terminal");
         assert!(text.contains("hint: --yes"), "{text}");
     }

@@ -1,5 +1,5 @@
-//! The contract as data: messages by name, and what has names that can be listed. A new
-//! noun needs no line here.
+//! Lists resource names through the API's protobuf descriptors, so that new resource kinds need no
+//! code here.
 
 use nube_client::Link;
 use nube_present::json::POOL;
@@ -9,12 +9,12 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Response, Status};
 
-/// The call that lists all of one kind.
+/// The RPC that lists one resource kind.
 #[derive(Debug, Clone)]
 pub struct List(MethodDescriptor);
 
 impl List {
-    /// For a kind as the controllers name it, `ssh_key` or `ssh key`.
+    /// `kind` is spelled as the controllers spell it: `ssh_key` or `ssh key`.
     #[must_use]
     pub fn of(kind: &str) -> Option<Self> {
         let kind = kind.replace(['_', ' '], "").to_lowercase();
@@ -28,11 +28,11 @@ impl List {
         found.map(Self)
     }
 
-    /// The names on the first page; ids of what has no name.
+    /// The names on the first page, or the ids of resources that have no name.
     pub async fn names(&self, link: Link, page_size: u32) -> Result<Response<Vec<String>>, Status> {
         let Self(method) = self;
         let mut request = DynamicMessage::new(method.input());
-        // Lists that are never long have one page alone.
+        // Short lists are not paginated.
         if method.input().get_field_by_name("page_size").is_some() {
             request.set_field_by_name("page_size", Value::U32(page_size));
         }
@@ -47,7 +47,7 @@ impl List {
     }
 }
 
-/// The field of an answer that holds what was asked for, and the message of one of them.
+/// The repeated field of a list response, and its element type.
 fn listed(method: &MethodDescriptor) -> Option<(String, MessageDescriptor)> {
     method
         .output()
@@ -73,7 +73,7 @@ fn names(method: &MethodDescriptor, answer: &DynamicMessage) -> Vec<String> {
     all.iter().filter_map(name).collect()
 }
 
-/// Messages that only the contract describes; this is the type of the answer.
+/// A codec for dynamic messages. Holds the response type.
 #[derive(Debug, Clone)]
 struct Dynamic(MessageDescriptor);
 

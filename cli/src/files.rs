@@ -1,5 +1,4 @@
-//! Files that this program reads and writes for its user: bounded reads, and
-//! private files that are never world-readable, not even for a moment.
+//! File helpers: bounded reads, and private files that are created with mode 0600.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -8,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use nube_client::error::{Context, Error, Result};
 
-/// No text argument of any call is larger; the controllers' own limits are far
-/// below and give the better message.
+/// Larger than any argument that the API accepts, so that the controllers' more specific errors
+/// normally apply.
 const TEXT_BYTES_MAX: u64 = 3 * 1024 * 1024;
 
 /// Reads a small file, or standard input for `-`.
@@ -36,7 +35,7 @@ pub fn read_argument(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a text file that a user wrote, or standard input for `-`, however it was saved.
+/// Reads a text file, or standard input for `-`, in any supported encoding.
 pub fn read_text(path: &Path) -> Result<String> {
     nube_types::text::decode(&read_argument(path)?).context(format!("`{}`", path.display()))
 }
@@ -57,7 +56,7 @@ pub fn expand_home(path: &Path) -> PathBuf {
     }
 }
 
-/// Makes a directory that only its owner can enter; harmless when it exists.
+/// Creates a directory with mode 0700 unless it exists.
 pub fn private_dir(path: &Path) -> Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -66,8 +65,8 @@ pub fn private_dir(path: &Path) -> Result<()> {
         .context(format!("`{}`", path.display()))
 }
 
-/// Makes a new file that only its owner can read. An existing file, also a
-/// dangling link, is refused: nobody's key is overwritten.
+/// Creates a file with mode 0600. Fails on an existing file or a dangling link, so that no key is
+/// overwritten.
 pub fn create_private(path: &Path) -> Result<File> {
     OpenOptions::new()
         .write(true)
@@ -77,7 +76,7 @@ pub fn create_private(path: &Path) -> Result<File> {
         .context(format!("`{}`", path.display()))
 }
 
-/// Writes a whole new private file, on disk when this returns.
+/// Creates, writes and syncs a private file.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     let mut file = create_private(path)?;
     file.write_all(content)
@@ -85,8 +84,8 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
         .context(format!("`{}`", path.display()))
 }
 
-/// A new private file, taken before the secret is made that it is for; it
-/// vanishes again when none comes.
+/// A private file reserved for a secret that does not exist yet. It is removed on drop unless it
+/// was filled.
 #[derive(Debug)]
 pub struct Reserved {
     path: PathBuf,
@@ -94,13 +93,12 @@ pub struct Reserved {
 }
 
 impl Reserved {
-    /// Makes the file, empty.
     pub fn take(path: PathBuf) -> Result<Self> {
         let file = Some(create_private(&path)?);
         Ok(Self { path, file })
     }
 
-    /// Writes all of it, on disk when this returns.
+    /// Writes and syncs the file.
     pub fn fill(mut self, content: &[u8]) -> Result<PathBuf> {
         if let Some(mut file) = self.file.take() {
             let written = file.write_all(content).and_then(|()| file.sync_all());
@@ -113,7 +111,7 @@ impl Reserved {
 impl Drop for Reserved {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // The file is ours and still empty; the error that ended us counts.
+            // Best-effort removal of the empty file; the original error is the one to report.
             let _ = std::fs::remove_file(&self.path);
         }
     }

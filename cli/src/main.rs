@@ -1,5 +1,4 @@
-//! `cloudctl`: parse, run, say what went wrong, exit with the documented code.
-//! Everything else lives in the library beside this file.
+//! Entry point of `cloudctl`. The implementation is in the library.
 
 use std::process::ExitCode;
 

@@ -1,21 +1,20 @@
-//! Names of what exists, asked for quickly and given up on silently: for
-//! completions, and for "did you mean".
+//! Best-effort lookup of resource names for completion and "did you mean" hints.
 
 use std::time::Duration;
 
 use crate::args::Global;
 use crate::descriptors::List;
 
-/// Longer and the shell feels stuck; nobody waits for a suggestion.
+/// A longer wait would make the shell feel stuck.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// One page: nobody reads a longer list of candidates.
+/// One page is enough for suggestions.
 const NAMES_MAX: u32 = nube_types::limits::PAGE_SIZE_MAX;
 
-/// The names of one kind, which is called as the controllers do, or nothing.
+/// The names of one resource kind; empty on any error.
 pub async fn of(global: &Global, kind: &str) -> Vec<String> {
     let global = Global {
         timeout: Some(PATIENCE),
-        // A project that does not exist must not hide those that do.
+        // An unknown --project must not prevent listing projects.
         project: global.project.clone().filter(|_| kind != "project"),
         ..global.clone()
     };
@@ -27,7 +26,7 @@ pub async fn of(global: &Global, kind: &str) -> Vec<String> {
     names.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// The name most like the one that was typed, if any is like it.
+/// The closest name by edit distance, if one is close enough.
 #[must_use]
 pub fn nearest<'a>(typed: &str, names: &'a [String]) -> Option<&'a str> {
     // A third of the letters may be wrong, but never most of a short name.

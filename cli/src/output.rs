@@ -12,7 +12,6 @@ use prost::{Message, Name};
 use crate::args::Format;
 use table::Style;
 
-/// Where answers are printed, and in which format.
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
     format: Format,
@@ -20,7 +19,6 @@ pub struct Output {
 }
 
 impl Output {
-    /// Prints to the standard output of this process.
     #[must_use]
     pub fn new(format: Format) -> Self {
         let terminal = std::io::stdout().is_terminal();
@@ -39,13 +37,13 @@ impl Output {
         self.format
     }
 
-    /// How tables are drawn on this output.
+    /// Table style for this output.
     #[must_use]
     pub fn style(&self) -> Style {
         self.style
     }
 
-    /// Prints `message` in a format for programs, or the text that `table` makes of it.
+    /// Prints `message` as JSON or YAML, or prints the text that `table` returns.
     pub fn message<M: Message + Name>(
         &self,
         message: &M,
@@ -91,13 +89,13 @@ impl Output {
         print(&String::from_utf8_lossy(&bytes))
     }
 
-    /// Whether the format is for people. Hints may then follow the answer.
+    /// Whether the output is human-readable, so that hints may follow it.
     #[must_use]
     pub fn for_people(&self) -> bool {
         matches!(self.format, Format::Table | Format::Wide)
     }
 
-    /// Refuses the format CSV. Commands that change things call it before they do.
+    /// Rejects `-o csv`. Mutating commands call this before they change anything.
     pub fn refuse_csv(&self) -> Result<()> {
         if self.format == Format::Csv {
             return Err(Error::usage("-o csv is for `bill` and `bill usage`"));
@@ -118,8 +116,7 @@ pub fn print(text: &str) -> Result<()> {
     print_bytes(format!("{text}{newline}").as_bytes())
 }
 
-/// Writes bytes as they are. If the reader has gone away, as with `| head`, that is no
-/// failure.
+/// Writes raw bytes. A closed pipe, as with `| head`, is not an error.
 pub fn print_bytes(bytes: &[u8]) -> Result<()> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {

@@ -1,16 +1,16 @@
-//! Doors for fuzzing: files that this program reads. Used by `tests/fuzz` alone.
+//! Entry points for fuzzing the file parsers. Used only by `tests/fuzz`.
 
 use std::path::Path;
 
 use crate::config::{Contexts, Profile};
 
-/// The keys that `ssh-key import` would send of a file.
+/// The keys that `ssh-key import` would send for this file.
 #[must_use]
 pub fn public_keys(file: &[u8]) -> Vec<String> {
     crate::commands::ssh_key::public::read(file).unwrap_or_default()
 }
 
-/// A `client.toml`, and a file of contexts.
+/// Parses `text` as a `client.toml` and as a contexts file.
 pub fn client_files(text: &str) {
     if let Ok(profile) = toml::from_str::<Profile>(text)
         && let Ok(settled) = profile.settle("probe", Path::new("/"))

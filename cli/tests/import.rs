@@ -1,8 +1,7 @@
-//! Files from strangers: `cloudctl image import FILE --dry-run`, as a user types it.
+//! Tests `cloudctl image import FILE --dry-run` with untrusted files.
 //!
-//! Each hostile file names or leads to a canary, a secret beside it, or tries to cost
-//! more than it may. Each is refused with an error of its own, the canary's text shows
-//! up nowhere, and nothing stays behind.
+//! Each hostile file refers to a canary (a secret next to it) or tries to exhaust resources. Each
+//! must be rejected with a specific error, without revealing the canary or leaving files behind.
 
 #[path = "import/appliance.rs"]
 mod appliance;
@@ -48,7 +47,7 @@ fn command(home: &Path) -> Command {
     command
         .env("HOME", home)
         .env("XDG_CACHE_HOME", home.join("cache"));
-    // Clouds and logins of whoever runs the tests.
+    // Ignore the contexts and registry logins of the user who runs the tests.
     for name in [
         "NUBE_CONFIG",
         "NUBE_CONTEXT",
@@ -186,8 +185,7 @@ fn what_a_file_cannot_tell_is_asked_for() {
     assert!(said.contains("say --firmware bios"), "{said}");
 }
 
-/// A file that claims to be what it is not is refused even when its owner names the
-/// format that it hides behind.
+/// A file with another format's header is rejected even with `--format raw`.
 #[test]
 fn a_raw_disk_with_a_header_in_it_is_no_raw_disk() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -224,9 +222,9 @@ fn a_download_goes_on_where_it_broke_off() {
     for (fault, ranges) in [
         (Fault::None, vec![None]),
         (Fault::Half, vec![None, half()]),
-        // The other half would be of another file: it begins anew.
+        // The file has changed, so the download restarts.
         (Fault::Changing, vec![None, half()]),
-        // An answer that does not fit the question is no part of the file.
+        // A response that does not match the requested range is discarded.
         (Fault::Unplaced, vec![None, half(), None]),
         (Fault::Misplaced, vec![None, half(), None]),
         (Fault::Short, vec![None, half(), None]),
@@ -243,7 +241,7 @@ fn a_download_goes_on_where_it_broke_off() {
 }
 
 #[test]
-fn a_download_stays_only_for_who_may_come_back() {
+fn a_download_is_cached_only_if_a_retry_can_use_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let (address, asked) = web::serve(craft::bootable(1 << 20), Fault::None);
     let said = text(&import(dir.path(), Path::new(&address), &[]));
@@ -296,7 +294,7 @@ fn an_image_comes_from_a_registry_by_one_command() {
         .filter(|line| line.contains("bytes="))
         .collect();
     assert_eq!(rests.len(), 1, "it goes on where it broke off: {asked:?}");
-    // One that was tried is there already; the tag is asked for again.
+    // The dry run cached the layers, so only the tag is fetched again.
     let image_again = from(&format!("{}/team/web:1", there.host), &[]);
     assert_eq!(image_again, image);
     let more = there.asked.lock().expect("requests").len() - asked.len();

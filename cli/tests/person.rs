@@ -1,5 +1,5 @@
-//! `cloudctl` as a person with an access key meets it: the real program, a
-//! cloud in this process behind TLS, and a home directory with a context.
+//! Runs the real `cloudctl` as a user with an access key and a context, against an in-process fake
+//! controller.
 
 mod cloud;
 
@@ -10,7 +10,7 @@ fn an_access_key_and_a_project_go_with_every_call() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["whoami"]);
     assert_eq!((code, err.as_str()), (0, ""), "{out}");
-    assert!(out.contains("you are      user/alice"), "{out}");
+    assert!(out.contains("you are       user/alice"), "{out}");
     // No client certificate is configured: the CA and the key are enough.
     assert_eq!(
         cloud.take_stamps(),
@@ -61,7 +61,7 @@ fn a_dry_run_says_the_price_and_the_command_that_follows() {
 }
 
 #[test]
-fn a_script_deletes_nothing_that_nobody_confirmed() {
+fn a_script_deletes_nothing_without_yes() {
     let cloud = Cloud::start();
     let (code, _, err) = cloud.run(&["project", "delete", "web"]);
     assert_eq!(code, 2, "{err}");
@@ -105,13 +105,13 @@ fn a_secret_is_saved_for_its_owner_and_not_printed() {
 }
 
 #[test]
-fn the_scenario_of_an_instance_is_told() {
+fn why_shows_the_history_of_an_instance() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["why", "web"]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(out.contains("user/alice launched it"), "{out}");
     assert!(out.contains("placed on host-1"), "{out}");
-    // Gone from the list, and still told of by its events.
+    // A deleted instance is still found through its events.
     let (code, out, _) = cloud.run(&["why", "old"]);
     assert!(
         code == 0 && out.starts_with("old (i-0000000000000009) is gone"),
@@ -125,10 +125,10 @@ fn the_scenario_of_an_instance_is_told() {
 fn a_watch_prints_one_document_per_line_and_says_what_is_forgotten() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["watch", "instance", "--after", "5", "-o", "json"]);
-    // The test's cloud ends the watch by taking the key away.
+    // The fake controller ends the watch by revoking the key.
     assert_eq!(code, 7, "{err}");
     assert!(err.contains("after revision 5 are no longer kept"), "{err}");
-    assert!(err.contains("`--after 1043` goes on"), "{err}");
+    assert!(err.contains("`--after 1043` resumes"), "{err}");
     let revisions = out.lines().map(|line| {
         let message: serde_json::Value = serde_json::from_str(line).expect("JSON");
         message["revision"].as_str().expect("a number").to_owned()

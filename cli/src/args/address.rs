@@ -4,19 +4,19 @@ use clap::Subcommand;
 
 use crate::complete;
 
-/// Public (elastic) addresses of a project.
+/// Manage a project's public (elastic) addresses.
 #[derive(Debug, Subcommand)]
 pub enum Address {
-    /// Take a free public address; billed per hour until it is released.
+    /// Allocate a public address. It is billed per hour until you release it.
     #[command(
         visible_alias = "create",
         after_help = "Example: cloudctl address allocate www"
     )]
     Allocate {
-        /// Up to 63 letters, digits, '.', '_' and '-'. Default: drawn.
+        /// Up to 63 letters, digits, '.', '_' and '-'. Default: generated.
         name: Option<String>,
     },
-    /// List the project's addresses, what they point at and what they cost.
+    /// List the project's addresses with their targets and prices.
     #[command(visible_alias = "ls")]
     List,
     /// Show one address.
@@ -25,7 +25,7 @@ pub enum Address {
         #[arg(add = complete::names("address"))]
         address: String,
     },
-    /// Point an address at an instance; the instance also leaves by it.
+    /// Associate an address with an instance, for inbound and outbound traffic.
     Associate {
         /// Name, id, or the address itself.
         #[arg(add = complete::names("address"))]
@@ -33,45 +33,44 @@ pub enum Address {
         /// Name or id.
         #[arg(add = complete::names("instance"))]
         instance: String,
-        /// Take it from where it points now.
+        /// Move the address if it is already associated.
         #[arg(long = "move")]
         take: bool,
     },
-    /// Point an address at nothing; it stays yours, and is billed.
+    /// Disassociate an address. It stays allocated and billed.
     Disassociate {
         /// Name, id, or the address itself.
         #[arg(add = complete::names("address"))]
         address: String,
     },
-    /// Give an address back; somebody else may get it.
+    /// Release an address. Another project may then allocate it.
     #[command(visible_aliases = ["delete", "rm"])]
     Release {
         /// Name, id, or the address itself.
         #[arg(add = complete::names("address"))]
         address: String,
     },
-    /// Ranges that addresses come from. Needs operator of the cell.
+    /// Manage the ranges that addresses are allocated from. Requires the cluster operator role.
     #[command(subcommand, arg_required_else_help = true)]
     Pool(Pool),
 }
 
-/// Ranges of the cell.
 #[derive(Debug, Subcommand)]
 pub enum Pool {
-    /// Give the cell a range; it must be routed to the hosts' network.
+    /// Add a range to the pool. It must be routed to the hosts' network.
     #[command(after_help = "Example: cloudctl address pool add 198.51.100.0/28")]
     Add {
-        /// /8 to /32; all of its addresses are given out.
+        /// CIDR range, /8 to /32. Every address in it can be allocated.
         #[arg(value_name = "RANGE")]
         cidr: String,
     },
-    /// List ranges and how much of each is held.
+    /// List ranges and the number of allocated addresses in each.
     #[command(visible_alias = "ls")]
     List,
-    /// Take a range away; refused while addresses of it are held.
+    /// Remove a range. Fails while any of its addresses is allocated.
     #[command(visible_alias = "rm")]
     Remove {
-        /// As it was added.
+        /// CIDR range, exactly as it was added.
         #[arg(value_name = "RANGE")]
         cidr: String,
     },

@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-/// What was rented, for how long, and what it costs so far.
+/// Show usage and its cost so far.
 ///
-/// Open usage is counted to the second at which the controllers answered.
+/// Resources that are still in use are counted up to the time of the response.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
@@ -22,14 +22,14 @@ pub struct Bill {
     pub query: Query,
 }
 
-/// Which usage, and how it is summed.
+/// Filters and grouping of the bill.
 #[derive(Debug, Args)]
 pub struct Query {
     /// First UTC day, as 2026-11-01. Default: the first of this month.
     #[arg(long, value_name = "DAY", value_parser = parse_day)]
     pub from: Option<String>,
 
-    /// Last UTC day, included. Default: today.
+    /// Last UTC day, inclusive. Default: today.
     #[arg(long, value_name = "DAY", value_parser = parse_day)]
     pub to: Option<String>,
 
@@ -42,7 +42,7 @@ pub struct Query {
     pub by: By,
 }
 
-/// How lines are summed for the table. json and yaml always hold the lines.
+/// Grouping of table rows. JSON and YAML output always contains the individual lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum By {
     #[default]
@@ -51,18 +51,18 @@ pub enum By {
     Line,
 }
 
-/// Looking behind the bill.
+/// Inspect and verify the bill.
 #[derive(Debug, Subcommand)]
 pub enum BillVerb {
-    /// From one line to its intervals, log indexes, price and rounding.
+    /// Show the usage intervals, log indexes, price and rounding behind one line.
     Explain {
         /// Id of the line, from `cloudctl bill --by line`.
         #[arg(value_name = "LINE")]
         line: String,
     },
-    /// Replay the log and compare with the ledger; exit code 1 if not exact.
+    /// Replay the log and compare it with the ledger. Exits with 1 if they differ.
     Verify,
-    /// The ledger itself: each run of each instance.
+    /// List the usage ledger, with one row per run of an instance.
     Usage,
 }
 

@@ -6,43 +6,43 @@ use clap::{Args, Subcommand};
 
 use super::cloud::Sizes;
 
-/// The replicated control plane.
+/// Manage the replicated control plane.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Members, leader, log indexes and the state hash.
+    /// Show the members, the leader, log indexes and the state hash.
     Status {
-        /// Let the first controller that answers speak for itself, even when it
-        /// is behind or has no leader.
+        /// Show the local view of the first controller that responds, even if it is behind or has
+        /// no leader.
         #[arg(long)]
         stale: bool,
     },
-    /// Who the controllers are, and what part each plays.
+    /// List the controllers and their roles.
     Members,
-    /// Let one more controller join: prints a one-time token, good for ten
-    /// minutes, and the command to use it with.
+    /// Add a controller: print a one-time join token, valid for ten minutes, and the command that
+    /// uses it.
     Add {
         /// RFC 1123 label, unique among the controllers.
         name: String,
     },
-    /// Remove a controller for good; its certificate and number are void.
+    /// Remove a controller permanently and revoke its certificate and member id.
     ///
-    /// Refused when the others that answer would be no quorum. A leader hands
-    /// over first. The removed process ends by itself.
+    /// Fails if the remaining reachable controllers would not form a quorum. A leader transfers
+    /// leadership first. The removed controller then exits.
     Remove {
-        /// Its member id, from `cloudctl cluster members`.
+        /// Member id, from `cloudctl cluster members`.
         #[arg(value_name = "MEMBER")]
         member: u64,
     },
-    /// Make a learner a voter now; a new controller becomes one by itself as
-    /// soon as it has caught up.
+    /// Promote a learner to a voter now. A new controller is promoted automatically once it has
+    /// caught up.
     Promote {
-        /// Its member id, from `cloudctl cluster members`.
+        /// Member id, from `cloudctl cluster members`.
         #[arg(value_name = "MEMBER")]
         member: u64,
     },
-    /// Hand leadership to another voter, for maintenance.
+    /// Transfer leadership to another voter, for example before maintenance.
     TransferLeader {
-        /// Its member id, from `cloudctl cluster status`.
+        /// Member id, from `cloudctl cluster status`.
         #[arg(value_name = "MEMBER")]
         member: u64,
     },
@@ -50,9 +50,9 @@ pub enum Cluster {
     ///
     /// After it has expired, run `cloud-controller certify-operator` on a controller's host.
     RenewCertificate,
-    /// Revoke all operator certificates, and give this client a new one.
+    /// Revoke all operator certificates and issue a new one to this client.
     ///
-    /// Every copy stops working within seconds. With an access key of an admin, no
+    /// Every copy stops working within seconds. If you authenticate with an admin's access key, no
     /// certificate stays valid. Access keys are not affected.
     RevokeCertificates {
         #[command(flatten)]
@@ -62,42 +62,41 @@ pub enum Cluster {
     Restore(Restore),
 }
 
-/// Save everything the cloud knows to one file, while it runs.
+/// Back up the state of a running cluster to a file.
 ///
-/// State, ledger and history at one log index, with everything acknowledged
-/// before. The file has a checksum and holds no private key and no user-data in
-/// clear. Not in it, and worth keeping apart from it: `cluster.secret` of any
-/// controller (guests' host keys hang on it), and the image files.
+/// The backup contains the state, ledger and history at one log index, including every change
+/// acknowledged before it. It has a checksum and contains no private keys or plaintext user-data.
+/// Back up separately: the image files, and `cluster.secret` from any controller, which the guests'
+/// host keys depend on.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  cloudctl cluster backup /srv/backup/cell-2026-11-23.nube
+  cloudctl cluster backup /srv/backup/cluster-2026-11-23.nube
 
 Restore with `cloudctl cluster restore`.")]
 pub struct Backup {
-    /// The file to make; readable by its owner alone.
+    /// File to create, readable only by its owner.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
-    /// Replace the file when it exists.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     pub force: bool,
 }
 
-/// Make a new cloud on this machine that begins with a backup.
+/// Create a new cluster on this host from a backup.
 ///
-/// A new cluster id, a new CA and new certificates: nothing of the old cloud
-/// can talk to the new one. State, bill and the hosts' identities are those of
-/// the backup; what was changed after it is unknown to the new cloud. Start it
-/// with `cloudctl up`.
+/// The cluster gets a new id, CA and certificates, so no component of the old cluster can connect
+/// to it. State, bill and node identities come from the backup; later changes are lost. Start the
+/// cluster with `cloudctl up`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  cloudctl --dir /srv/new cluster restore cell.nube --secret cluster.secret
-  cloudctl cluster restore cell.nube --secret cluster.secret --replace
+  cloudctl --dir /srv/new cluster restore backup.nube --secret cluster.secret
+  cloudctl cluster restore backup.nube --secret cluster.secret --replace
 
-When a majority of controllers is lost for ever, make the file with
-`cloud-controller backup-offline` on one that is left.")]
+When a majority of controllers is permanently lost, create the backup with
+`cloud-controller backup-offline` on a surviving one.")]
 pub struct Restore {
-    /// The backup.
+    /// Backup file.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
@@ -105,9 +104,9 @@ pub struct Restore {
     #[arg(long, value_name = "FILE")]
     pub secret: PathBuf,
 
-    /// Take the place of the cloud in --dir: its agents and controllers are
-    /// stopped, its guests go on and are adopted, its certificates, logs and
-    /// state are put aside. Its sizes stay.
+    /// Replace the cluster in --dir. Its agents and controllers are stopped, and its certificates,
+    /// logs and state are moved aside. Its instances keep running and are adopted. Its sizes are
+    /// kept.
     #[arg(long)]
     pub replace: bool,
 

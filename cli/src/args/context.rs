@@ -6,43 +6,42 @@ use clap::{Args, Subcommand};
 
 use crate::complete;
 
-/// Clouds that this user knows.
+/// Manage contexts: named connection settings for clusters.
 ///
-/// They stand in $XDG_CONFIG_HOME/nube/config.toml (~/.config/nube). Which one
-/// is meant: --context; else --config or --dir; else NUBE_CONTEXT; else
-/// NUBE_CONFIG or NUBE_DIR; else the one in use; else `local`, the client.toml
-/// that `cloudctl up` wrote.
+/// Contexts are stored in $XDG_CONFIG_HOME/nube/config.toml (~/.config/nube). The order of
+/// precedence is: --context; --config or --dir; NUBE_CONTEXT; NUBE_CONFIG or NUBE_DIR; the current
+/// context; `local`, the client.toml that `cloudctl up` wrote.
 #[derive(Debug, Subcommand)]
 pub enum Context {
-    /// List contexts; the one in use is marked.
+    /// List contexts and mark the current one.
     #[command(visible_alias = "ls")]
     List,
-    /// Use a context from now on; `local` is this machine's client.toml.
+    /// Set the current context. `local` is this host's client.toml.
     Use {
-        /// Its name.
+        /// Name of the context.
         #[arg(add = complete::contexts())]
         name: String,
     },
-    /// Show one context, without its secret. Default: the one that is meant.
+    /// Show one context, without its secret. Default: the one in effect.
     Show {
-        /// Its name.
+        /// Name of the context.
         #[arg(add = complete::contexts())]
         name: Option<String>,
     },
     Add(Add),
-    /// Forget a context; nothing changes in the cloud.
+    /// Remove a context. The cluster is not affected.
     #[command(visible_alias = "rm")]
     Remove {
-        /// Its name.
+        /// Name of the context.
         #[arg(add = complete::contexts())]
         name: String,
     },
 }
 
-/// Remember a cloud under a name.
+/// Add a context.
 ///
-/// With an access key only the CA's certificate is needed. Files stay where they
-/// are; their paths are kept. --project and -o become the context's own.
+/// With an access key, the only certificate needed is the CA's. The context stores the paths of
+/// files, not copies. --project and -o become its defaults.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl context add work --endpoint cloud.example:7101 --ca ca.pem \\
@@ -53,7 +52,7 @@ pub struct Add {
     /// 1 to 63 of a-z, 0-9 and '-'.
     pub name: String,
 
-    /// A controller, as HOST:PORT; repeat for each.
+    /// Address of a controller; repeat for each.
     #[arg(long = "endpoint", value_name = "HOST:PORT", required = true)]
     pub endpoints: Vec<String>,
 
@@ -65,7 +64,7 @@ pub struct Add {
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
 
-    /// PEM file of its private key.
+    /// PEM file of the client's private key.
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
 
@@ -73,11 +72,11 @@ pub struct Add {
     #[arg(long, value_name = "FILE", conflicts_with = "cert")]
     pub token_file: Option<PathBuf>,
 
-    /// Also use it from now on.
+    /// Also make it the current context.
     #[arg(long = "use")]
     pub use_now: bool,
 
-    /// Replace a context of this name.
+    /// Replace an existing context with this name.
     #[arg(long)]
     pub replace: bool,
 }

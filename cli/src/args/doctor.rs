@@ -1,13 +1,13 @@
-//! Arguments and help of `cloudctl doctor`. The checks are in `commands/doctor`.
+//! Arguments of `doctor`.
 
 use clap::Args;
 
-/// Check this host and the cloud, and say what to do.
+/// Check this host and the cluster, and suggest fixes.
 ///
-/// Looks at the client's certificates, every controller (answer, version, clock,
-/// log, state hash), the margin of the quorum, the nodes and the problems that
-/// their agents report, and instances that are stuck or failed; on a machine that runs a part of the cloud also at the machine. Changes
-/// nothing without --launch. Ends with code 0 when no check fails, 1 otherwise.
+/// Checks the client's certificates, each controller (reachability, version, clock, log, state
+/// hash), the quorum's failure tolerance, the nodes and the problems their agents report, and stuck
+/// or failed instances. If this host runs part of the cluster, it is checked too. Changes nothing
+/// without --launch. Exits with 1 if any check fails, otherwise 0.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl doctor
@@ -15,8 +15,8 @@ use clap::Args;
   cloudctl doctor --launch --probe mirror.example.org:443
   cloudctl doctor -o json | jq '.checks[] | select(.verdict != \"ok\")'")]
 pub struct Doctor {
-    /// Look at this machine too, even when no part of the cloud lies in --dir:
-    /// before it becomes a host.
+    /// Check this host even if --dir contains no part of a cluster, for example before the host
+    /// joins one.
     #[arg(long)]
     pub host: bool,
 

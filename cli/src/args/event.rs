@@ -1,5 +1,4 @@
-//! Arguments of what tells and what follows: `events`, `why`, `explain`,
-//! `watch`.
+//! Arguments of `events`, `why`, `explain` and `watch`.
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -7,9 +6,9 @@ use nube_proto::WATCHED;
 
 use crate::complete;
 
-/// Who changed what, when and why; newest last.
+/// List events: who changed what, when and why, newest last.
 ///
-/// One record per mutation, written in the same log entry, and one per change of
+/// There is one event for each mutation, written in the same log entry, and one for each change of
 /// an instance's state.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -18,33 +17,32 @@ use crate::complete;
   cloudctl events --actor user/alice --all-projects -o json
   cloudctl events -f")]
 pub struct Events {
-    /// Only about this object: id, or name of a living one.
+    /// Only events about this resource: its id, or its name if it still exists.
     #[arg(value_name = "NAME", add = complete::names("instance"))]
     pub resource: Option<String>,
 
-    /// Every project's and the cell's own. Needs operator or admin of the cell.
+    /// Include all projects and cluster-wide events. Requires the cluster operator or admin role.
     #[arg(long)]
     pub all_projects: bool,
 
-    /// Only by this actor, as user/alice or agent/n-00c0ffee00c0ffee.
+    /// Only events by this actor, such as user/alice or agent/n-00c0ffee00c0ffee.
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
 
-    /// How many of the newest, 1 to 100000.
+    /// Number of recent events to show, 1 to 100000.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub last: u32,
 
-    /// Go on with those that come.
+    /// Keep printing new events.
     #[arg(short, long)]
     pub follow: bool,
 }
 
-/// The story of one instance, in words.
+/// Show the history of an instance.
 ///
-/// Who launched it and when, where and why there, and each change of its state
-/// with its reason; newest last. A deleted instance is found by its name as long
-/// as its events are kept.
+/// Shows who launched it and when, where it was placed and why, and each state change with its
+/// reason, newest last. A deleted instance can be found by name while its events are retained.
 #[derive(Debug, Args)]
 pub struct Why {
     /// Name or id of the instance.
@@ -52,10 +50,10 @@ pub struct Why {
     pub instance: String,
 }
 
-/// Why an instance is where it is: the hosts that were judged.
+/// Explain why an instance was placed on its host.
 ///
-/// The answer was kept at its launch. Operators see hosts by name, with
-/// numbers; tenants see host-1, host-2, …
+/// Shows how the scheduler rated the hosts at launch. Operators see host names and capacity
+/// details; tenants see host-1, host-2, …
 #[derive(Debug, Args)]
 pub struct Explain {
     /// Name or id of the instance.
@@ -63,20 +61,19 @@ pub struct Explain {
     pub instance: String,
 }
 
-/// Follow every change, one line each.
+/// Stream changes, one per line.
 ///
-/// Begins with everything as it is, or after a revision. A lost connection goes
-/// on at another controller without a gap and without repetition. When changes
-/// in between are no longer kept, that is said, and everything is listed anew.
-/// `-o json` prints one JSON document per line, all changes of one revision in
-/// it.
+/// Starts with the current state, or after the given revision. If the connection is lost, the
+/// stream resumes at another controller without gaps or duplicates. If the missed changes are no
+/// longer retained, the command reports that and lists everything again. `-o json` prints one JSON
+/// document per line, with all changes of one revision.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl watch
   cloudctl watch instance node --all-projects
   cloudctl watch --after 1042 -o json")]
 pub struct Watch {
-    /// Only these kinds. Default: all that you may see.
+    /// Only these resource kinds. Default: all that you may read.
     #[arg(value_name = "KIND", value_parser = PossibleValuesParser::new(WATCHED))]
     pub kinds: Vec<String>,
 
@@ -89,7 +86,8 @@ pub struct Watch {
     )]
     pub after: u64,
 
-    /// Every project's and the cell's own. Needs operator or admin of the cell.
+    /// Include all projects and cluster-wide resources. Requires the cluster operator or admin
+    /// role.
     #[arg(long)]
     pub all_projects: bool,
 }

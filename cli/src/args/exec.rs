@@ -7,15 +7,15 @@ use crate::complete;
 
 /// Run a command in a container or a virtual machine.
 ///
-/// No shell reads the command: `sh -c '…'` is one that does. It ends when cloudctl does. In a
-/// container it has the rights, the limits and the variables of that. With a terminal on
-/// standard input and output it gets one as well, and every key goes to it; otherwise input,
-/// output and errors are separate streams.
+/// The command is not run by a shell; use `sh -c '…'` for that. It ends when cloudctl exits. In a
+/// container it has the container's privileges, limits and environment. If standard input and
+/// output are a terminal, the command gets a terminal and receives every keystroke. Otherwise
+/// input, output and errors are separate streams.
 ///
-/// In a machine root runs it, and no login and no network are needed, but a guest agent:
-/// images for machines usually have one, or the package `qemu-guest-agent` brings it. There
-/// the command has no terminal and no --user, begins when its input has ended, and says all
-/// at its end, 3 MiB at most. For everything else there is `cloudctl ssh`.
+/// In a VM the command runs as root. It needs no login or network, but it needs a guest agent: most
+/// VM images have one, or install `qemu-guest-agent`. There is no terminal and no --user. The
+/// command starts after its input ends, and its output, at most 3 MiB, is printed when it exits.
+/// For anything else, use `cloudctl ssh`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl exec box sh
@@ -31,24 +31,23 @@ pub struct Exec {
     #[arg(value_name = "NAME", add = complete::names("instance"))]
     pub instance: String,
 
-    /// One more variable, or another value for one; repeat for several.
+    /// Set or override an environment variable; repeat for several.
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub env: Vec<String>,
 
-    /// Who runs it, as numbers in the container; GID is 0 by default. Default: the
-    /// user that the container itself runs as.
+    /// Numeric user and group in the container; GID defaults to 0. Default: the container's user.
     #[arg(short, long, value_name = "UID[:GID]", value_parser = parse_user)]
     pub user: Option<(u32, u32)>,
 
-    /// Directory to run it in. Default: the one that a container itself begins in, or `/`.
+    /// Working directory. Default: the container's working directory, or `/`.
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<String>,
 
-    /// Give the command a terminal in any case.
+    /// Always allocate a terminal.
     #[arg(short, long)]
     pub tty: bool,
 
-    /// The program and its arguments; `--` may stand before it.
+    /// The program and its arguments, optionally after `--`.
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub command: Vec<String>,
 }

@@ -6,14 +6,14 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::complete;
 
-/// What instances boot.
+/// Manage the images that instances boot from.
 #[derive(Debug, Subcommand)]
 pub enum Image {
     /// Import a disk, an exported VM, a root file system or a container image.
     ///
-    /// The source is a file, a folder, an http(s) URL, `-` for standard input, or a registry.
-    /// It is unpacked, verified and converted on this machine, then uploaded and registered.
-    /// gzip, xz, zstd, bzip2, tar and zip are detected by content.
+    /// The source is a file, a folder, an http(s) URL, `-` for standard input, or a registry. It is
+    /// unpacked, verified and converted locally, then uploaded and registered. gzip, xz, zstd,
+    /// bzip2, tar and zip are detected by content.
     ///
     /// For VMs: qcow2, raw, VMDK (also split), VDI, VHD, VHDX, OVA, an OVF, VMware or VirtualBox
     /// folder, a Vagrant box, a Xen XVA, an Incus export. An installer ISO starts with an empty
@@ -23,17 +23,17 @@ pub enum Image {
     /// LXC export.
     ///
     /// For applications: docker://nginx:1.27 or docker://registry.example:5000/team/web, with the
-    /// login that `docker login` has stored; the output of `docker save`; an OCI layout.
+    /// credentials that `docker login` stored; the output of `docker save`; an OCI layout.
     /// docker-archive:FILE:TAG and oci:DIR:TAG select one of several images.
     ///
-    /// A directory with image.json, as `image build` leaves it in its cache, is checked and
-    /// uploaded as it is. Files that the cloud has already are not sent again, and an
-    /// identical image is left as it is.
+    /// A directory with image.json, such as one in the cache of `image build`, is verified and
+    /// uploaded unchanged. Files that the cluster already has are not uploaded again, and importing
+    /// an identical image changes nothing.
     ///
-    /// Under a name that exists, another --version makes the newest version of that image.
-    /// `launch NAME` takes the newest, `launch NAME@VERSION` that one.
+    /// Importing an existing name with a different --version adds the newest version of that image.
+    /// `launch NAME` uses the newest version, and `launch NAME@VERSION` a specific one.
     Import {
-        /// A file, a folder, a URL, an image of a registry, or - for standard input.
+        /// A file, a folder, a URL, an image in a registry, or - for standard input.
         #[arg(value_name = "FILE|URL|DIR")]
         source: String,
         #[command(flatten)]
@@ -50,11 +50,11 @@ pub enum Image {
     Build {
         #[command(flatten)]
         request: nube_images::Request,
-        /// Free text, as 2026.12 [default: from the versions of its packages].
+        /// Version label, such as 2026.12 [default: derived from the package versions].
         #[arg(long, value_name = "TEXT")]
         version: Option<String>,
     },
-    /// Write an image's disk to a file that other clouds and hypervisors take.
+    /// Export an image's disk to a file for other clouds and hypervisors.
     Export {
         /// Name or id.
         #[arg(add = complete::names("image"))]
@@ -62,22 +62,22 @@ pub enum Image {
         /// The file to write; it must not exist.
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// How the disk is stored [default: what the file's name ends in].
+        /// Disk format [default: from the file extension].
         #[arg(long, value_name = "FORMAT")]
         format: Option<ExportFormat>,
     },
-    /// Make an image of an instance's disk: a template for others.
+    /// Create an image from an instance's disk.
     ///
-    /// A running instance goes on; the copy is as with `cloudctl snapshot create`, and
-    /// `image show` says whether the disk was at rest. What is launched from the image has a
-    /// name, addresses and keys of its own.
+    /// A running instance keeps running. The disk is copied as by `cloudctl snapshot create`, and
+    /// `image show` reports how consistent the copy is. Instances launched from the image get their
+    /// own names, addresses and keys.
     Create {
         /// Name of the new image.
         name: String,
         /// Instance whose disk is copied.
         #[arg(long, value_name = "INSTANCE", add = complete::names("instance"))]
         from: String,
-        /// Free text, as 2026.11.
+        /// Version label, such as 2026.11.
         #[arg(long, value_name = "TEXT", default_value = "")]
         version: String,
     },
@@ -92,17 +92,17 @@ pub enum Image {
     },
     /// Let all projects launch an image by its name.
     ///
-    /// For admins of the cell. One version is offered: the newest, or NAME@VERSION. A
-    /// newer one is offered when you say so again. A project's own image of the same name
-    /// goes before it.
+    /// Requires the cluster admin role. Publishes one version: the newest, or NAME@VERSION. Run the
+    /// command again to publish a newer one. A project's own image with the same name takes
+    /// precedence.
     Publish {
         /// Name or id; a plain name means the newest version.
         #[arg(add = complete::names("image"))]
         image: String,
     },
-    /// Take back what was published; what runs goes on.
+    /// Unpublish an image. Existing instances keep running.
     ///
-    /// Of all versions, or of NAME@VERSION alone.
+    /// Applies to all versions, or only to NAME@VERSION.
     Unpublish {
         /// Name or id; a plain name means all versions.
         #[arg(add = complete::names("image"))]
@@ -110,9 +110,9 @@ pub enum Image {
     },
     /// Let another project launch an image, as PROJECT/NAME.
     ///
-    /// For admins of the project. One version is shared: the newest, or NAME@VERSION. The
-    /// other project sees its name, size and login user. Whoever starts it can read its
-    /// disk. A project that does not exist is not refused: nobody learns who else is here.
+    /// Requires the project admin role. Shares one version: the newest, or NAME@VERSION. The other
+    /// project sees its name, size and login user, and anyone who launches it can read its disk. An
+    /// unknown project name is accepted, so that the command does not reveal which projects exist.
     Share {
         /// Name or id; a plain name means the newest version.
         #[arg(add = complete::names("image"))]
@@ -121,9 +121,9 @@ pub enum Image {
         #[arg(long, value_name = "PROJECT")]
         with: String,
     },
-    /// Take back what was shared; what runs goes on.
+    /// Stop sharing an image with a project. Existing instances keep running.
     ///
-    /// Of all versions, or of NAME@VERSION alone.
+    /// Applies to all versions, or only to NAME@VERSION.
     Unshare {
         /// Name or id; a plain name means all versions.
         #[arg(add = complete::names("image"))]
@@ -132,7 +132,7 @@ pub enum Image {
         #[arg(long, value_name = "PROJECT")]
         with: String,
     },
-    /// Delete an image; refused while instances use it.
+    /// Delete an image. Fails while instances use it.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id; NAME@VERSION if there are several.
@@ -144,70 +144,67 @@ pub enum Image {
     },
 }
 
-/// What a file cannot tell, and what it may be wrong about.
+/// Settings that cannot be detected from the source, or that override what is detected.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ImportOptions {
-    /// Name of the image [default: of the file].
+    /// Name of the image [default: from the file name].
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Free text, as 2026.12 [default: as image.json or the tag in a registry says].
+    /// Version label, such as 2026.12 [default: from image.json or the registry tag].
     #[arg(long, value_name = "TEXT")]
     pub version: Option<String>,
     /// Login user that gets the SSH keys [default: cloud-init's].
     #[arg(long, value_name = "USER")]
     pub user: Option<String>,
-    /// What starts the disk [default: as its partitions say].
+    /// Firmware that boots the disk [default: detected from the partitions].
     #[arg(long, value_name = "FIRMWARE")]
     pub firmware: Option<Firmware>,
-    /// Where its guests look for name and keys [default: nocloud].
+    /// Datasource from which guests read their host name and keys [default: nocloud].
     #[arg(long, value_name = "SOURCE")]
     pub datasource: Option<Datasource>,
-    /// How the disk is stored [default: as its header says].
+    /// Disk format [default: detected from the header].
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<DiskFormat>,
     /// Refuse the file unless it has this SHA-256 digest as published, before decompression.
     #[arg(long, value_name = "DIGEST")]
     pub sha256: Option<String>,
-    /// Convert and show what would be registered. With a cloud, also check name and quota.
+    /// Convert and show what would be registered. If a cluster is reachable, also check name and
+    /// quota.
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
     pub registry: RegistryOptions,
 }
 
-/// How a registry is asked.
 #[derive(Debug, Clone, Default, Args)]
 pub struct RegistryOptions {
-    /// User of the registry [default: the login that docker or podman has kept].
+    /// Registry user [default: the credentials stored by docker or podman].
     #[arg(long, value_name = "USER", requires = "password_file")]
     pub login: Option<String>,
     /// File with the password or token of --login; - reads standard input.
     #[arg(long, value_name = "FILE", requires = "login")]
     pub password_file: Option<PathBuf>,
-    /// Ask a registry without TLS; needed only for one on another machine.
+    /// Connect to the registry without TLS. Needed only for a registry on another host.
     #[arg(long)]
     pub plain_http: bool,
 }
 
-/// See [`ImportOptions::firmware`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Firmware {
     Bios,
     Uefi,
 }
 
-/// See [`ImportOptions::datasource`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Datasource {
     /// A volume that cloud-init reads.
     Nocloud,
-    /// EC2's metadata service alone. cloud-init then makes its own SSH host key.
+    /// Only the EC2 metadata service. cloud-init then generates its own SSH host key.
     Ec2,
     /// NoCloud over HTTP: any program in the guest may read it without a token.
     NocloudNet,
 }
 
-/// See [`ImportOptions::format`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DiskFormat {
     Raw,
@@ -218,7 +215,6 @@ pub enum DiskFormat {
     Vhdx,
 }
 
-/// See [`Image::Export`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ExportFormat {
     Qcow2,

@@ -1,4 +1,4 @@
-//! Arguments of the instance verbs and of `type`.
+//! Arguments of the instance commands and of `type`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use nube_types::{Labels, Mib, label};
 use super::{parse_seconds, size};
 use crate::complete;
 
-/// Launch instances of an image and wait until SSH answers.
+/// Launch instances from an image and wait until SSH responds.
 ///
-/// Creates `--count` instances, or none. Progress goes to standard error, one
-/// line per stage with the seconds since the start; the answer to standard
-/// output. A controller may die meanwhile: nothing is launched twice.
+/// Creates all `--count` instances or none. Progress goes to standard error, one line per stage
+/// with the elapsed seconds; the result goes to standard output. If a controller fails during the
+/// launch, no instance is created twice.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl launch micro
@@ -27,17 +27,16 @@ pub struct Launch {
     #[arg(value_name = "IMAGE", add = complete::names("image"))]
     pub image: String,
 
-    /// Host name: 1 to 63 of a-z, 0-9 and '-', starting with a letter. With
-    /// --count it gets -1, -2, … Default: drawn.
+    /// Host name: 1 to 63 of a-z, 0-9 and '-', starting with a letter. With --count, -1, -2, … is
+    /// appended. Default: generated.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
-    /// Where the image is for both. Default: what --type is for, or else a machine.
+    /// Kind of instance, if the image supports both. Default: the kind of --type, otherwise a VM.
     #[arg(long, value_enum)]
     pub kind: Option<Kind>,
 
-    /// Size, with its price: `cloudctl type list`. Default: the smallest that
-    /// the image fits.
+    /// Instance type, from `cloudctl type list`. Default: the smallest that fits the image.
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     pub instance_type: Option<String>,
 
@@ -46,35 +45,34 @@ pub struct Launch {
     #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
     pub ssh_keys: Vec<String>,
 
-    /// A script (`#!`) or cloud-config that runs once as root, 16 KiB at most; `-` is
-    /// standard input. `cloudctl show` reports how it ended.
+    /// A script (`#!`) or cloud-config that runs once as root, 16 KiB at most; `-` is standard
+    /// input. `cloudctl show` reports the result.
     #[arg(long, value_name = "FILE")]
     pub user_data: Option<PathBuf>,
 
-    /// Variable of an application, over those of its image; repeat for several.
+    /// Set or override an environment variable of an application; repeat for several.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "user_data")]
     pub env: Vec<String>,
 
-    /// Argument of an application in the place of its image's command; repeat for
-    /// each, the first one first.
+    /// Replace the command of an application's image; repeat for each argument, in order.
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     #[arg(conflicts_with = "user_data")]
     pub command: Vec<String>,
 
-    /// Whether an application begins again when it ends. Default: no.
+    /// Whether to restart an application when it exits. Default: no.
     #[arg(long, value_enum, conflicts_with = "user_data")]
     pub restart: Option<Restart>,
 
-    /// Note on the instance, as team=web or env=prod,team=web; 32 at most. `\,` is a comma.
+    /// Labels, such as team=web or env=prod,team=web; 32 at most. `\,` is a literal comma.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
     pub labels: Vec<Labels>,
 
-    /// How many, 1 to 100: all or none.
+    /// Number of instances, 1 to 100. All are created, or none.
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     pub count: u32,
 
-    /// Network to be in, name or id. Default: the network `default`.
+    /// Network, by name or id. Default: the network `default`.
     #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
     pub network: Option<String>,
 
@@ -82,21 +80,19 @@ pub struct Launch {
     #[arg(long, value_name = "SUBNET", add = complete::names("subnet"))]
     pub subnet: Option<String>,
 
-    /// IPv4 address to have, free in the network; only without --count. Default:
-    /// the next free one.
+    /// An unused IPv4 address in the network; not with --count. Default: the next free address.
     #[arg(long, value_name = "ADDRESS")]
     pub ip: Option<std::net::Ipv4Addr>,
 
-    /// What may pass to and from it, name or id; repeat for several, 5 at most.
-    /// Default: the group `default`.
+    /// Security group, by name or id; repeat for several, 5 at most. Default: the group `default`.
     #[arg(long = "security-group", value_name = "GROUP", add = complete::names("security_group"))]
     pub security_groups: Vec<String>,
 
-    /// Only hosts of this zone.
+    /// Use only hosts in this zone.
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
 
-    /// Only this host; for operators.
+    /// Use only this node. Requires the cluster admin role.
     #[arg(long, value_name = "NODE", add = complete::names("node"))]
     pub node: Option<String>,
 
@@ -104,33 +100,32 @@ pub struct Launch {
     #[arg(long, value_enum, default_value_t)]
     pub strategy: Strategy,
 
-    /// What the host must guarantee between guests.
+    /// Isolation between guests that the host must provide.
     #[arg(long, value_enum, default_value_t)]
     pub isolation: Isolation,
 
-    /// Only hosts with this accelerator. tcg is emulation: slower.
+    /// Use only hosts with this accelerator. tcg is software emulation, which is slower.
     #[arg(long, value_enum)]
     pub accelerator: Option<Accelerator>,
 
-    /// Boot the guest. Without this it continues, where its host can do that, from a
-    /// kept moment of its image just before a guest learns who it is: the same guest,
-    /// sooner.
+    /// Perform a full boot. By default, a VM resumes from the image's boot snapshot if the host has
+    /// one, which is faster.
     #[arg(long)]
     pub cold: bool,
 
-    /// When its host is lost: keep waits for the host and its disk; replace
-    /// starts it on another host, with a NEW disk from the image, under the same
-    /// name, address and host key. What it wrote to its disk is gone then.
+    /// What to do if the host is lost. keep waits for the host and its disk. replace starts the
+    /// instance on another host with the same name, address and host key, but with a NEW disk from
+    /// the image: all data on the old disk is lost.
     #[arg(long, value_enum, default_value_t)]
     pub on_host_failure: OnHostFailure,
 
-    /// Only say what would happen: price, what is left of the quota, the hosts
-    /// and why; exit code 6 if it would be refused for room or quota.
+    /// Only show the price, the remaining quota and the placement. Exits with 6 if the launch would
+    /// fail for lack of capacity or quota.
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Launch exactly as --dry-run said at this revision, or not at all (exit
-    /// code 5) when anything it rested on has changed.
+    /// Launch exactly as --dry-run showed at this revision. Exits with 5 and launches nothing if
+    /// anything that the preview depended on has changed.
     #[arg(
         long,
         value_name = "REVISION",
@@ -139,21 +134,21 @@ pub struct Launch {
     )]
     pub if_revision: u64,
 
-    /// Return when SSH answers, when the machine runs, or at once.
+    /// Return when SSH responds, when the instance is running, or immediately.
     #[arg(long, value_enum, default_value_t)]
     pub wait: Wait,
 
-    /// Stop waiting after this long (the instance stays), 1 to 86400.
+    /// Stop waiting after this long, 1 to 86400. The instance is kept.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
 }
 
-/// Launch copies of an instance, each with an identity of its own.
+/// Launch copies of an instance, each with its own identity.
 ///
-/// They begin with what is on its disk at this moment; a running instance goes
-/// on, and the copy is as with `cloudctl snapshot create`. Names, addresses, keys
-/// and ids are new, which is checked from inside where a guest agent answers; SSH
-/// keys, labels, network and security groups are as with the source.
+/// The source's disk is copied as by `cloudctl snapshot create`; a running source keeps running.
+/// Each clone gets a new name, addresses, host key and ids, which are verified from inside if a
+/// guest agent responds. SSH keys, labels, network and security groups are inherited from the
+/// source.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl clone web web-copy
@@ -163,34 +158,34 @@ pub struct Clone {
     #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
     pub instance: String,
 
-    /// Host name of the copy; with --count it gets -1, -2, …
+    /// Host name of the clone. With --count, -1, -2, … is appended.
     #[arg(value_name = "NEW")]
     pub name: String,
 
-    /// How many, 1 to 100: all or none.
+    /// Number of clones, 1 to 100. All are created, or none.
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     pub count: u32,
 
-    /// Size; its disk must hold the source's. Default: the source's.
+    /// Instance type; its disk must be at least as large as the source's. Default: the source's
+    /// type.
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     pub instance_type: Option<String>,
 
-    /// Return when SSH answers, when the machine runs, or at once.
+    /// Return when SSH responds, when the instance is running, or immediately.
     #[arg(long, value_enum, default_value_t)]
     pub wait: Wait,
 
-    /// Stop waiting after this long (the instance stays), 1 to 86400.
+    /// Stop waiting after this long, 1 to 86400. The instance is kept.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
 }
 
-/// Give an instance a larger disk or another type.
+/// Grow an instance's disk or change its type.
 ///
-/// The disk grows at once, also while the instance runs; its system takes the room at its
-/// next start, if not right away. Another type waits for the next start or reboot. Until
-/// then the host keeps room for it, and the bill goes on with the old one. A disk never
-/// shrinks.
+/// The disk grows immediately, even while the instance runs; the guest uses the new space by its
+/// next start at the latest. A new type takes effect at the next start or reboot. Until then the
+/// host reserves capacity for it, and the old type is billed. A disk cannot shrink.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl resize web --disk 20
@@ -200,42 +195,39 @@ pub struct Resize {
     #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
     pub instance: String,
 
-    /// Size, with its price: `cloudctl type list`. The one that it has takes back a
-    /// change that still waits.
+    /// Instance type, from `cloudctl type list`. The current type cancels a pending change.
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     #[arg(required_unless_present = "disk")]
     pub instance_type: Option<String>,
 
-    /// Size of the disk, at least what it has, as 20G or 1.5T; a bare number is GiB.
+    /// New disk size, at least the current one, such as 20G or 1.5T. A bare number is GiB.
     #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
     pub disk: Option<u64>,
 }
 
-/// Show what makes an instance itself: ids, addresses, keys.
+/// Show an instance's identity: ids, addresses and keys.
 ///
-/// All of it is new in every clone and stays over stop, start and reboot. What the cloud
-/// cannot set itself is marked.
+/// These values are new in every clone and persist across stop, start and reboot. Values that Nube
+/// cannot set itself are marked.
 #[derive(Debug, Args)]
 pub struct Identity {
     /// Name or id.
     #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
     pub instance: String,
 
-    /// Also ask the instance itself, as `exec` does, and fail where it differs.
+    /// Also read the values inside the guest, as `exec` does, and fail if they differ.
     #[arg(long)]
     pub check: bool,
 }
 
-/// What an image becomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// With a kernel and devices of its own.
+    /// A virtual machine with its own kernel and devices.
     Machine,
-    /// With its host's kernel: smaller, and there at once.
+    /// A container that shares the host's kernel: smaller and faster to start.
     Container,
 }
 
-/// Which of the fitting hosts to prefer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Strategy {
     #[default]
@@ -243,55 +235,50 @@ pub enum Strategy {
     Pack,
 }
 
-/// Isolation between guests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Isolation {
-    /// Any host will do.
+    /// Any host.
     #[default]
     Any,
-    /// Emulated machines: QEMU promises no isolation there.
+    /// Emulated VMs, for which QEMU guarantees no isolation.
     None,
-    /// At least a container's: the host's kernel is shared, with users of its own.
+    /// At least container isolation: a shared kernel with separate user ids.
     SharedKernel,
-    /// Hardware virtualisation; refuses containers.
+    /// Hardware virtualization; excludes containers.
     Hardware,
 }
 
-/// What becomes of an application that ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Restart {
-    /// It stays ended; `show` has its exit code.
+    /// Never restart; `show` reports the exit code.
     No,
-    /// It begins again unless it ended with 0.
+    /// Restart unless the exit code is 0.
     OnFailure,
-    /// It begins again.
+    /// Always restart.
     Always,
 }
 
-/// What becomes of an instance whose host is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum OnHostFailure {
-    /// It waits for its host, with its disk.
+    /// Wait for the host and keep the disk.
     #[default]
     Keep,
-    /// It starts anew on another host, with a new disk.
+    /// Start on another host with a new disk.
     Replace,
 }
 
-/// How the host runs guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Accelerator {
     Kvm,
     Tcg,
 }
 
-/// When `launch` returns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Wait {
-    /// The guest's SSH server answers.
+    /// The guest's SSH server responds.
     #[default]
     Ssh,
-    /// The machine runs.
+    /// The instance is running.
     Running,
     /// The placement is committed.
     None,
@@ -304,25 +291,24 @@ pub struct List {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
     pub labels: Vec<Labels>,
 
-    /// Also those deleted within the last hour.
+    /// Include instances deleted within the last hour.
     #[arg(short, long)]
     pub all: bool,
 
-    /// What comes first.
+    /// Sort order.
     #[arg(long, value_enum, default_value_t = Order::Name)]
     pub sort: Order,
 }
 
-/// Order of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Order {
     /// By name.
     Name,
-    /// The newest first.
+    /// Newest first.
     Age,
 }
 
-/// Show all that is known about one instance.
+/// Show the details of an instance.
 #[derive(Debug, Args)]
 pub struct Show {
     /// Name or id.
@@ -330,14 +316,14 @@ pub struct Show {
     pub instance: String,
 }
 
-// No doc comment: clap would show it instead of the verb's own text.
+// No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Args)]
 pub struct Change {
     /// Names or ids.
     #[arg(value_name = "NAME", required = true, add = complete::names("instance"))]
     pub instances: Vec<String>,
 
-    /// Return only when it is so.
+    /// Wait until the change is complete.
     #[arg(long)]
     pub wait: bool,
 
@@ -351,52 +337,51 @@ pub struct ForceChange {
     #[command(flatten)]
     pub change: Change,
 
-    /// Skip the power button.
+    /// Skip the graceful shutdown.
     #[arg(short, long)]
     pub force: bool,
 }
 
-/// Print the newest part of an instance's serial console.
+/// Print the recent output of an instance's serial console.
 ///
-/// Terminal escape sequences of the guest are removed.
+/// Terminal escape sequences are removed.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl logs web
-  cloudctl logs web -f                 what is there, then each new line
+  cloudctl logs web -f                 recent output, then each new line
   cloudctl logs web -f --raw > web.log
 
-With --follow the log goes on over reboots and lost controllers until Ctrl-C, or
-until the instance is deleted. After a lost connection it goes on behind the
-last byte printed; when the guest has printed more than 64 KiB meanwhile, a line
-on standard error says that something may be missing.")]
+--follow continues across reboots and controller failures until Ctrl-C, or until
+the instance is deleted. After a lost connection it resumes after the last byte
+printed. If the guest has printed more than 64 KiB in the meantime, a warning on
+standard error reports that output may be missing.")]
 pub struct Logs {
     /// Name or id.
     #[arg(value_name = "NAME", add = complete::names("instance"))]
     pub instance: String,
 
-    /// Go on with what comes.
+    /// Keep printing new output.
     #[arg(short, long)]
     pub follow: bool,
 
-    /// Newest bytes to print, 1 to 1048576. [default: 65536]
+    /// Number of recent bytes to print, 1 to 1048576. [default: 65536]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     #[arg(value_parser = clap::value_parser!(u64).range(0..=1_048_576))]
     pub bytes: u64,
 
-    /// Print the guest's bytes as they are. They may drive your terminal.
+    /// Print the output unfiltered. Its escape sequences can control your terminal.
     #[arg(long)]
     pub raw: bool,
 }
 
 /// Attach to an instance's serial console.
 ///
-/// Works without network and keys in the guest. Press Enter for a prompt; of the
-/// micro image it is a root shell. Ctrl-] leaves. One client at a time: a second
-/// one takes over, and the first is told. The guest's bytes reach your terminal
-/// as they are.
+/// Needs no network or keys in the guest. Press Enter for a prompt; the micro image opens a root
+/// shell. Press Ctrl-] to detach. Only one client can be attached: a second one takes over, and the
+/// first is notified. The guest's output reaches your terminal unfiltered.
 ///
-/// With a pipe or a file as standard input its bytes are typed as they are, and
-/// the command ends when the guest has been quiet for a while after them.
+/// If standard input is a pipe or a file, its bytes are sent unchanged, and the command then exits
+/// once the guest has printed nothing for --linger seconds.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl console web
@@ -406,8 +391,8 @@ pub struct Console {
     #[arg(value_name = "NAME")]
     pub instance: String,
 
-    /// After the end of standard input, leave when the guest has printed nothing
-    /// for this long. Not for terminals. 1 to 86400.
+    /// After standard input ends, exit once the guest has printed nothing for this long, 1 to
+    /// 86400. Ignored on a terminal.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "2")]
     pub linger: Duration,
 }
@@ -415,7 +400,7 @@ pub struct Console {
 /// Instance types.
 #[derive(Debug, Subcommand)]
 pub enum Type {
-    /// CPU, memory, disk and price per hour and month (730 h) of each type.
+    /// List the CPU, memory, disk and price per hour and month (730 h) of each type.
     #[command(visible_alias = "ls")]
     List,
 }

@@ -7,24 +7,24 @@ use nube_types::{Labels, label};
 use super::parse_port;
 use crate::complete;
 
-/// Connections spread over instances, layer 4.
+/// Manage layer 4 load balancers.
 #[derive(Debug, Subcommand)]
 pub enum LoadBalancer {
     Create(Create),
     /// List the project's load balancers.
     #[command(visible_alias = "ls")]
     List,
-    /// Show one load balancer with its targets and why each is as it is.
+    /// Show one load balancer with the state of each target and its reason.
     Show {
         /// Name or id.
         #[arg(add = complete::names("load_balancer"))]
         load_balancer: String,
     },
-    /// Take an instance out: no new connections; those it has go on.
+    /// Stop sending new connections to an instance. Existing connections stay open.
     Drain(Target),
-    /// Take a drained instance in again.
+    /// Send new connections to a drained instance again.
     Undrain(Target),
-    /// Delete a load balancer; its elastic address stays yours.
+    /// Delete a load balancer. Its elastic address stays allocated.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -33,11 +33,11 @@ pub enum LoadBalancer {
     },
 }
 
-/// Make a load balancer.
+/// Create a load balancer.
 ///
-/// It has an address of its own in the network, and listens on an elastic one as
-/// well if one is named. Targets are the instances of the network that carry all
-/// target labels and accept connections on the health port.
+/// It gets its own address in the network, and also listens on an elastic address if you name one.
+/// Its targets are the instances in the network that have all target labels and accept connections
+/// on the health port.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   cloudctl load-balancer create front --listener tcp:80:8080 \\
@@ -52,7 +52,7 @@ pub struct Create {
     #[arg(required = true)]
     pub listeners: Vec<(String, u32, u32)>,
 
-    /// Label of the targets, as app=web; repeat for several: all must be there.
+    /// Label that targets must have, such as app=web; repeat to require several.
     #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = label::parse)]
     #[arg(required = true)]
     pub target_labels: Vec<Labels>,
@@ -71,11 +71,11 @@ pub struct Create {
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
     pub health_port: Option<u32>,
 
-    /// Between two checks, 1 to 300. [default: 1]
+    /// Time between health checks, 1 to 300. [default: 1]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=300))]
     pub health_interval: Option<u32>,
 
-    /// Equal answers in a row that change the verdict, 1 to 10. [default: 2]
+    /// Consecutive check results needed to change a target's health, 1 to 10. [default: 2]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10))]
     pub health_threshold: Option<u32>,
 }

@@ -7,14 +7,13 @@ use clap::{Args, Subcommand};
 use super::security_group::Protocol;
 use crate::complete;
 
-/// Private address space of a project, across hosts.
+/// Manage a project's private networks, which span hosts.
 #[derive(Debug, Subcommand)]
 pub enum Network {
-    /// Make a network with its first subnet.
+    /// Create a network and its first subnet.
     ///
-    /// Address space is the project's own: it may equal another project's. Guests
-    /// of one network reach each other on whatever host they are, by address and
-    /// as INSTANCE.NETWORK.internal.
+    /// Its address range may overlap those of other projects. Instances in a network reach each
+    /// other across hosts, by address and as INSTANCE.NETWORK.internal.
     #[command(after_help = "Example: cloudctl network create lab --cidr 10.1.0.0/24")]
     Create {
         /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
@@ -22,7 +21,7 @@ pub enum Network {
         /// Range of the first subnet: /16 to /28, private. Default: 10.0.0.0/16.
         #[arg(long, value_name = "RANGE")]
         cidr: Option<String>,
-        /// Begin without an internet gateway.
+        /// Create the network without an internet gateway.
         #[arg(long)]
         isolated: bool,
     },
@@ -35,34 +34,33 @@ pub enum Network {
         #[arg(add = complete::names("network"))]
         network: String,
     },
-    /// Give a network a way to the internet and back; running guests have it at
-    /// once.
+    /// Attach an internet gateway. Takes effect immediately for running instances.
     AttachGateway {
         /// Name or id.
         #[arg(add = complete::names("network"))]
         network: String,
     },
-    /// Shut a network off: nothing leaves it and nothing comes in from outside.
+    /// Detach the internet gateway, so that no traffic enters or leaves the network.
     DetachGateway {
         /// Name or id.
         #[arg(add = complete::names("network"))]
         network: String,
     },
-    /// Draw what is in the project's networks.
+    /// Show a map of the project's networks.
     ///
-    /// As a tree, as json, or with --svg as a picture.
+    /// Prints a tree or JSON, or writes a diagram with --svg.
     #[command(after_help = "Examples:
   cloudctl network map
   cloudctl network map lab --svg lab.svg")]
     Map {
-        /// Name or id. Default: all of the project.
+        /// Name or id. Default: all of the project's networks.
         #[arg(add = complete::names("network"))]
         network: Option<String>,
-        /// Write a picture here; `-` is standard output.
+        /// Write an SVG diagram to this file; `-` is standard output.
         #[arg(long, value_name = "FILE")]
         svg: Option<PathBuf>,
     },
-    /// Delete a network; refused while anything is in it.
+    /// Delete a network. Fails while it is in use.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -71,21 +69,21 @@ pub enum Network {
     },
 }
 
-/// Ranges of addresses in a network, routed to each other.
+/// Manage subnets: address ranges in a network that are routed to each other.
 #[derive(Debug, Subcommand)]
 pub enum Subnet {
-    /// Add a range to a network.
+    /// Add a subnet to a network.
     #[command(after_help = "Example: cloudctl subnet create back 10.1.1.0/24 --network lab")]
     Create {
         /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
-        /// /16 to /28, private, overlapping no subnet of the network.
+        /// Private CIDR range, /16 to /28, that overlaps no other subnet of the network.
         #[arg(value_name = "RANGE")]
         cidr: String,
         #[command(flatten)]
         place: Place,
     },
-    /// List subnets. Default: of all networks of the project.
+    /// List subnets, by default those of all the project's networks.
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
@@ -99,7 +97,7 @@ pub enum Subnet {
         #[command(flatten)]
         place: Place,
     },
-    /// Delete a subnet; refused while an address of it is held.
+    /// Delete a subnet. Fails while any of its addresses is in use.
     #[command(visible_alias = "rm")]
     Delete {
         /// Id, or name within the network.
@@ -110,7 +108,7 @@ pub enum Subnet {
     },
 }
 
-// No doc comment: clap would show it instead of the verb's own text.
+// No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Clone, Default, Args)]
 #[group(skip)]
 pub struct Place {
@@ -119,10 +117,10 @@ pub struct Place {
     pub network: Option<String>,
 }
 
-/// Say whether a packet would pass, and why, rule by rule. Sends nothing.
+/// Explain whether a packet would be delivered, rule by rule. Sends nothing.
 ///
-/// Looks at state, rules, routes, gateways, addresses and load balancers in the
-/// order a packet meets them, up to the first no.
+/// Evaluates instance state, rules, routes, gateways, addresses and load balancers in the order in
+/// which a packet meets them, and stops at the first that drops it.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl explain-path web db --port 5432
@@ -130,15 +128,15 @@ pub struct Place {
   cloudctl explain-path web 192.0.2.7 --protocol udp --port 53
   cloudctl explain-path web internet")]
 pub struct ExplainPath {
-    /// Where it begins: an instance, or `internet`.
+    /// Source: an instance or `internet`.
     #[arg(value_name = "FROM", add = complete::names("instance"))]
     pub from: String,
 
-    /// Where it shall go: an instance, an address, or `internet`.
+    /// Destination: an instance, an address or `internet`.
     #[arg(value_name = "TO", add = complete::names("instance"))]
     pub to: String,
 
-    /// Of the receiver, 1 to 65535. Needed with tcp and udp.
+    /// Destination port, 1 to 65535. Required for tcp and udp.
     #[arg(long, value_name = "PORT", value_parser = super::parse_port)]
     pub port: Option<u32>,
 

@@ -5,78 +5,76 @@ use nube_types::{Labels, Mib, label};
 
 use crate::complete;
 
-/// Hosts that run instances.
+/// Manage nodes: the hosts that run instances.
 #[derive(Debug, Subcommand)]
 pub enum Node {
-    /// Capacity, accelerator and state of each host.
+    /// List the capacity, accelerator and state of each node.
     #[command(visible_alias = "ls")]
     List,
-    /// Show one host.
+    /// Show one node.
     Show {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
     },
-    /// Let one more host join: prints a one-time token, good for ten minutes, and
-    /// the command to use it with. The name of a silent host gives its identity
-    /// to a new installation.
+    /// Add a node: print a one-time join token, valid for ten minutes, and the command that uses
+    /// it. Use the name of an unreachable node to transfer its identity to a new installation.
     ///
-    /// What no option names is bounded by what the host says first; later its agent
-    /// may only say less.
+    /// A limit that you omit is set from the host's first report. Its agent may later report less,
+    /// but not more.
     #[command(after_help = "Example: cloudctl node add rack-7 --memory-mib 65536 --isolation none")]
     Add {
-        /// RFC 1123 label, unique among the hosts.
+        /// RFC 1123 label, unique among the nodes.
         name: String,
         #[command(flatten)]
         ceiling: Ceiling,
     },
-    /// Say that a host is gone for ever: its disks are lost, its key is void.
+    /// Remove a node permanently. Its disks are lost and its key is revoked.
     ///
-    /// Instances that may be replaced begin anew on other hosts; all others are
-    /// `failed` and cost nothing since the host's last sign of life. Needs admin of
-    /// the cell.
+    /// Instances launched with `--on-host-failure replace` start again on other hosts. All others
+    /// become `failed` and are not billed after the node's last heartbeat. Requires the cluster
+    /// admin role.
     #[command(visible_alias = "rm")]
     Remove {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
-        /// Also while its agent answers: somebody else may have its key.
+        /// Remove the node even if its agent is connected, for example if its key was stolen.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         confirm: super::Confirm,
     },
-    /// Take no new instances; running ones stay.
+    /// Stop placing new instances on a node. Existing instances keep running.
     Drain {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
     },
-    /// Take instances again.
+    /// Allow new instances on a drained node again.
     Uncordon {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
     },
-    /// Set labels of a host (KEY=VALUE), or remove them (KEY-).
+    /// Set (KEY=VALUE) or remove (KEY-) labels of a node.
     ///
-    /// They count together with those the host's agent reports, and win over
-    /// them.
+    /// These labels are merged with those that the agent reports, and take precedence.
     #[command(after_help = "Example: cloudctl node label node-1 disk=ssd rack=b2 old-")]
     Label {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
-        /// What to set or to remove.
+        /// Labels to set or remove.
         #[arg(value_name = "KEY=VALUE|KEY-", required = true, value_parser = parse_label_edit)]
         labels: Vec<LabelEdit>,
     },
 }
 
-// No doc comment: clap would show it instead of the verb's own text.
+// No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Clone, Default, Args)]
 #[group(skip)]
-#[command(next_help_heading = "The most that the host may say of itself")]
+#[command(next_help_heading = "Limits on what the host may report")]
 pub struct Ceiling {
     /// Cores for guests.
     #[arg(long, value_name = "N")]
@@ -87,15 +85,14 @@ pub struct Ceiling {
     /// Disk for guests.
     #[arg(long, value_name = "MIB", value_parser = super::size(Mib(1), 0..=u64::MAX))]
     pub disk_mib: Option<u64>,
-    /// How guests run there.
+    /// Accelerator that runs VMs.
     #[arg(long, value_parser = ["kvm", "tcg"])]
     pub accelerator: Option<String>,
-    /// What keeps guests apart there.
+    /// Isolation between VMs.
     #[arg(long, value_parser = ["hardware", "none"])]
     pub isolation: Option<String>,
 }
 
-/// One change of a label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LabelEdit {
     Set(Labels),

@@ -7,15 +7,15 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::complete;
 
-/// People and programs that act, and what each may do where.
+/// Manage principals (users and services) and their roles.
 #[derive(Debug, Subcommand)]
 pub enum Principal {
-    /// Make a principal without any role. Needs admin of the cell.
+    /// Create a principal with no roles. Requires the cluster admin role.
     #[command(after_help = "Then: cloudctl principal role NAME member --project PROJECT")]
     Create {
         /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
-        /// A program, not a person.
+        /// Create a service instead of a user.
         #[arg(long)]
         service: bool,
     },
@@ -28,29 +28,28 @@ pub enum Principal {
         #[arg(add = complete::names("principal"))]
         name: String,
     },
-    /// Give a role in one place, or take it away.
+    /// Grant or remove a role in a project or in the cluster.
     ///
-    /// The place is --project (else the context's, else your own), or --cell.
-    /// Each role in a project includes those below it: viewer reads, member also
-    /// creates and deletes, admin also manages people and keys. In the cell:
-    /// operator tends hosts and controllers and reads every project, admin does
-    /// everything.
+    /// The scope is --cluster or --project (default: the context's project, otherwise your own).
+    /// Each project role includes the ones before it: viewer reads, member also creates and
+    /// deletes, admin also manages roles and keys. In the cluster, operator manages nodes and
+    /// controllers and reads every project, and admin may do everything.
     #[command(after_help = "Examples:
   cloudctl principal role alice member --project web
   cloudctl principal role alice none --project web
-  cloudctl principal role bob operator --cell")]
+  cloudctl principal role bob operator --cluster")]
     Role {
         /// Name or id.
         #[arg(add = complete::names("principal"))]
         name: String,
-        /// What one may do there.
+        /// Role to grant.
         #[arg(value_enum)]
         role: Role,
-        /// In the cell, not in a project.
+        /// Apply to the cluster instead of a project.
         #[arg(long = "cell", visible_alias = "cluster")]
         cluster: bool,
     },
-    /// Delete a principal; its access keys end with it.
+    /// Delete a principal and revoke its access keys.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -59,75 +58,73 @@ pub enum Principal {
     },
 }
 
-/// What one may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Role {
     Viewer,
     Member,
     Operator,
     Admin,
-    /// Takes the role away.
+    /// Remove the role.
     None,
 }
 
-/// How principals prove themselves without a certificate.
+/// Manage access keys, which authenticate principals without a certificate.
 #[derive(Debug, Subcommand)]
 pub enum AccessKey {
     Create(CreateAccessKey),
-    /// List keys: an admin's view, or your own.
+    /// List access keys. Admins also see those of other principals.
     #[command(visible_alias = "ls")]
     List,
-    /// Let keys in again that came with a backup. Needs admin of the cell.
+    /// Reactivate keys that were restored from a backup. Requires the cluster admin role.
     ///
-    /// A restored cloud accepts none of the keys in its backup: some may have been
-    /// deleted since. `access-key list` shows which ones sleep.
+    /// A restored cluster suspends all keys in its backup, because some may have been deleted
+    /// since. `access-key list` shows suspended keys as `asleep`.
     Confirm {
-        /// Their ids.
+        /// Ids of the keys.
         #[arg(value_name = "KEY", required = true, add = complete::names("access_key"))]
         access_keys: Vec<String>,
     },
-    /// Delete a key; refused everywhere from then on.
+    /// Delete an access key, which revokes it on all controllers.
     #[command(visible_alias = "rm")]
     Delete {
-        /// Its id.
+        /// Id of the key.
         #[arg(value_name = "KEY", add = complete::names("access_key"))]
         access_key: String,
     },
 }
 
-/// Make an access key; its secret is shown once.
+/// Create an access key. Its secret is shown only once.
 ///
-/// For --project (else the context's, else your own), or the cell. A key never
-/// allows more than its principal's role there.
+/// The scope is --cluster or --project (default: the context's project, otherwise your own). A key
+/// never allows more than its principal's role in that scope.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl access-key create --principal ci --role member --project web \\
       --ttl 90d --save ci.token
   cloudctl access-key create --role viewer")]
 pub struct CreateAccessKey {
-    /// Whose key, name or id. Default: yours.
+    /// Owner of the key, by name or id. Default: you.
     #[arg(long, value_name = "NAME", add = complete::names("principal"))]
     pub principal: Option<String>,
 
-    /// The most that the key may do.
+    /// Highest role that the key grants.
     #[arg(long, value_enum)]
     pub role: KeyRole,
 
-    /// For the cell, not for a project.
+    /// Scope the key to the cluster instead of a project.
     #[arg(long = "cell", visible_alias = "cluster")]
     pub cluster: bool,
 
-    /// How long it is accepted, as 3600s, 30m, 12h or 90d; a minute to a year,
-    /// or `never`: until it is deleted.
+    /// Lifetime from a minute to a year, such as 3600s, 30m, 12h or 90d, or `never` for a key that
+    /// is valid until deleted.
     #[arg(long, value_name = "TIME", default_value = "never", value_parser = parse_ttl)]
     pub ttl: Duration,
 
-    /// Save the secret in this new file, for you alone, instead of printing it.
+    /// Save the secret to this new file, readable only by you, instead of printing it.
     #[arg(long, value_name = "FILE")]
     pub save: Option<PathBuf>,
 }
 
-/// What a key may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum KeyRole {
     Viewer,
@@ -136,7 +133,7 @@ pub enum KeyRole {
     Admin,
 }
 
-/// Zero stands for a key that never ends.
+/// Returns zero for a key that never expires.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     const YEAR_SECONDS: u64 = 365 * 86_400;
     let rule = || "a minute to a year, as 3600s, 30m, 12h or 90d; or `never`".to_owned();

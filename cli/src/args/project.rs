@@ -5,13 +5,12 @@ use nube_types::Mib;
 
 use crate::complete;
 
-/// Who owns instances, keys and images, and how much of each.
+/// Manage projects, which own instances, keys and images, and their quotas.
 #[derive(Debug, Subcommand)]
 pub enum Project {
-    /// Make a project with its own network.
+    /// Create a project with its own network.
     ///
-    /// What no flag says is as the cell gives it to new projects. Needs admin of
-    /// the cell.
+    /// Limits that you omit get the cluster's defaults. Requires the cluster admin role.
     #[command(after_help = "Example: cloudctl project create web --instances 10 --vcpus 20")]
     Create {
         /// Up to 63 letters, digits, '.', '_' and '-'.
@@ -19,46 +18,47 @@ pub enum Project {
         #[command(flatten)]
         quota: Quota,
     },
-    /// List the projects that you may see: what is used, of how much.
+    /// List the projects that you may read, with their usage and quotas.
     #[command(visible_alias = "ls")]
     List,
-    /// Show one project. Default: the one that calls go to.
+    /// Show one project. Default: the current project.
     Show {
         /// Name or id.
         #[arg(add = complete::names("project"))]
         name: Option<String>,
     },
-    /// Show a quota, or set the parts of it that flags name.
+    /// Show a project's quota, or set the given limits.
     ///
-    /// What exists stays, even above it. Setting needs admin of the cell.
+    /// Existing resources are kept even if they exceed the new quota. Setting limits requires the
+    /// cluster admin role.
     #[command(after_help = "Example: cloudctl project quota web --instances 20 --images unlimited")]
     Quota {
-        /// Name or id. Default: the project that calls go to.
+        /// Name or id. Default: the current project.
         #[arg(add = complete::names("project"))]
         name: Option<String>,
         #[command(flatten)]
         quota: Quota,
     },
-    /// Show what separates the project's instances from others at least, or set it.
+    /// Show or set the minimum isolation of a project's instances.
     ///
-    /// `--min hardware` refuses containers, and machines on hosts that only emulate.
-    /// What exists stays. Setting needs admin of the project.
+    /// `--min hardware` rejects containers and emulated VMs. Existing instances are not affected.
+    /// Setting it requires the project admin role.
     #[command(after_help = "Example: cloudctl project isolation web --min hardware")]
     Isolation {
-        /// Name or id. Default: the project that calls go to.
+        /// Name or id. Default: the current project.
         #[arg(add = complete::names("project"))]
         name: Option<String>,
-        /// The weakest that new instances may have.
+        /// Weakest isolation allowed for new instances.
         #[arg(long, value_enum)]
         min: Option<Isolation>,
-        /// Set what the project's own admins cannot go below. Needs admin of the cell.
+        /// Set a minimum that the project's admins cannot lower. Requires the cluster admin role.
         #[arg(long, requires = "min")]
         binding: bool,
     },
-    /// Delete a project; refused while anything is left in it.
+    /// Delete a project. Fails unless it is empty.
     ///
-    /// Its usage and its bill stay. Asks for the name to be typed. Needs admin of
-    /// the cell.
+    /// Its usage records and bill are kept. You must confirm by typing the name. Requires the
+    /// cluster admin role.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -69,18 +69,17 @@ pub enum Project {
     },
 }
 
-/// What separates an instance from others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Isolation {
-    /// Anything will do.
+    /// No requirement.
     None,
-    /// A container's: the host's kernel is shared, with users of its own.
+    /// Container isolation: a shared kernel with separate user ids.
     SharedKernel,
-    /// Hardware virtualisation.
+    /// Hardware virtualization.
     Hardware,
 }
 
-// No doc comment: clap would show it instead of the verb's own text.
+// No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Clone, Default, Args)]
 #[group(skip)]
 #[command(next_help_heading = "Quota (a number, or `unlimited`)")]
@@ -89,15 +88,15 @@ pub struct Quota {
     #[arg(long, value_name = "N", value_parser = parse_amount)]
     pub instances: Option<u64>,
 
-    /// Virtual CPUs of those instances together.
+    /// Total virtual CPUs of those instances.
     #[arg(long, value_name = "N", value_parser = parse_amount)]
     pub vcpus: Option<u64>,
 
-    /// Their memory together.
+    /// Total memory of those instances.
     #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub memory_mib: Option<u64>,
 
-    /// Their disks together.
+    /// Total disk size of those instances.
     #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub disk_mib: Option<u64>,
 
@@ -109,12 +108,12 @@ pub struct Quota {
     #[arg(long, value_name = "N", value_parser = parse_amount)]
     pub images: Option<u64>,
 
-    /// Their files together, with those on their way.
+    /// Total size of image files, including uploads in progress.
     #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub image_mib: Option<u64>,
 }
 
-/// In the contract the largest number stands for no limit.
+/// The API's value for no limit.
 pub const UNLIMITED: u64 = u64::MAX;
 
 fn parse_size(text: &str) -> Result<u64, String> {

@@ -4,10 +4,10 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::complete;
 
-/// What instances may send and receive.
+/// Manage security groups, which filter the traffic of instances.
 #[derive(Debug, Subcommand)]
 pub enum SecurityGroup {
-    /// Make a group that lets everything out and nothing in.
+    /// Create a group that allows all outbound and no inbound traffic.
     #[command(after_help = "Then: cloudctl security-group add-rule NAME --ingress …")]
     Create {
         /// Up to 63 letters, digits, '.', '_' and '-'.
@@ -23,7 +23,7 @@ pub enum SecurityGroup {
         group: String,
     },
     AddRule(AddRule),
-    /// Take a rule away; connections that no rule allows any more are cut.
+    /// Remove a rule. Connections that no other rule allows are dropped.
     RemoveRule {
         /// Name or id.
         #[arg(add = complete::names("security_group"))]
@@ -32,11 +32,11 @@ pub enum SecurityGroup {
         #[arg(value_name = "RULE")]
         rule: String,
     },
-    /// Give an instance further groups; it may run meanwhile.
+    /// Attach groups to an instance, which may be running.
     Attach(Members),
-    /// Take groups from an instance. One without any has the group `default`.
+    /// Detach groups from an instance. An instance without groups uses the group `default`.
     Detach(Members),
-    /// Delete a group; refused while instances carry it or rules name it.
+    /// Delete a group. Fails while instances or rules refer to it.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
@@ -45,10 +45,10 @@ pub enum SecurityGroup {
     },
 }
 
-/// Allow one thing more, on running guests too.
+/// Add a rule that allows traffic. It also applies to running instances.
 ///
-/// Rules are stateful: answers to what was allowed pass. Adding a rule that is
-/// there already changes nothing.
+/// Rules are stateful: replies to allowed traffic are allowed. Adding an existing rule changes
+/// nothing.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("peer").required(true).args(["from", "to"])))]
 #[command(after_help = "Examples:
@@ -60,28 +60,29 @@ pub struct AddRule {
     #[arg(add = complete::names("security_group"))]
     pub group: String,
 
-    /// To the instances; --from says the same.
+    /// Match inbound traffic; implied by --from.
     #[arg(long, conflicts_with_all = ["egress", "to"])]
     pub ingress: bool,
 
-    /// From the instances; --to says the same.
+    /// Match outbound traffic; implied by --to.
     #[arg(long, conflicts_with = "from")]
     pub egress: bool,
 
-    /// Which packets; icmp and any have no ports.
+    /// Protocol to match; icmp and any have no ports.
     #[arg(long, value_enum)]
     pub protocol: RuleProtocol,
 
-    /// Of the receiver, as 80, 8000-8100 or 80,443, with a rule for each. Default: all.
+    /// Destination ports, such as 80, 8000-8100 or 80,443. Each item becomes one rule. Default:
+    /// all.
     #[arg(long, value_name = "PORTS")]
     #[arg(value_parser = |text: &str| nube_types::port::parse_ranges(text).map(Ports))]
     pub port: Option<Ports>,
 
-    /// Who may send: a range, as 10.0.0.0/8, 192.0.2.7 or ::/0, or a group.
+    /// Source: a group, or a range such as 10.0.0.0/8, 192.0.2.7 or ::/0.
     #[arg(long, value_name = "RANGE|GROUP", add = complete::names("security_group"))]
     pub from: Option<String>,
 
-    /// Who may receive: a range or a group.
+    /// Destination: a group or a range.
     #[arg(long, value_name = "RANGE|GROUP", add = complete::names("security_group"))]
     pub to: Option<String>,
 }
@@ -98,18 +99,17 @@ pub struct Members {
     pub groups: Vec<String>,
 }
 
-/// What a rule is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RuleProtocol {
     Tcp,
     Udp,
-    /// Both families.
+    /// ICMP and ICMPv6.
     Icmp,
     Any,
 }
 
 impl RuleProtocol {
-    /// The contract's word.
+    /// The protocol's name in the API.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -121,7 +121,7 @@ impl RuleProtocol {
     }
 }
 
-/// What a single packet can be.
+/// The protocol of a single packet, which cannot be `any`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
     Tcp,
@@ -130,7 +130,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The contract's word.
+    /// The protocol's name in the API.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -141,6 +141,6 @@ impl Protocol {
     }
 }
 
-/// A type of its own: clap would take a `Vec` for a repeated option.
+/// A newtype, because clap would treat a `Vec` as a repeated option.
 #[derive(Debug, Clone)]
 pub struct Ports(pub Vec<std::ops::RangeInclusive<u16>>);

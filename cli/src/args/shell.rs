@@ -1,25 +1,24 @@
-//! Arguments of what belongs to the shell: `completion`, `man`.
+//! Arguments of `completion` and `man`.
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-/// Print the completion script of a shell.
+/// Print the completion script for a shell.
 ///
-/// Names of instances, nodes, images, keys and projects are asked for while you
-/// type, for at most a second, and left out when nobody answers.
+/// Names of instances, nodes, images, keys and projects are fetched as you type. They are omitted
+/// if no controller responds within a second.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   source <(cloudctl completion bash)
   cloudctl completion zsh > ~/.zfunc/_cloudctl
   cloudctl completion fish > ~/.config/fish/completions/cloudctl.fish")]
 pub struct Completion {
-    /// Which shell.
+    /// Shell to print the script for.
     #[arg(value_enum)]
     pub shell: Shell,
 }
 
-/// Shells with a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Shell {
     Bash,

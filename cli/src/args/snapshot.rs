@@ -7,15 +7,15 @@ use clap::Subcommand;
 use super::parse_seconds;
 use crate::complete;
 
-/// What disks held at one moment, to go back to.
+/// Manage snapshots: point-in-time copies of instance disks.
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
-    /// Keep what an instance's disk holds now.
+    /// Take a snapshot of an instance's disk.
     ///
-    /// A running instance goes on. A guest agent in it (`qemu-guest-agent`) holds its file
-    /// systems still for a moment, so that all is there that programs had written; without one
-    /// the copy is as a power cut would leave the disk. `snapshot list` says which it was. A
-    /// snapshot counts as an image in the project's quota.
+    /// A running instance keeps running. If it has a guest agent (`qemu-guest-agent`), its file
+    /// systems are frozen briefly, so the snapshot includes all completed writes. Otherwise the
+    /// snapshot is crash-consistent, as after a power failure. `snapshot list` shows which applies.
+    /// A snapshot counts as an image in the project's quota.
     #[command(after_help = "Example: cloudctl snapshot create before-upgrade --from web")]
     Create {
         /// Name of the new snapshot.
@@ -24,17 +24,17 @@ pub enum Snapshot {
         #[arg(long, value_name = "INSTANCE", add = complete::names("instance"))]
         from: String,
     },
-    /// Give the instance back the disk that it had then; what it wrote since is LOST.
+    /// Restore an instance's disk from a snapshot. Data written since then is LOST.
     ///
-    /// A running instance loses its power and boots with that disk, another one has it at
-    /// its next start. Name, addresses and keys stay. The instance's host fetches the file
-    /// before anything is changed.
+    /// A running instance is powered off and boots from the restored disk; any other instance uses
+    /// it at its next start. Name, addresses and keys are kept. The host downloads the snapshot
+    /// before it changes anything.
     #[command(after_help = "Example: cloudctl snapshot restore before-upgrade --wait")]
     Restore {
         /// Name or id.
         #[arg(add = complete::names("snapshot"))]
         snapshot: String,
-        /// Return only when the instance runs again.
+        /// Wait until the instance is running again.
         #[arg(long)]
         wait: bool,
         /// Stop waiting after this long, 1 to 86400.

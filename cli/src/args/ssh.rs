@@ -6,11 +6,10 @@ use clap::Args;
 
 use crate::complete;
 
-/// Log in to an instance, or run one command there.
+/// Log in to an instance, or run a command in it.
 ///
-/// The system's OpenSSH through a tunnel of the cloud: no route to the guest is
-/// needed. The host key is the one the control plane made before the guest
-/// booted; a guest that shows another one is refused. Nothing is written to
+/// Runs the system's OpenSSH through a tunnel, so no route to the guest is needed. The guest must
+/// present the host key that the control plane generated before it booted. Nothing is written to
 /// known_hosts, and ~/.ssh/config is not read.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -27,27 +26,27 @@ pub struct Ssh {
     #[command(flatten)]
     pub login: Login,
 
-    /// Ask for a terminal even when a command is given.
+    /// Allocate a terminal even if a command is given.
     #[arg(short = 't', long)]
     pub tty: bool,
 
-    /// Command to run; ssh joins the words with spaces. `--` may stand before it.
+    /// Command to run, optionally after `--`. ssh joins the arguments with spaces.
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
 
-/// Copy files to or from an instance, as the user who logs in.
+/// Copy files to or from an instance over SSH, as the login user.
 ///
-/// The system's OpenSSH copies, as fast as the network. `cloudctl cp` needs no login.
+/// Runs the system's OpenSSH, at network speed. To copy without a login, use `cloudctl cp`.
 ///
-/// One side has the form NAME:PATH. A local path with a colon needs a slash
-/// before it, as ./a:b.
+/// One side has the form NAME:PATH. A local path that contains a colon needs a slash before it, as
+/// in ./a:b.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl scp ./site.tar web:/tmp/
   cloudctl scp -r web:/var/log ./logs")]
 pub struct Scp {
-    /// Copy directories with all that is in them.
+    /// Copy directories recursively.
     #[arg(short = 'r', long)]
     pub recursive: bool,
 
@@ -58,12 +57,12 @@ pub struct Scp {
     #[command(flatten)]
     pub login: Login,
 
-    /// Source, or several, and then the destination.
+    /// One or more sources, followed by the destination.
     #[arg(value_name = "SRC… DST", num_args = 2.., required = true)]
     pub paths: Vec<String>,
 }
 
-/// Who logs in, and with what.
+/// Options shared by `ssh` and `scp`.
 #[derive(Debug, Args)]
 pub struct Login {
     /// Login user. Default: the image's.
@@ -75,12 +74,12 @@ pub struct Login {
     #[arg(short = 'i', long, value_name = "FILE")]
     pub identity: Option<PathBuf>,
 
-    /// One more argument for OpenSSH, as --ssh-arg=-v; repeat for several.
-    /// Nothing given here can weaken the host key check.
+    /// Extra argument for OpenSSH, such as --ssh-arg=-v; repeat for several. These cannot weaken
+    /// the host key check.
     #[arg(long = "ssh-arg", value_name = "ARG", allow_hyphen_values = true)]
     pub ssh_args: Vec<String>,
 
-    /// Let a guest that still boots take this long, 0 to 600.
+    /// Wait this long for a guest that is still booting, 0 to 600.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=600))]
     pub boot_wait: u32,

@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::complete;
 
-/// Public keys that the cloud puts into guests.
+/// Manage the SSH public keys that are installed in guests.
 #[derive(Debug, Subcommand)]
 pub enum SshKey {
     /// Register a public key: ed25519, ecdsa, rsa of 2048 bits or more, or sk-.
@@ -21,14 +21,14 @@ pub enum SshKey {
         /// Public key file; `-` is standard input.
         file: PathBuf,
     },
-    /// Make an ed25519 pair; the cloud keeps the public half only.
+    /// Generate an ed25519 key pair. The cluster stores only the public key.
     ///
-    /// The private half is saved as keys/KEY-ID beside client.toml, readable by
-    /// you alone, and `cloudctl ssh` finds it there.
+    /// The private key is saved as keys/KEY-ID next to client.toml, readable only by you. `cloudctl
+    /// ssh` finds it there.
     Generate {
         /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
-        /// Save the private half in this new file instead; `-` prints it.
+        /// Save the private key to this new file instead; `-` prints it.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },

@@ -1,5 +1,4 @@
-//! `access-key create`, `list`, `delete`. The secret is seen once: printed, or
-//! in a file of its owner.
+//! The `access-key` commands. A secret is printed or saved once and cannot be retrieved later.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +18,6 @@ use crate::files::Reserved;
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `access-key …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -66,7 +64,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()> {
-    // The place is taken before the key is made: it cannot be asked for twice.
+    // Reserve the file first, because the secret cannot be requested twice.
     let place = args.save.map(Reserved::take).transpose()?;
     let role = match args.role {
         KeyRole::Viewer => AccessRole::Viewer,
@@ -98,21 +96,24 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
     let Some(place) = place else {
         return app.output.message(&made, |_| {
             let token = escape(&made.token);
-            let kept = "Shown once; the cloud keeps its hash. Keep it in a file of mode 0600.";
+            let kept = "Shown once; only its hash is stored. Keep it in a file of mode 0600.";
             let next = usage(&profile, &key, Path::new("FILE"));
             format!("{}\n{token}\n\n{kept}\n{next}", details(&key))
         });
     };
     let path: PathBuf = place.fill(format!("{}\n", made.token).as_bytes())?;
-    // It is in the file now, and nowhere else: not in a log of this output.
+    // Print only the metadata, so that the secret cannot end up in a log of this output.
     app.output.message(&key, |_| {
         let name = escape(&path.display().to_string());
         let next = usage(&profile, &key, &path);
-        format!("{}\nsecret in {name}, for you alone\n{next}", details(&key))
+        format!(
+            "{}\nsecret in {name}, readable only by you\n{next}",
+            details(&key)
+        )
     })
 }
 
-/// The line that makes a context of the key, ready to be copied.
+/// The `context add` command line for this key.
 fn usage(profile: &Profile, key: &AccessKey, file: &Path) -> String {
     let mut lines = vec!["Use it:".to_owned()];
     lines.push(format!("  cloudctl context add {} \\", key.principal_name));
@@ -130,7 +131,7 @@ fn usage(profile: &Profile, key: &AccessKey, file: &Path) -> String {
 
 fn place(key: &AccessKey) -> &str {
     match (key.project_id.as_str(), key.project_name.as_str()) {
-        ("", _) => "cell",
+        ("", _) => "cluster",
         (id, "") => id,
         (_, name) => name,
     }
@@ -170,8 +171,11 @@ fn details(key: &AccessKey) -> String {
     fields.add(
         "expires",
         match key.expires_at_ms {
-            _ if key.asleep => format!("asleep; `cloudctl access-key confirm {}` wakes it", key.id),
-            0 => "never; `cloudctl access-key delete` ends it".to_owned(),
+            _ if key.asleep => format!(
+                "asleep; `cloudctl access-key confirm {}` reactivates it",
+                key.id
+            ),
+            0 => "never; `cloudctl access-key delete` revokes it".to_owned(),
             at => time(at),
         },
     );

@@ -1,5 +1,4 @@
-//! `address allocate`, `list`, `show`, `associate`, `disassociate`, `release`,
-//! `pool`.
+//! The `address` commands.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -15,7 +14,6 @@ use super::App;
 use crate::args::address::{Address as Verb, Pool};
 use crate::output::table::{Fields, Style, Table};
 
-/// `address …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -126,7 +124,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
     }
 }
 
-/// Gives the cell a range; repeating it is harmless.
+/// Idempotent.
 pub async fn add_pool(client: &Client, cidr: String) -> Result<AddressPool> {
     let request = AddAddressPoolRequest {
         request_id: client.request_id(),
@@ -152,7 +150,7 @@ fn table(style: Style, addresses: &[Address]) -> String {
             time(held.created_at_ms).into(),
         ]);
     }
-    table.render_or("no addresses; `cloudctl address allocate NAME` takes one")
+    table.render_or("no addresses; `cloudctl address allocate NAME` allocates one")
 }
 
 fn details(held: &Address) -> String {
@@ -187,7 +185,7 @@ fn pool_table(style: Style, pools: &[AddressPool]) -> String {
             pool.addresses_held.to_string().into(),
         ]);
     }
-    table.render_or("no ranges; `cloudctl address pool add RANGE` gives the cell one")
+    table.render_or("no ranges; `cloudctl address pool add RANGE` adds one")
 }
 
 #[cfg(test)]

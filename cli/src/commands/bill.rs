@@ -14,10 +14,10 @@ use super::App;
 use crate::args::bill::{Bill as Args, BillVerb};
 use crate::output;
 
-/// Replaying a long log takes longer than other answers.
+/// Replaying a long log takes longer than other requests.
 const VERIFY_MAX: std::time::Duration = std::time::Duration::from_secs(600);
 
-/// `bill …`: the exit code of `verify` says whether the bill is exact.
+/// Returns the exit code, which is 1 if `verify` finds a difference.
 pub async fn run(app: &App, args: Args) -> Result<u8> {
     let client = app.client()?;
     match args.verb {
@@ -45,7 +45,7 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
     Ok(0)
 }
 
-/// The rated lines; an empty request asks for this month so far.
+/// An empty request returns the current month so far.
 pub async fn get(client: &Client, request: GetBillRequest) -> Result<Bill> {
     let get = |channel| {
         let request = request.clone();

@@ -1,4 +1,4 @@
-//! `clone`: copies of an instance, followed like any launch.
+//! `clone`: launches copies of an instance and waits for them like `launch`.
 
 use std::time::Duration;
 
@@ -11,10 +11,9 @@ use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 use super::{App, identity, image, launch};
 use crate::args::instance::{Clone, Wait};
 
-/// The disk is copied before there is an answer.
+/// The response arrives only after the disk is copied.
 const CLONE_MAX: Duration = Duration::from_secs(3600);
 
-/// `clone`.
 pub async fn run(app: &App, args: Clone) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -39,7 +38,7 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
     if args.wait == Wait::Ssh {
         check(&client, &clones).await?;
     }
-    // It belongs to the clones, and may have gone with them by now.
+    // The image belongs to the clones and may already have been deleted with them.
     if let Some(clone) = clones.first()
         && let Ok(image) = image::get(&client, clone.image_id.clone()).await
     {
@@ -48,9 +47,9 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
     Ok(())
 }
 
-/// A clone counts as one when it finds itself to be somebody else than its source.
+/// Verifies from inside that each clone has its own identity.
 async fn check(client: &Client, clones: &[Instance]) -> Result<()> {
-    // An application knows nothing of itself, and may have no shell.
+    // An application has no system identity and may have no shell.
     let is_system = |clone: &&Instance| clone.kind() != InstanceKind::Application;
     let clones: Vec<_> = clones.iter().filter(is_system).collect();
     let answers = clones.iter().map(|clone| identity::ask(client, clone));
@@ -59,7 +58,7 @@ async fn check(client: &Client, clones: &[Instance]) -> Result<()> {
         match answer {
             Ok(said) => identity::verify(clone, &said)?,
             Err(_) => eprintln!(
-                "{} was not checked from inside: `cloudctl identity --check` says why",
+                "{} was not checked from inside: `cloudctl identity --check` shows why",
                 escape(&clone.name)
             ),
         }

@@ -1,5 +1,4 @@
-//! `cluster …`. What makes files or processes of this machine is elsewhere:
-//! `cluster/backup.rs`, and `up/restore.rs`.
+//! The `cluster` commands. `restore` is in `up/restore.rs`.
 
 mod backup;
 mod certificate;
@@ -16,7 +15,6 @@ use super::{App, member};
 use crate::args::cluster::Cluster as Verb;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `cluster …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     match verb {
@@ -57,10 +55,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     }
 }
 
-/// A controller that has not answered by then counts as silent.
+/// A controller that does not respond within this time counts as unreachable.
 const MEMBER_SILENT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Members, leader and log indexes.
 pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
     let get = |channel| async move {
         ClusterServiceClient::new(channel)
@@ -70,8 +67,7 @@ pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
     client.call("cluster status", get).await
 }
 
-/// Members, leader and log indexes, with every controller asked whether it
-/// answers: a single one knows that of the others only while it leads.
+/// Like [`get`], but probes every controller, because only the leader knows which are reachable.
 pub async fn get_from_all(client: &Client) -> Result<Cluster> {
     let mut cluster = get(client, false).await?;
     let asked: Vec<_> = client
@@ -84,7 +80,7 @@ pub async fn get_from_all(client: &Client) -> Result<Cluster> {
         })
         .collect();
     let answers = futures::future::join_all(asked).await;
-    // What only the leader knows: those that this client has no address of.
+    // Use the leader's view for members whose address this client does not have.
     let leader = answers.iter().find_map(|(_, answer)| {
         let answer = answer.as_ref()?.get_ref();
         (answer.answered_by == cluster.leader_id).then_some(answer)
@@ -106,7 +102,6 @@ pub async fn get_from_all(client: &Client) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// The controllers for people, the leader marked.
 pub fn members(style: Style, cluster: &Cluster) -> String {
     let header = [
         "CONTROLLER",
@@ -142,7 +137,7 @@ fn role(cluster: &Cluster, member: &Member) -> Value {
         return Value::new(format!("  {word}"), Tone::Busy);
     }
     let word = match member.role() {
-        // The answering controller may lag behind in what it says of others.
+        // The responding controller's view of the others may be stale.
         MemberRole::Leader => "follower".to_owned(),
         role => enum_word(role.as_str_name(), "MEMBER_ROLE"),
     };
@@ -181,7 +176,7 @@ fn view(style: Style, cluster: &Cluster) -> String {
 pub mod test {
     use super::*;
 
-    /// Three controllers, the second leads, the third is gone.
+    /// Three controllers: the second is the leader and the third is unreachable.
     pub fn sample() -> Cluster {
         let member = |id: u64, role: MemberRole, reachable: bool| Member {
             id,
@@ -215,7 +210,7 @@ pub mod test {
     }
 
     #[test]
-    fn newcomers_and_leavers_are_told_apart() {
+    fn joining_and_leaving_members_are_marked() {
         let mut cluster = sample();
         cluster.members[2].leaving = true;
         let newcomer = |id: u64, role: MemberRole, joining| Member {

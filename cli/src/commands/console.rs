@@ -1,4 +1,4 @@
-//! `console`: the guest's serial console on this terminal, or for a script.
+//! `console`: attaches a terminal or a script to the guest's serial console.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use super::logs::plain::Plain;
 use super::terminal::{Raw, Signals};
 use crate::args::instance::Console;
 
-/// Ctrl-]: no shell and no editor needs it.
+/// Ctrl-], which shells and editors rarely use.
 const LEAVE: u8 = 0x1d;
-/// The contract's limit for one message.
+/// The API's limit for one message.
 const KEYS_BYTES_MAX: usize = 4 * 1024;
-/// Messages under way: flow control of the stream does the rest.
+/// Messages in flight; the stream's flow control does the rest.
 const QUEUE: usize = 4;
-/// The host gets ten seconds to open it.
+/// Longer than the ten seconds that the host has to open the console.
 const WAY_MAX: Duration = Duration::from_secs(15);
 
 struct Open {
@@ -36,7 +36,6 @@ struct Open {
     from_guest: Streaming<ConsoleResponse>,
 }
 
-/// `console`.
 pub async fn run(app: &App, args: Console) -> Result<()> {
     let open = open(&app.client()?, &args.instance).await?;
     if !std::io::stdin().is_terminal() {
@@ -57,7 +56,7 @@ async fn open(client: &Client, instance: &str) -> Result<Open> {
             instance: instance.to_owned(),
         })),
     };
-    // Nothing was typed until this succeeds: trying elsewhere is safe.
+    // No input is sent until this succeeds, so retrying at another controller is safe.
     let attempt = |channel| {
         let first = first.clone();
         async move { open_once(InstanceServiceClient::new(channel), first).await }
@@ -86,7 +85,7 @@ async fn open_once(
     }
 }
 
-/// On a terminal, until Ctrl-], a signal, or the end of the guest's side.
+/// Interactive mode. Runs until Ctrl-], a signal or the end of the stream.
 async fn talk(open: Open) -> Result<()> {
     let Open {
         to_guest,
@@ -108,8 +107,7 @@ async fn talk(open: Open) -> Result<()> {
     }
 }
 
-/// From a pipe or a file: all of it is typed, and what the guest says is printed
-/// until it has been quiet for `linger`.
+/// Sends all of standard input and prints the output until the guest has been quiet for `linger`.
 async fn script(open: Open, linger: Duration) -> Result<()> {
     let Open {
         to_guest,
@@ -142,7 +140,7 @@ async fn script(open: Open, linger: Duration) -> Result<()> {
     }
 }
 
-/// The guest's next bytes. Its side never ends without a reason.
+/// Returns the guest's next output. The end of the stream is always an error.
 async fn next(from_guest: &mut Streaming<ConsoleResponse>) -> Result<Bytes> {
     loop {
         let message = from_guest.message().await;
@@ -154,7 +152,7 @@ async fn next(from_guest: &mut Streaming<ConsoleResponse>) -> Result<Bytes> {
     }
 }
 
-/// Sends standard input until its end or the leaving key.
+/// Sends standard input until EOF or the `leave` key.
 async fn type_in(
     to_guest: mpsc::Sender<ConsoleRequest>,
     leave: Option<u8>,
@@ -181,6 +179,6 @@ async fn type_in(
             break;
         }
     }
-    // The other side may have ended first.
+    // The receiver may already be gone.
     let _ = tell.send(());
 }

@@ -1,5 +1,4 @@
-//! `context list`, `use`, `show`, `add`, `remove`: the clouds that a user knows.
-//! No cloud is asked; only the user's file is read and written.
+//! The `context` commands. They only read and write the user's configuration file.
 
 use std::path::PathBuf;
 
@@ -15,7 +14,6 @@ use crate::config::{
 };
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `context …`.
 pub fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let path = Contexts::path(&|name| std::env::var_os(name))?;
@@ -32,7 +30,7 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
             say(app, &json!({ "current": name }), &format!("using {name}"))?;
             match meant {
                 Ok(meant) if meant != name => crate::output::progress::warn(&format!(
-                    "flags or environment name another one ({meant}), and they win"
+                    "a flag or environment variable overrides it and selects {meant}"
                 )),
                 _ => {}
             }
@@ -65,7 +63,7 @@ fn say(app: &App, answer: &Json, text: &str) -> Result<()> {
 }
 
 fn list(app: &App, contexts: &Contexts) -> Result<()> {
-    // Flags and environment may mean another one than the file's.
+    // Flags and environment variables can override the file's current context.
     let meant = app.locations()?.context.unwrap_or(LOCAL.to_owned());
     let local = local_file(app)?;
     let mut rows = vec![Row {
@@ -220,10 +218,10 @@ fn add(mut contexts: Contexts, args: Add, global: &Global) -> Result<Contexts> {
             .map_err(|rule| Error::usage(format!("--endpoint `{endpoint}`: {rule}")))?;
     }
     if args.cert.is_none() && args.token_file.is_none() {
-        return Err(Error::usage("how does the caller prove itself?")
+        return Err(Error::usage("the context needs credentials")
             .hint("--token-file FILE, or --cert FILE --key FILE"));
     }
-    // What cannot be read now would fail later, with less to say about it.
+    // Check now: an unreadable file would fail later with a less helpful error.
     let found = |path: PathBuf| {
         let path = std::path::absolute(crate::files::expand_home(&path))
             .context(format!("`{}`", path.display()))?;
@@ -334,7 +332,10 @@ mod test {
             ),
             (format!("A_b --endpoint a:1 {good}"), "a-z, 0-9"),
             (format!("w --endpoint https://a:1 {good}"), "HOST:PORT"),
-            (format!("w --endpoint a:1 --ca {at}/ca.pem"), "prove itself"),
+            (
+                format!("w --endpoint a:1 --ca {at}/ca.pem"),
+                "needs credentials",
+            ),
             (
                 format!("w --endpoint a:1 --ca {at}/no.pem --token-file {at}/token"),
                 "no.pem",

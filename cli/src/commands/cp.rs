@@ -1,4 +1,4 @@
-//! `cp`: files into an instance and out of it, over the way that commands take.
+//! `cp`: copies files to and from an instance as a tar archive over the exec stream.
 //!
 //! ```text
 //!  in:   pack ─► archive ─► host ─► instance     (`pack`)
@@ -25,16 +25,15 @@ use super::App;
 use super::exec::{self, Open, QUEUE, request};
 use crate::args::cp::Cp;
 
-/// Of what the instance complains about.
+/// Limit on the error output kept from the instance.
 const COMPLAINTS_BYTES_MAX: usize = 4096;
 
-/// `cp`.
 pub async fn run(app: &App, args: Cp) -> Result<()> {
     match (remote(&args.source)?, remote(&args.target)?) {
         (None, Some(to)) => send(app, Path::new(&args.source), to).await,
         (Some(from), None) => fetch(app, from, PathBuf::from(&args.target)).await,
         _ => Err(
-            Error::usage("one side must be NAME:/PATH, and the other a path here")
+            Error::usage("one side must be NAME:/PATH, and the other a local path")
                 .hint("cloudctl cp ./file web:/tmp/, or cloudctl cp web:/etc/motd ."),
         ),
     }
@@ -43,7 +42,7 @@ pub async fn run(app: &App, args: Cp) -> Result<()> {
 /// An instance, and a path in it.
 type Remote<'a> = (&'a str, &'a str);
 
-/// `NAME:/PATH` with the colon before any slash, as `scp` has it.
+/// Parses `NAME:/PATH`. As in `scp`, the colon must precede any slash.
 fn remote(text: &str) -> Result<Option<Remote<'_>>> {
     match text.split_once(':') {
         Some((name, path)) if !name.contains('/') => {
@@ -60,7 +59,7 @@ fn remote(text: &str) -> Result<Option<Remote<'_>>> {
 async fn open(app: &App, (name, path): Remote<'_>, into: bool) -> Result<Open> {
     let open = exec::open(&app.client()?, name).await?;
     let path = path.to_owned();
-    // Where it cannot be sent, the other half says why.
+    // If the send fails, the response stream reports the reason.
     let copy = request(Asked::Copy(CopyFiles { path, into }));
     let _ = open.to_guest.send(copy).await;
     Ok(open)
@@ -68,7 +67,7 @@ async fn open(app: &App, (name, path): Remote<'_>, into: bool) -> Result<Open> {
 
 async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
     let name = || format!("`{}`", source.display());
-    // Before anybody else is asked.
+    // Fail on a missing source before contacting the cluster.
     let found = std::fs::metadata(source).context(name())?;
     let Open {
         to_guest,
@@ -91,10 +90,10 @@ async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
         pack::write(&source, &top, to_guest)
     });
     let ended = end(&mut from_guest).await;
-    // Who still packs for an instance that has left notices it now.
+    // Closing the stream stops the packing task if the instance has exited.
     drop(from_guest);
     match packing.await.context("pack")? {
-        // The instance has left first, and says why.
+        // A broken pipe means that the instance exited first; `ended` has the reason.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error).context(name()),
         _ => ended,
     }
@@ -104,7 +103,7 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
     let name = split(from.1).1.to_owned();
     let scratch = unpack::scratch(&target, &name)?;
     let Open {
-        // Held to the end: the command ends with its input.
+        // Keep the input open: closing it ends the command.
         to_guest,
         mut from_guest,
         ..
@@ -119,7 +118,7 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
         match next(&mut from_guest).await? {
             Answer::Output(data) => {
                 if sender.send(data).await.is_err() {
-                    // Who unpacks has given up, and says why below.
+                    // Unpacking failed; the error is reported below.
                     break None;
                 }
             }
@@ -141,10 +140,10 @@ async fn next(from_guest: &mut Streaming<ExecResponse>) -> Result<Answer> {
     let message = from_guest.message().await;
     let message = message.map_err(|status| Error::from_status("cp", &status))?;
     let message = message.and_then(|message| message.message);
-    message.ok_or_else(|| Error::failed("cp: the instance said no end"))
+    message.ok_or_else(|| Error::failed("cp: the stream ended without an exit status"))
 }
 
-/// Waits until all is in its place.
+/// Waits until the instance has unpacked the archive.
 async fn end(from_guest: &mut Streaming<ExecResponse>) -> Result<()> {
     let mut complaints = Vec::new();
     loop {

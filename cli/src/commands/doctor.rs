@@ -1,8 +1,7 @@
-//! `doctor`: what is wrong with this host and this cloud, and what to do.
+//! `doctor`: checks this host and the cluster, and suggests fixes.
 //!
-//! ```text
-//! look (controllers), machine (this host) ─► facts ─► cell, load, host (pure) ─► checks
-//! ```
+//! `survey` and `machine` collect facts about the controllers and this host. Pure functions in
+//! `nube_present::health` and `host` turn them into checks.
 
 mod credentials;
 mod host;
@@ -10,7 +9,7 @@ mod launch;
 mod machine;
 mod survey;
 
-/// For people: the table, then what to do, worst first.
+/// Renders the table of checks, followed by the suggested fixes, worst first.
 pub fn view(style: Style, checks: &[Check]) -> String {
     let mut table = Table::new(style, &["", "AREA", "CHECK", "FOUND"]);
     for check in checks {
@@ -73,7 +72,7 @@ use crate::config::{Locations, cloud_dir};
 use crate::output::now_ms;
 use crate::output::table::{Style, Table, Tone, Value};
 
-/// `doctor`; the number is the exit code.
+/// Returns the exit code.
 pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     app.output.refuse_csv()?;
     let locations = Locations::of(&app.global)?;
@@ -82,11 +81,11 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     let local = LocalCluster::read(&dir).ok().flatten();
     let is_host = Service::Agent.is_configured() && dir == std::path::Path::new(system::HOME);
     let looks_here = args.host || local.is_some() || is_host;
-    // The nodes of `up` have network namespaces of their own, which this process does not see.
+    // The nodes of `up` have their own network namespaces, which this process cannot see.
     let repeats_node = looks_here && local.is_none();
     match crate::client::open(&app.global) {
         Ok(client) => checks.extend(of_cloud(&client, args, repeats_node).await),
-        // A host that has joined has no operator's certificate, and needs none.
+        // A joined host has no operator certificate and needs none.
         Err(_) if is_host && !args.launch && !locations.config.exists() => {}
         Err(error) => checks.push(no_client(&error.render())),
     }
@@ -112,12 +111,11 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
 
 fn no_client(text: &str) -> Check {
     let found = text.trim_start_matches("error: ").lines().next();
-    let todo =
-        "`cloudctl init` or `up` makes a cloud on this machine; --config or --dir names another";
+    let todo = "`cloudctl init` or `up` creates a cluster here; --config or --dir selects another";
     Check::fail("client", "configuration", found.unwrap_or_default(), todo)
 }
 
-/// A node's report of these may be a moment old, so this machine's own are tried again.
+/// Drops the local node's problems that are checked again here, since its report may be stale.
 fn drop_own_problems(load: &mut nube_present::health::load::Load) {
     const TRIED_HERE: [&str; 3] = ["cgroups", "network", FORWARDING];
     let boot_id = system::boot_id();
@@ -135,12 +133,12 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
         checks.push(Check::warn(
             "load",
             "nodes, instances",
-            "not looked at: no leader",
+            "not checked: no leader",
             todo,
         ));
         return checks;
     }
-    // First, because a start that works clears what the node reports.
+    // Launch first, because a successful start clears the problems that a node reports.
     let launched = match args.launch {
         true => launch::check(client, &args.probe).await,
         false => Vec::new(),

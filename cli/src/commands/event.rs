@@ -1,4 +1,4 @@
-//! `events`: the audit, newest last, and what comes after.
+//! `events`: lists and follows the audit log.
 
 use nube_client::error::Result;
 use nube_client::{Changes, Client, News};
@@ -15,7 +15,6 @@ use crate::output::progress::warn;
 use crate::output::table::{Style, Table};
 use crate::output::{Output, print};
 
-/// `events`.
 pub async fn run(app: &App, args: Events) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -52,7 +51,7 @@ pub async fn newest(
             "list events",
             EventServiceClient.list_events(query.clone())
         )?;
-        // To follow without a gap: from the first page's view, not the last's.
+        // Follow from the first page's revision, so that there is no gap.
         if merged.revision == 0 {
             merged.revision = page.revision;
         }
@@ -66,7 +65,7 @@ pub async fn newest(
     }
 }
 
-/// Goes on until it is ended from outside.
+/// Runs until the process is interrupted.
 async fn follow(app: &App, client: &Client, args: &Events, after: u64) -> Result<()> {
     let request = WatchRequest {
         after_revision: after,
@@ -80,7 +79,7 @@ async fn follow(app: &App, client: &Client, args: &Events, after: u64) -> Result
             News::Message(message) => message,
             News::Compacted { after } => {
                 warn(&format!(
-                    "changes after revision {after} were forgotten meanwhile"
+                    "changes after revision {after} are no longer retained"
                 ));
                 continue;
             }
@@ -89,7 +88,7 @@ async fn follow(app: &App, client: &Client, args: &Events, after: u64) -> Result
             let Some(Object::Event(event)) = &change.object else {
                 continue;
             };
-            // A listing after a gap begins with what was shown already.
+            // A listing after compaction repeats events that were already shown.
             if event.revision > last && wanted(event, args) {
                 show(&app.output, event)?;
             }
@@ -106,7 +105,6 @@ fn wanted(event: &Event, args: &Events) -> bool {
         && args.resource.as_ref().is_none_or(about)
 }
 
-/// One event as soon as it is known.
 fn show(output: &Output, event: &Event) -> Result<()> {
     match output.format() {
         Format::Json => print(&json_line(event)?),
@@ -124,7 +122,7 @@ fn line(event: &Event) -> String {
     format!("{time}  {actor}  {}  {}{detail}", event.action, name(event))
 }
 
-/// What it is about; the id where there is no name.
+/// The resource's name, or its id if it has none.
 fn name(event: &Event) -> &str {
     match event.resource_name.as_str() {
         "" => &event.resource_id,
@@ -153,7 +151,9 @@ fn table(style: Style, known: &ListEventsResponse) -> String {
     let mut text = table.render_or("no events");
     if known.oldest_revision > 0 {
         let oldest = known.oldest_revision;
-        text.push_str(&format!("events before revision {oldest} are forgotten\n"));
+        text.push_str(&format!(
+            "events before revision {oldest} are no longer retained\n"
+        ));
     }
     text
 }

@@ -1,8 +1,7 @@
-//! `exec`: a command in a guest, on this terminal or between pipes.
+//! `exec`: runs a command in a guest, on a terminal or with pipes.
 //!
-//! The way to the guest is opened first, at any controller that has one. Only then
-//! the command is sent, once: nobody can know whether a command that was lost on the way
-//! has run.
+//! Opening the stream is retried at any controller. The command is then sent only once, because
+//! after a lost connection the client cannot know whether it ran.
 
 use std::io::{self, ErrorKind, IsTerminal};
 use std::time::Duration;
@@ -31,31 +30,31 @@ use crate::args::exec::Exec;
 
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
-/// Messages under way: flow control of the stream does the rest.
+/// Messages in flight; the stream's flow control does the rest.
 pub(super) const QUEUE: usize = 4;
-/// The host gets ten seconds to open the way.
+/// Longer than the ten seconds that the host has to open the stream.
 const WAY_MAX: Duration = Duration::from_secs(15);
-/// What shells say of a program whose output nobody reads: 128 and SIGPIPE.
+/// The exit code that shells report for SIGPIPE: 128 + 13.
 const UNREAD: u32 = 141;
-/// Of a terminal that nobody looks at.
+/// Used if the window size is unknown.
 const NO_WINDOW: TerminalSize = TerminalSize {
     columns: 80,
     rows: 24,
 };
 
-/// A machine's command begins when its input has ended. After this long the user is told.
+/// In a VM the command starts only after its input ends. Print a reminder after this long.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Without arguments these wait for keys.
+/// Without arguments, these programs are interactive.
 const SHELLS: [&str; 6] = ["sh", "bash", "ash", "dash", "zsh", "fish"];
 
-/// A way to a guest, on which nothing was asked yet.
+/// An exec stream on which no command has been sent yet.
 pub(super) struct Open {
     pub is_machine: bool,
     pub to_guest: mpsc::Sender<ExecRequest>,
     pub from_guest: Streaming<ExecResponse>,
 }
 
-/// `exec`. The number is the exit code of the command.
+/// Returns the exit code of the command.
 pub async fn run(app: &App, args: Exec) -> Result<u8> {
     let at_terminal = std::io::stdin().is_terminal();
     let Open {
@@ -76,13 +75,13 @@ pub async fn run(app: &App, args: Exec) -> Result<u8> {
         false => None,
     };
     let command = command(args, has_terminal);
-    // Where it cannot be sent, the other half says why.
+    // If the send fails, the response stream reports the reason.
     let _ = to_guest.send(request(Asked::Command(command))).await;
     if raw.is_some() {
         tokio::spawn(follow_size(to_guest.clone()));
     }
     match is_machine {
-        // It gets no keys.
+        // A command in a VM cannot read from the terminal.
         true if at_terminal => drop(to_guest),
         true => drop(tokio::spawn(remind(tokio::spawn(type_in(to_guest))))),
         false => drop(tokio::spawn(type_in(to_guest))),
@@ -113,7 +112,7 @@ pub(super) fn request(message: Asked) -> ExecRequest {
 
 fn command(args: Exec, has_terminal: bool) -> ExecCommand {
     let mut env = Vec::new();
-    // Programs draw as this terminal understands it, unless --env says otherwise.
+    // Pass on the local terminal type, unless --env overrides it.
     if has_terminal && let Ok(kind) = std::env::var("TERM") {
         env.push(format!("TERM={kind}"));
     }
@@ -127,7 +126,7 @@ fn command(args: Exec, has_terminal: bool) -> ExecCommand {
     }
 }
 
-/// Of the window around this process.
+/// Size of the local terminal.
 fn size() -> TerminalSize {
     match tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => TerminalSize {
@@ -142,7 +141,7 @@ pub(super) async fn open(client: &Client, instance: &str) -> Result<Open> {
     let first = request(Asked::Open(ExecOpen {
         instance: instance.to_owned(),
     }));
-    // Nothing runs until this succeeds: trying elsewhere is safe.
+    // Nothing runs until this succeeds, so retrying at another controller is safe.
     let attempt = |link| {
         let first = first.clone();
         async move { open_once(InstanceServiceClient::new(link), first).await }
@@ -155,7 +154,7 @@ async fn open_once(
     first: ExecRequest,
 ) -> std::result::Result<Response<Open>, Status> {
     let (to_guest, queue) = mpsc::channel(QUEUE);
-    let closed = || Status::unavailable("the way to the instance was closed before it opened");
+    let closed = || Status::unavailable("the exec stream was closed before it opened");
     to_guest.send(first).await.map_err(|_| closed())?;
     let response = client.exec(ReceiverStream::new(queue)).await?;
     let mut from_guest = response.into_inner();
@@ -165,12 +164,12 @@ async fn open_once(
             to_guest,
             from_guest,
         })),
-        Some(_) => Err(Status::internal("something ran before it was asked for")),
+        Some(_) => Err(Status::internal("exec sent data before it opened")),
         None => Err(closed()),
     }
 }
 
-/// What a command says, which needs no input.
+/// The standard output of a command that needs no input.
 pub(super) async fn ask(client: &Client, instance: &str, command: &[&str]) -> Result<String> {
     Ok(capture(client, instance, command).await?.1)
 }
@@ -186,7 +185,7 @@ pub(super) async fn capture(
         arguments: command.iter().map(|word| (*word).to_owned()).collect(),
         ..ExecCommand::default()
     };
-    // Where it cannot be sent, the other half says why.
+    // If the send fails, the response stream reports the reason.
     let _ = open.to_guest.send(request(Asked::Command(command))).await;
     drop(open.to_guest);
     let mut said = Vec::new();
@@ -198,20 +197,25 @@ pub(super) async fn capture(
             Some(Answer::Exit(exit)) if exit.reason.is_empty() => break exit.code,
             Some(Answer::Exit(exit)) => return Err(Error::failed(exit.reason)),
             Some(_) => {}
-            None => return Err(Error::failed("exec: the command said no end")),
+            None => {
+                return Err(Error::failed(
+                    "exec: the stream ended without an exit status",
+                ));
+            }
         }
     };
     Ok((code, String::from_utf8_lossy(&said).into_owned()))
 }
 
-/// Prints both outputs until the command has ended, or nobody reads any more (`| head`):
-/// the command ends then as well, when cloudctl does.
+/// Prints both output streams until the command exits or the pipe is closed (`| head`). In the
+/// latter case the command ends when cloudctl exits.
 async fn print(from_guest: &mut Streaming<ExecResponse>) -> Result<ExecExit> {
     let (mut stdout, mut stderr) = (tokio::io::stdout(), tokio::io::stderr());
     loop {
         let message = from_guest.message().await;
         let message = message.map_err(|status| broken(&status))?;
-        let message = message.ok_or_else(|| Error::failed("exec: the command said no end"))?;
+        let message = message
+            .ok_or_else(|| Error::failed("exec: the stream ended without an exit status"))?;
         let printed = match message.message {
             Some(Answer::Output(data)) => write(&mut stdout, &data).await,
             Some(Answer::Errors(data)) => write(&mut stderr, &data).await,
@@ -235,11 +239,11 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()
     to.flush().await
 }
 
-/// What is true of other calls is not of this one: to repeat it may do things twice.
+/// Unlike other calls, this one is not safe to repeat after a lost connection.
 fn broken(status: &Status) -> Error {
     let error = Error::from_status("exec", status);
     match is_lost(status) {
-        true => error.hint("the command may have run: look before you repeat it"),
+        true => error.hint("the command may have run: check before you repeat it"),
         false => error,
     }
 }
@@ -252,14 +256,14 @@ fn is_shell(command: &[String]) -> bool {
     name.is_some_and(|name| SHELLS.contains(&name))
 }
 
-/// Says what the command waits for, if somebody has left a pipe open.
+/// Explains the delay if standard input stays open.
 async fn remind(typing: JoinHandle<()>) {
     if timeout(PATIENCE, typing).await.is_err() {
-        eprintln!("exec: it begins when standard input has ended; `< /dev/null` gives it none");
+        eprintln!("exec: waiting for standard input to end; use `< /dev/null` for no input");
     }
 }
 
-/// Sends standard input to its end.
+/// Sends standard input until EOF.
 async fn type_in(to_guest: mpsc::Sender<ExecRequest>) {
     let mut stdin = tokio::io::stdin();
     let mut buffer = vec![0; CHUNK_BYTES];
@@ -271,8 +275,8 @@ async fn type_in(to_guest: mpsc::Sender<ExecRequest>) {
     }
 }
 
-/// Sends each new size of the window, and first the present one: it may have changed after
-/// the command was sent, when nobody listened yet.
+/// Sends every change of the window size. Starts with the current size, which may have changed
+/// before the signal handler was installed.
 async fn follow_size(to_guest: mpsc::Sender<ExecRequest>) {
     let Ok(mut changed) = signal(SignalKind::window_change()) else {
         return;

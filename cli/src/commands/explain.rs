@@ -1,5 +1,5 @@
-//! `explain`: the hosts that were judged at an instance's launch. The same
-//! table stands in `launch --dry-run`.
+//! `explain`: shows how the scheduler rated the hosts at launch. `launch --dry-run` prints the same
+//! table.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -12,7 +12,6 @@ use super::App;
 use crate::args::event::Explain;
 use crate::output::table::{Style, Table, Tone, Value};
 
-/// `explain`.
 pub async fn run(app: &App, args: Explain) -> Result<()> {
     app.output.refuse_csv()?;
     let placement = get(&app.client()?, args.instance).await?;
@@ -20,7 +19,7 @@ pub async fn run(app: &App, args: Explain) -> Result<()> {
         .message(&placement, |style| view(style, &placement))
 }
 
-/// The answer kept from the launch.
+/// Returns the explanation that was stored at launch.
 pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanation> {
     let request = GetInstanceRequest {
         instance,
@@ -33,7 +32,6 @@ pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanati
     )
 }
 
-/// Heading and table.
 pub fn view(style: Style, placement: &PlacementExplanation) -> String {
     let name = match placement.instance_name.as_str() {
         "" => placement.instance_id.as_str(),
@@ -103,7 +101,7 @@ pub mod test {
         }
     }
 
-    /// A winner, a loser, a full and a drained host.
+    /// A chosen host, a runner-up, a full host and a drained host.
     pub fn sample(name: &str) -> PlacementExplanation {
         PlacementExplanation {
             instance_id: "i-00c0ffee00c0ffee".into(),

@@ -1,4 +1,4 @@
-//! `identity`: what makes an instance itself, and whether the instance sees it so.
+//! `identity`: shows an instance's ids, addresses and keys, and verifies them inside the guest.
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
@@ -9,19 +9,18 @@ use super::{App, exec, image, instance};
 use crate::args::instance::Identity;
 use crate::output::table::Fields;
 
-/// Says what a guest knows of itself, one `name=value` a line. A container has the host's
-/// firmware before its eyes, and is not asked for it.
+/// Prints the guest's identity as `name=value` lines. Containers skip the SMBIOS UUID, because they
+/// see the host's.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo host name=$(cat /proc/sys/kernel/hostname); \
     echo MAC address=$(cat /sys/class/net/*/address); \
     [ -n \"$container\" ] || echo SMBIOS UUID=$(cat /sys/class/dmi/id/product_uuid)";
 
-/// `identity`.
 pub async fn run(app: &App, args: Identity) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let now = instance::get(&client, &args.instance).await?;
-    // Who may see the instance sees its image, unless that is gone.
+    // Access to the instance implies access to its image, unless the image was deleted.
     let image = image::get(&client, now.image_id.clone()).await.ok();
     app.output
         .message(&now, |_| details(&now, image.as_ref()))?;
@@ -41,15 +40,15 @@ fn details(i: &Instance, image: Option<&Image>) -> String {
     fields.add("SMBIOS UUID", &i.machine_uuid);
     fields.add("machine-id", i.machine_uuid.replace('-', ""));
     fields.add("  set by", who_sets(i, image));
-    // What clients send unless they are told otherwise: type 1, Ethernet.
+    // The default of DHCP clients: hardware type 1 (Ethernet) and the MAC address.
     fields.add("DHCP client id", format!("01:{}", i.mac_address));
     fields.add("SSH host key", &i.ssh_host_key_fingerprint);
     fields.add("random seed", "new at each start");
     fields.render()
 }
 
-/// A kernel that the host starts, and a container, are given their machine-id. A disk that
-/// starts by itself has one already, which only a program on it can change.
+/// The host sets the machine-id of containers and of VMs with direct kernel boot. A self-booting
+/// disk already has one, which only software in the guest can change.
 fn who_sets(i: &Instance, image: Option<&Image>) -> &'static str {
     let is_container = matches!(
         i.kind(),
@@ -60,17 +59,16 @@ fn who_sets(i: &Instance, image: Option<&Image>) -> &'static str {
     match image.map(Image::datasource) {
         _ if is_given => "",
         None => "not known: its image is gone",
-        Some(Datasource::Ec2) => "nobody: the image asks EC2's service alone",
-        Some(_) => "cloud-init, if its disk has that",
+        Some(Datasource::Ec2) => "not set: the image uses only the EC2 datasource",
+        Some(_) => "cloud-init, if it is installed",
     }
 }
 
-/// What the guest finds itself to be.
+/// Reads the identity from inside the guest.
 pub async fn ask(client: &Client, now: &Instance) -> Result<String> {
     exec::ask(client, &now.id, &["sh", "-c", WHO]).await
 }
 
-/// Compares that with what is known here.
 pub fn verify(now: &Instance, said: &str) -> Result<()> {
     match differences(now, said) {
         text if text.is_empty() => Ok(()),
@@ -91,7 +89,7 @@ fn differences(i: &Instance, said: &str) -> String {
     let lines = said.lines().filter_map(|line| line.split_once('='));
     let differs = |(name, value): (&str, &str)| {
         let (_, own) = expected.iter().find(|(known, _)| *known == name)?;
-        // It may have several interfaces; its host name may have a domain.
+        // The guest may have several interfaces, and its host name may include a domain.
         let is_there = value
             .split([' ', '.'])
             .any(|value| value.eq_ignore_ascii_case(own));

@@ -1,4 +1,4 @@
-//! `image build`, `import`, `create`, `export`, `list`, `show`, `publish`, `share`, `delete`.
+//! The `image` commands.
 
 mod build;
 mod export;
@@ -21,10 +21,9 @@ use super::{App, snapshot};
 use crate::args::image::{Image as Verb, ImportOptions};
 use crate::output::table::{Fields, Style, Table};
 
-/// `image …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
-    // It asks for the cloud by itself: a trial needs none.
+    // Import creates its own client, because a dry run needs no cluster.
     if let Verb::Import { source, options } = verb {
         return import_all(app, source, options).await;
     }
@@ -41,7 +40,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Import { .. } => Ok(()),
         Verb::Build { request, version } => {
-            // Before minutes of work: does the cluster answer?
+            // Check that the cluster responds before a build that takes minutes.
             list_all(&client).await?;
             let options = ImportOptions {
                 version,
@@ -74,7 +73,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 async fn import_all(app: &App, source: String, options: ImportOptions) -> Result<()> {
-    // First: the newest version of a name is what it means.
+    // Import the container variant first, because a plain name refers to the newest version.
     if let Some((source, options)) = import::for_containers(&source, &options) {
         import::run(app, source, options).await?;
     }
@@ -82,10 +81,10 @@ async fn import_all(app: &App, source: String, options: ImportOptions) -> Result
     app.output.message(&image, |_| details(&image))
 }
 
-/// Copying a disk takes as long as reading it; a large one on a slow host takes long.
+/// Copying a large disk on a slow host takes a long time.
 const CREATE_MAX: Duration = Duration::from_secs(3600);
 
-/// An image of what an instance's disk holds now.
+/// Creates an image from an instance's disk.
 pub async fn create(
     client: &Client,
     name: String,
@@ -105,7 +104,6 @@ pub async fn create(
     client.call_slow("create image", CREATE_MAX, create).await
 }
 
-/// One image by name or id.
 pub async fn get(client: &Client, image: String) -> Result<Image> {
     let request = GetImageRequest { image };
     let get = |channel| {
@@ -180,7 +178,7 @@ fn table(style: Style, images: &[Image]) -> String {
             amount_mib(image.stored_mib).into(),
             match image.offered_by.as_str() {
                 "" => money(image.price_nanos_per_month, 4).into(),
-                // Who offers it pays for it.
+                // The owning project pays for the storage.
                 _ => or_dash("").into(),
             },
             image.id.as_str().into(),
@@ -201,7 +199,7 @@ fn boot(image: &Image) -> &'static str {
     }
 }
 
-/// An older controller says nothing: its guests read the seed.
+/// An older controller leaves the field unset; its guests read the seed.
 fn datasource(image: &Image) -> &'static str {
     match image.datasource() {
         Datasource::Ec2 => "ec2",

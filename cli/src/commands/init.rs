@@ -1,5 +1,5 @@
-//! `init`: the first controller and node of a cluster, on this host under systemd. Each step
-//! looks first and does only what is missing, so a repeated run continues.
+//! `init`: sets up the first controller and node of a cluster on this host, under systemd. Every
+//! step is idempotent, so running it again finishes an interrupted run.
 //!
 //! ```text
 //! check ─► bootstrap (staged) ─► move into place ─► controller ─► token ─► join ─► agent
@@ -26,16 +26,16 @@ use crate::args::init::Init;
 use crate::args::join::Join;
 use crate::output::progress::{Progress, warn};
 
-/// Holds a new cluster's files until they are in place. It appears by one rename, so either
-/// the cluster exists or nothing does.
+/// Staging directory for a new cluster's files. It is created by one rename, so it is either
+/// complete or absent.
 const STAGED: &str = ".init";
-/// Each of them: its name there, and in [`HOME`]. The client's configuration comes last.
+/// Each staged entry and its final name in [`HOME`]. The client's configuration is moved last.
 const PARTS: [(&str, &str); 3] = [
     ("controller-1", "controller"),
     ("pki", "pki"),
     ("client.toml", "client.toml"),
 ];
-/// An address that only a default route leads to (RFC 5737).
+/// A documentation address (RFC 5737), which only the default route matches.
 const BEYOND: &str = "203.0.113.1:9";
 /// The agent may spend a minute on its KVM probe.
 const READY: Duration = Duration::from_secs(180);
@@ -45,7 +45,6 @@ fn home(name: &str) -> PathBuf {
     Path::new(HOME).join(name)
 }
 
-/// `init`.
 pub async fn run(app: &App, args: Init) -> Result<()> {
     app.output.refuse_csv()?;
     if app
@@ -114,7 +113,7 @@ fn node_name(args: &Init) -> Result<String> {
     Ok(name)
 }
 
-/// Leaves the controller's and the operator's files in place. Returns warnings about the host.
+/// Installs the controller's and the operator's files. Returns warnings about the host.
 fn create_cluster(args: &Init) -> Result<Vec<nube_os::problem::Problem>> {
     let is_begun = home(STAGED).exists() || home("client.toml").exists();
     let warnings = if is_begun {
@@ -151,7 +150,7 @@ fn refuse_member() -> Result<()> {
     Err(Error::failed(text).hint("`init` is for the first host of a new cluster"))
 }
 
-/// A cluster keeps the address that it was made with.
+/// A cluster's address cannot change after it is created.
 fn refuse_other_address(args: &Init) -> Result<()> {
     let config = home("client.toml");
     let profile = crate::config::Locations {
@@ -193,7 +192,7 @@ fn stage(address: SocketAddr) -> Result<()> {
         "--dir",
     ]);
     quietly(bootstrap.arg(&partial)).context("creating the cluster's CA and files")?;
-    // The controller has the CA's key; a second copy would be one more to guard.
+    // The controller has the CA's key; a second copy would only add risk.
     fs::remove_file(partial.join("pki/ca.key")).context(&what)?;
     fs::rename(&partial, home(STAGED)).context(&what)
 }
@@ -202,7 +201,7 @@ fn move_into_place() -> std::io::Result<()> {
     for (from, to) in PARTS {
         let (from, to) = (home(STAGED).join(from), home(to));
         if from.exists() {
-            // A `join` that failed leaves a directory with nothing but a key.
+            // A failed `join` leaves a directory that contains only a key.
             if to.join("tls.key").exists() && fs::read_dir(&to)?.count() == 1 {
                 fs::remove_dir_all(&to)?;
             }
@@ -220,8 +219,8 @@ async fn join_agent(
     zone: Option<String>,
     controllers: Vec<String>,
 ) -> Result<()> {
-    // This host holds the CA's key, so a ceiling would protect nothing, and would hide
-    // memory or KVM that it gets later.
+    // This host holds the CA's key, so limits would protect nothing, and would hide memory or KVM
+    // support that is added later.
     let ceiling = NodeCeiling {
         vcpus: u32::MAX,
         memory_mib: u64::MAX,
@@ -248,10 +247,10 @@ async fn own_node(client: &Client) -> Result<Option<Node>> {
     Ok(node::list_all(client).await?.nodes.into_iter().find(is_own))
 }
 
-async fn wait<T>(service: Service, style: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let begun = Instant::now();
     loop {
-        let error = match style().await {
+        let error = match poll().await {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => {
                 let text = format!(

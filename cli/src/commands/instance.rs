@@ -17,7 +17,6 @@ use crate::args::instance::{Change, List, Order, Show};
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// Which change is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PowerAction {
     Start,
@@ -36,7 +35,7 @@ impl PowerAction {
         }
     }
 
-    /// The state that ends `--wait`.
+    /// The state that `--wait` waits for.
     pub fn goal(self) -> InstanceState {
         match self {
             Self::Start | Self::Reboot => InstanceState::Running,
@@ -46,7 +45,6 @@ impl PowerAction {
     }
 }
 
-/// `list`.
 pub async fn list(app: &App, args: List) -> Result<()> {
     let client = app.client()?;
     let mut all = list_all(
@@ -60,7 +58,7 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     app.output.message(&all, table)
 }
 
-/// Pages come in the order of ids, which are random.
+/// The API returns instances ordered by id, which is random.
 fn sort(instances: &mut [Instance], order: Order) {
     match order {
         Order::Name => instances.sort_by(|a, b| {
@@ -72,7 +70,7 @@ fn sort(instances: &mut [Instance], order: Order) {
     }
 }
 
-/// Every page, merged into one answer.
+/// Fetches and merges all pages.
 pub async fn list_all(
     client: &Client,
     labels: std::collections::BTreeMap<String, String>,
@@ -104,7 +102,6 @@ pub async fn list_all(
     }
 }
 
-/// `show`.
 pub async fn show(app: &App, args: Show) -> Result<()> {
     let request = GetInstanceRequest {
         instance: args.instance,
@@ -115,7 +112,6 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
     app.output.message(&instance, |_| details(&instance))
 }
 
-/// One instance by name or id.
 pub async fn get(client: &Client, name: &str) -> Result<Instance> {
     let request = GetInstanceRequest {
         instance: name.to_owned(),
@@ -191,7 +187,6 @@ async fn settle(
     Ok(())
 }
 
-/// The state as a word with its colour.
 pub fn state_value(instance: &Instance) -> Value {
     if is_paused(instance) {
         return Value::new("paused", Tone::Bad);
@@ -208,12 +203,11 @@ pub fn state_value(instance: &Instance) -> Value {
         | InstanceState::Deleting => Tone::Busy,
         _ => Tone::Plain,
     };
-    // A silent host: the guest is believed to run, and the word says so.
+    // The host is unreachable, so the state is only the last one reported.
     let doubt = state == InstanceState::Running && !instance.node_reachable;
     Value::new(if doubt { format!("{word}?") } else { word }, tone)
 }
 
-/// The list for people.
 pub fn list_table(style: Style, instances: &[Instance], now_ms: u64) -> String {
     let header = [
         "NAME", "TYPE", "STATE", "ADDRESS", "NODE", "IMAGE", ">PRICE/H", ">AGE", "+ID", "+>VCPUS",
@@ -253,7 +247,6 @@ fn labels(instance: &Instance) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// All fields for people.
 fn user_data_line(i: &Instance) -> String {
     use nube_proto::v1::UserDataState::{Failed, Unspecified};
     let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
@@ -310,7 +303,7 @@ fn details(i: &Instance) -> String {
     fields.add("labels", labels(i));
     fields.add("created", time(i.created_at_ms));
     fields.add("changed", time(i.state_changed_at_ms));
-    let generations = format!("{} wished, {} applied", i.generation, i.applied_generation);
+    let generations = format!("{} desired, {} applied", i.generation, i.applied_generation);
     fields.add("generation", generations);
     fields.add("revision", i.revision.to_string());
     fields.render()
@@ -328,13 +321,13 @@ fn state_line(i: &Instance) -> String {
     }
     let desired = enum_word(i.desired_state().as_str_name(), "DESIRED_STATE");
     if i.desired_state() != DesiredState::Unspecified && desired != line {
-        line.push_str(&format!(", wished {desired}"));
+        line.push_str(&format!(", desired {desired}"));
     }
     if i.state() == InstanceState::Running && i.stage() == InstanceStage::Continued {
         line.push_str(", instant start");
     }
     if !i.node_reachable && i.state() == InstanceState::Running {
-        line.push_str("; its host is silent, so nobody can tell");
+        line.push_str("; unconfirmed, its host is unreachable");
     }
     line
 }
@@ -367,7 +360,6 @@ fn node_line(i: &Instance) -> String {
 pub mod test {
     use super::*;
 
-    /// An instance as the controllers would show it.
     pub fn sample(name: &str, state: InstanceState) -> Instance {
         Instance {
             id: "i-00c0ffee00c0ffee".into(),

@@ -1,4 +1,4 @@
-//! `type list`: sizes with their prices beside them.
+//! `type list`: lists instance types and their prices.
 
 use nube_client::error::Result;
 use nube_present::text::{kind_word, mib, money};
@@ -8,7 +8,6 @@ use nube_proto::v1::{InstanceType, ListInstanceTypesRequest};
 use super::App;
 use crate::output::table::{Style, Table};
 
-/// `type list`.
 pub async fn list(app: &App) -> Result<()> {
     let client = app.client()?;
     let list = |channel| async move {

@@ -1,7 +1,6 @@
-//! `join`: from a token to a directory that `cloud-controller` or `cloud-agent`
-//! starts with. The key is drawn and kept first, so that a lost answer is asked
-//! for again by the same key; the configuration is written last, so that its
-//! presence means that all is there.
+//! `join`: exchanges a token for a directory that `cloud-controller` or `cloud-agent` can start
+//! from. The key is saved first, so that a retry after a lost response uses the same key. The
+//! configuration is written last, so its presence means that the directory is complete.
 
 mod files;
 mod service;
@@ -28,7 +27,6 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const ATTEMPT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// `join`.
 pub async fn run(app: &App, mut args: Join) -> Result<()> {
     app.output.refuse_csv()?;
     let token = Token::read(&args.token)?;
@@ -54,7 +52,7 @@ pub async fn run(app: &App, mut args: Join) -> Result<()> {
     app.output.value(&json(&answer, &config, &start), |_| text)
 }
 
-/// Spends the token and fills the directory. Also returns the path of the configuration.
+/// Redeems the token and writes the directory. Also returns the path of the configuration.
 pub async fn enroll(
     app: &App,
     dir: &Path,
@@ -96,7 +94,7 @@ fn start_line(dir: &Path, controller: bool) -> String {
     format!("{program} run --config {path}")
 }
 
-/// Asks each controller in turn until one has answered.
+/// Tries the controllers in turn until one responds.
 async fn ask(
     args: &Join,
     token: &Token,
@@ -153,7 +151,7 @@ async fn attempt(
         .map_err(|status| refused(&status))
 }
 
-/// A stranger's certificate will not change; a closed port may open.
+/// A certificate from another CA is a final error; other connection failures are retried.
 fn not_reached(controller: &str, error: &nube_tls::Error) -> Failed {
     let mut text = error.to_string();
     let mut next = std::error::Error::source(error);
@@ -163,7 +161,7 @@ fn not_reached(controller: &str, error: &nube_tls::Error) -> Failed {
     }
     if text.contains("invalid peer certificate") {
         let error = Error::failed(format!(
-            "join: {controller} is not of the cloud that made this token"
+            "join: {controller} does not belong to the cluster that issued this token"
         ));
         return Failed::Final(
             error

@@ -1,5 +1,5 @@
-//! `launch`: ask once, then follow each instance stage by stage until it is
-//! what the user waits for.
+//! `launch`: sends one request, then reports each instance's stages until it reaches the `--wait`
+//! goal.
 //!
 //! ```text
 //! placed on NODE ─► image ─► prepare ─► boot ─► running ─► ssh answers
@@ -30,7 +30,6 @@ use crate::output::progress::{Progress, Track, warn};
 /// to be elected first.
 const LAUNCH_ATTEMPT_MAX: Duration = Duration::from_secs(15);
 
-/// `launch`.
 pub async fn run(app: &App, args: Launch) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -50,7 +49,7 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
     follow_all(app, &client, answer, goal, timeout).await
 }
 
-/// Follows new instances until each is what the user waits for, and shows them.
+/// Waits until each new instance reaches `goal`, then prints them.
 pub async fn follow_all(
     app: &App,
     client: &Client,
@@ -63,7 +62,7 @@ pub async fn follow_all(
         let follow = follow(client, &progress, instance, goal);
         wait::limited(timeout, instance.name.clone(), follow)
     });
-    // Every one is followed to its end, so that one failure hides no other.
+    // Wait for all instances, so that one failure does not hide another.
     let outcomes = futures::future::join_all(follow).await;
     let mut failure = None;
     for (instance, outcome) in answer.instances.iter_mut().zip(outcomes) {
@@ -83,7 +82,7 @@ pub async fn follow_all(
     })
 }
 
-/// Where a new application listens, as its image says; not worth an error.
+/// The ports that a new application's image exposes. Errors are ignored.
 async fn exposed_ports(client: &Client, answer: &LaunchInstancesResponse) -> Vec<String> {
     match answer.instances.first() {
         Some(first) if first.kind() == InstanceKind::Application => {
@@ -94,7 +93,7 @@ async fn exposed_ports(client: &Client, answer: &LaunchInstancesResponse) -> Vec
     }
 }
 
-/// The request that the flags mean, after what only the client can check or warn of.
+/// Builds the request from the flags, with the checks and warnings that only the client can give.
 pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
     let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
     let request = request(client, args)?;
@@ -167,7 +166,7 @@ fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
     })
 }
 
-/// An application finds its settings where a system finds its owner's script.
+/// An application's settings are sent as JSON in the user-data field.
 fn settings(args: &Launch) -> Vec<u8> {
     if args.env.is_empty() && args.command.is_empty() && args.restart.is_none() {
         return Vec::new();
@@ -206,8 +205,8 @@ async fn follow(
     Ok(now)
 }
 
-/// Tells each stage once, in order. Fast ones may be skipped: a watch shows the
-/// newest state, not every one.
+/// Reports each stage once, in order. Short stages may be skipped, because a watch delivers only
+/// the newest state.
 struct Stages<'a> {
     track: &'a Track<'a>,
     placed: bool,
@@ -254,7 +253,7 @@ fn stage_of(now: &Instance) -> InstanceStage {
     }
 }
 
-/// What to do next, and what it costs.
+/// The next command to run and the price.
 fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
     let Some(first) = answer.instances.first() else {
         return String::new();
@@ -276,7 +275,7 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
     };
     let text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
-    // Line by line: a name of the server's must not drive the terminal.
+    // Escape each line: names from the server must not control the terminal.
     let lines = text.lines().map(nube_present::text::escape);
     lines.fold(String::new(), |all, line| all + &line + "\n")
 }

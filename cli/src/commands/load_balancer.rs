@@ -1,4 +1,4 @@
-//! `load-balancer create`, `list`, `show`, `drain`, `undrain`, `delete`.
+//! The `load-balancer` commands.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -13,7 +13,6 @@ use super::App;
 use crate::args::load_balancer::{Create, LoadBalancer as Verb, Target};
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `load-balancer …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;

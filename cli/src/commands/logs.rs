@@ -1,4 +1,4 @@
-//! `logs`: the guest's serial console, made safe for the reader's terminal.
+//! `logs`: prints the guest's serial log, with terminal escape sequences removed.
 
 mod follow;
 pub mod plain;
@@ -11,7 +11,6 @@ use super::App;
 use crate::args::instance::Logs;
 use crate::output;
 
-/// `logs`.
 pub async fn run(app: &App, args: Logs) -> Result<()> {
     let client = app.client()?;
     if args.follow {
@@ -22,8 +21,7 @@ pub async fn run(app: &App, args: Logs) -> Result<()> {
         bytes_max: args.bytes,
         follow: false,
     };
-    // Read to the end within one attempt: a log that broke off in the middle is
-    // fetched anew, not printed twice.
+    // Buffer the whole log within one attempt, so that a retry does not print anything twice.
     let read = |channel| {
         let request = request.clone();
         async move {

@@ -1,4 +1,4 @@
-//! `cluster add|remove|promote` and `node add`: who may join, and who goes.
+//! Membership commands: `cluster add|remove|promote` and `node add`.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -10,7 +10,7 @@ use nube_proto::v1::{
 
 use super::App;
 
-/// Makes a token and says how to use it.
+/// Creates a join token and prints the command that uses it.
 pub async fn add(
     app: &App,
     client: &Client,
@@ -49,7 +49,8 @@ fn view(token: &CreateJoinTokenResponse, role: JoinRole) -> String {
     let flags = |controller: &String| format!(" --controller {}", shell_word(controller));
     let controllers: String = token.controllers.iter().map(flags).collect();
     let (until, text) = (time(token.expires_at_ms), shell_word(&token.token));
-    // Through the shell's own echo: every user of a machine can read a program's arguments.
+    // Pass the token through the shell's builtin echo: any local user can read a process's
+    // arguments.
     format!(
         "Install the package on the new {what}, and run this there as root before {until}:\n\
          echo {text} | cloudctl join{flag}{controllers} --token -\n"
@@ -63,7 +64,6 @@ fn change(client: &Client, member_id: u64) -> ChangeMemberRequest {
     }
 }
 
-/// Removes a member for good.
 pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     let request = change(client, member);
     let remove = |channel| {
@@ -79,7 +79,6 @@ pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     app.output.message(&done, say)
 }
 
-/// Makes a learner a voter.
 pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {
     let request = change(client, member);
     let promote = |channel| {

@@ -1,5 +1,4 @@
-//! `network create`, `list`, `show`, `attach-gateway`, `detach-gateway`, `map`,
-//! `delete`.
+//! The `network` commands.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,6 @@ use crate::args::network::Network as Verb;
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};
 
-/// `network …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -99,7 +97,7 @@ async fn map(
     };
     let map = call!(
         client,
-        "draw networks",
+        "map networks",
         NetworkServiceClient.get_network_map(request)
     )?;
     match svg {
@@ -113,7 +111,8 @@ async fn map(
             let shown = escape(&file.display().to_string());
             std::fs::write(&file, nube_present::network_map::picture::svg(&map))
                 .context(format!("`{shown}`"))?;
-            app.output.message(&map, |_| format!("drawn in {shown}\n"))
+            app.output
+                .message(&map, |_| format!("written to {shown}\n"))
         }
     }
 }

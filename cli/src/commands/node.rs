@@ -1,4 +1,4 @@
-//! `node list`, `show`, `add`, `remove`, `drain`, `uncordon`, `label`.
+//! The `node` commands.
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
@@ -15,7 +15,6 @@ use crate::args::node::{LabelEdit, Node as Verb};
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `node …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -47,7 +46,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.message(&node, |_| details(&node))
 }
 
-/// Every page, merged into one answer.
+/// Fetches and merges all pages.
 pub async fn list_all(client: &Client) -> Result<ListNodesResponse> {
     let mut merged = ListNodesResponse::default();
     loop {
@@ -119,7 +118,7 @@ async fn remove(
         NodeServiceClient.remove_node(request)
     )?;
     let name = escape(&node.name);
-    let say = |_| format!("removed host {name}; its key is void\n");
+    let say = |_| format!("removed host {name}; its key is revoked\n");
     app.output.message(&done, say)
 }
 
@@ -135,7 +134,7 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
             LabelEdit::Remove(key) => request.remove.push(key),
         }
     }
-    // Which of both would win is nobody's to guess.
+    // Setting and removing the same label is ambiguous.
     if let Some(key) = request
         .remove
         .iter()
@@ -146,7 +145,6 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
     call!(client, "label", NodeServiceClient.set_node_labels(request))
 }
 
-/// The state as a word with its colour.
 pub fn state_value(node: &Node) -> Value {
     let word = enum_word(node.state().as_str_name(), "NODE_STATE");
     match node.state() {
@@ -160,14 +158,13 @@ pub fn state_value(node: &Node) -> Value {
     }
 }
 
-/// Virtual CPUs in use, of what the cores hold with overcommit.
+/// Virtual CPUs in use, out of the capacity with overcommit.
 fn vcpus(node: &Node) -> String {
     let percent = u64::from(node.vcpu_overcommit_percent.max(100));
     let rentable = u64::from(node.vcpus_total) * percent / 100;
     format!("{}/{rentable}", node.vcpus_used)
 }
 
-/// The list for people.
 pub fn table(style: Style, nodes: &[Node]) -> String {
     let header = [
         "NODE",
@@ -224,10 +221,10 @@ fn details(n: &Node) -> String {
     fields.add("state", format!("{state}{fenced}{drained}"));
     if n.evictions > 0 {
         let left = plural(n.evictions as usize, "instance");
-        fields.add("to clear away", format!("{left} that began anew elsewhere"));
+        fields.add("to evict", format!("{left} replaced on other hosts"));
     }
     if n.fence_epoch > 0 {
-        fields.add("taken for lost", times(n.fence_epoch));
+        fields.add("declared lost", times(n.fence_epoch));
     }
     fields.add("last seen", time(n.last_seen_at_ms));
     let cores = n.vcpus_total;
@@ -267,7 +264,6 @@ pub mod test {
     use super::*;
     use nube_proto::v1::IsolationClassOffered;
 
-    /// A node as the controllers would show it.
     pub fn sample(name: &str, state: NodeState) -> Node {
         Node {
             id: "n-0000000000000001".into(),

@@ -1,4 +1,4 @@
-//! `explain-path`: the stages of a path, up to the first no.
+//! `explain-path`: prints each stage of a packet's path, up to the first that drops it.
 
 use nube_client::error::Result;
 use nube_present::text::escape;
@@ -11,7 +11,6 @@ use crate::output::table::{Style, Tone, paint};
 
 const WIDTH: usize = 80;
 
-/// `explain-path`.
 pub async fn run(app: &App, args: ExplainPath) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -51,7 +50,7 @@ fn view(style: Style, answer: &PathExplanation) -> String {
     out
 }
 
-/// Lines of words that fit, indented; a longer word has a line of its own.
+/// Wraps and indents text. A word that is too long gets its own line.
 fn wrap(text: &str, indent: usize) -> String {
     let (mut out, mut line) = (String::new(), String::new());
     for word in text.split(' ') {

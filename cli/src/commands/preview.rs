@@ -1,5 +1,5 @@
-//! `launch --dry-run`: price, what is left of the quota, the hosts and why not
-//! the others, and the command that launches exactly so.
+//! `launch --dry-run`: prints the price, the remaining quota, the placement, and the command that
+//! launches exactly this.
 
 use nube_client::error::{Exit, Result};
 use nube_present::text::{amount_mib, escape, money, plural, time};
@@ -11,10 +11,10 @@ use crate::args::instance::Launch;
 use crate::args::project::UNLIMITED;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// More explanations than this say nothing new on a screen.
+/// Further placements are summarized in one line each.
 const PLACEMENTS_SHOWN_MAX: usize = 3;
 
-/// `launch --dry-run`; the exit code is the refusal's.
+/// Returns the exit code that the launch would have.
 pub async fn run(app: &App, args: Launch) -> Result<u8> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -34,7 +34,7 @@ pub async fn run(app: &App, args: Launch) -> Result<u8> {
     })
 }
 
-/// The command that was typed, as the launch itself.
+/// The user's command line, with `--dry-run` replaced by `--if-revision`.
 fn again(typed: impl Iterator<Item = String>, revision: u64) -> String {
     let mut words = Vec::new();
     let mut skip = false;
@@ -55,13 +55,13 @@ fn again(typed: impl Iterator<Item = String>, revision: u64) -> String {
         }
         words.push(quoted(&word));
     }
-    // Behind `--` no flag is one any more.
+    // Flags must precede `--`.
     let end = rest.unwrap_or(words.len());
     words.insert(end, format!("--if-revision {revision}"));
     words.join(" ")
 }
 
-/// One word as a shell reads it.
+/// Quotes one argument for a shell.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@%+".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
@@ -108,7 +108,7 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
         }
     }
     if preview.refusal.is_empty() {
-        let line = "Nothing was launched. Exactly this, or nothing:";
+        let line = "Nothing was launched. To launch exactly this:";
         text.push_str(&format!("\n{line}\n  {}\n", escape(again)));
     } else {
         let mut lines = preview.refusal.trim_end().lines().map(escape);

@@ -1,5 +1,4 @@
-//! `principal create`, `list`, `show`, `role`, `delete`; and the place that a
-//! role is for.
+//! The `principal` commands.
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
@@ -16,7 +15,6 @@ use crate::args::principal::{Principal as Verb, Role};
 use crate::config::named;
 use crate::output::table::{Fields, Style, Table};
 
-/// `principal …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -83,8 +81,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.message(&principal, |_| details(&principal))
 }
 
-/// The project that a role or a key is for: --project, else the context's, else
-/// the caller's own. Empty stands for the cell, and only --cell means it.
+/// The scope of a role or key: --project, else the context's project, else the caller's own. Empty
+/// means the cluster, and only --cluster selects it.
 pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> {
     if cluster {
         return Ok(String::new());
@@ -96,8 +94,7 @@ pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> 
     let request = WhoAmIRequest {};
     let me = call!(client, "whoami", AccessKeyServiceClient.who_am_i(request))?;
     match me.project_id.as_str() {
-        "" => Err(Error::usage("in which place? No project is yours alone")
-            .hint("--project NAME, or --cell")),
+        "" => Err(Error::usage("you have no default project").hint("--project NAME, or --cluster")),
         project => Ok(project.to_owned()),
     }
 }
@@ -116,13 +113,13 @@ fn kind(principal: &Principal) -> String {
     enum_word(principal.kind().as_str_name(), "PRINCIPAL_KIND")
 }
 
-/// As `web:member`; the cell stands first and without a name.
+/// Formats roles as `web:member`, with the cluster role first.
 fn bindings(roles: &[RoleBinding]) -> Vec<String> {
     let mut sorted: Vec<_> = roles.iter().collect();
     sorted.sort_by_key(|one| (!one.project_id.is_empty(), one.project_name.clone()));
     let text = |one: &RoleBinding| {
         let place = match (one.project_id.as_str(), one.project_name.as_str()) {
-            ("", _) => "cell",
+            ("", _) => "cluster",
             (id, "") => id,
             (_, name) => name,
         };

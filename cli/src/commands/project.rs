@@ -1,4 +1,4 @@
-//! `project create`, `list`, `show`, `quota`, `isolation`, `delete`.
+//! The `project` commands.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -14,7 +14,6 @@ use crate::args::project::{Isolation, Project as Verb, Quota as Flags, UNLIMITED
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// `project …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -54,7 +53,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 .message(&project, |style| details(style, &project))
         }
         Verb::Delete { name, confirm } => {
-            // The name as the cloud knows it, also when an id was typed.
+            // Confirm with the project's name even if an id was given.
             let project = get(&client, name).await?;
             let loss = format!("project {} and its network", project.name);
             confirm::ask(confirm, &loss, &project.name)?;
@@ -84,8 +83,8 @@ async fn get(client: &Client, project: String) -> Result<Project> {
 }
 
 async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project> {
-    // What the cell gives to new projects is known only once there is one, so
-    // a part of a quota takes a second step.
+    // The default quota is known only once the project exists, so a partial quota needs a second
+    // request.
     let whole = flags.over(None);
     let partial = whole.is_none() && !flags.is_empty();
     client.allow_mutations(if partial { 2 } else { 1 })?;
@@ -156,8 +155,7 @@ impl Flags {
         all.iter().all(Option::is_none)
     }
 
-    /// A whole quota: what flags say, otherwise what is so. `None` when neither
-    /// says it.
+    /// Merges the flags over the current quota. `None` if a required limit is in neither.
     fn over(&self, now: Option<&Quota>) -> Option<Quota> {
         let pick = |flag: Option<u64>, part: fn(&Quota) -> u64| flag.or(now.map(part));
         Some(Quota {
@@ -173,7 +171,7 @@ impl Flags {
     }
 }
 
-/// Used of limit, in red where nothing more fits.
+/// Formats `used/limit`, highlighted at or above the limit.
 fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
     match limit {
         UNLIMITED => text(used, 0).split('/').next().unwrap_or("").into(),
@@ -215,7 +213,6 @@ fn table(style: Style, projects: &[Project]) -> String {
     table.render_or("no projects")
 }
 
-/// What is used, of how much, and what is left.
 fn quota_table(style: Style, project: &Project) -> String {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
@@ -250,7 +247,7 @@ fn quota_table(style: Style, project: &Project) -> String {
     table.render()
 }
 
-/// The stricter of both minimums, and whose it is.
+/// The stricter of the project's and the cluster's minimum.
 fn isolation(project: &Project) -> String {
     let word = |class| match class {
         IsolationClass::Hardware => Some((2, "hardware")),
@@ -261,7 +258,7 @@ fn isolation(project: &Project) -> String {
     match word(project.isolation_min_binding()).max(own) {
         None => "any".to_owned(),
         Some(min) if Some(min) == own => format!("{} at least", min.1),
-        Some(min) => format!("{} at least, as the cell asks", min.1),
+        Some(min) => format!("{} at least, required by the cluster", min.1),
     }
 }
 
@@ -332,13 +329,13 @@ mod test {
     }
 
     #[test]
-    fn the_stricter_isolation_is_shown_with_whose_it_is() {
+    fn the_stricter_isolation_is_shown_with_its_origin() {
         let mut project = sample("web");
         assert_eq!(isolation(&project), "hardware at least");
         project.isolation_min = IsolationClass::None.into();
         assert_eq!(
             isolation(&project),
-            "shared-kernel at least, as the cell asks"
+            "shared-kernel at least, required by the cluster"
         );
         project.isolation_min_binding = IsolationClass::None.into();
         assert_eq!(isolation(&project), "any");

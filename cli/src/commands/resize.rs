@@ -1,4 +1,4 @@
-//! `resize`: another type, a larger disk.
+//! `resize`: changes an instance's type or grows its disk.
 
 use nube_client::error::Result;
 use nube_present::text::{escape, mib, money};
@@ -8,7 +8,6 @@ use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse};
 use super::App;
 use crate::args::instance::Resize;
 
-/// `resize`.
 pub async fn run(app: &App, args: Resize) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -27,7 +26,7 @@ pub async fn run(app: &App, args: Resize) -> Result<()> {
     app.output.message(&done, |_| text(&done, asked))
 }
 
-/// What is so now, and what it waits for.
+/// Describes the current size and any pending change.
 fn text(done: &ResizeInstanceResponse, disk_asked: bool) -> String {
     let Some(now) = &done.instance else {
         return String::new();

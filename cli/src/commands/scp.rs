@@ -1,4 +1,4 @@
-//! `scp`: copying over the same strict connection as `ssh`.
+//! `scp`: copies files with the same tunnel and host key check as `ssh`.
 
 use nube_client::error::{Error, Result};
 
@@ -6,7 +6,6 @@ use super::ssh::Session;
 use super::{App, instance};
 use crate::args::ssh::Scp;
 
-/// `scp`.
 pub async fn run(app: &App, args: Scp) -> Result<u8> {
     let plan = plan(&args.paths)?;
     let instance = instance::get(&app.client()?, &plan.instance).await?;
@@ -40,8 +39,8 @@ enum Path {
 }
 
 impl Path {
-    /// The argument for scp: the name is replaced by the id that its host key
-    /// is known under, and a local path can be neither option nor host.
+    /// The argument for scp. Remote paths use the instance id, which is the host key alias. Local
+    /// paths are prefixed so that scp cannot parse them as an option or a host.
     fn for_scp(&self, id: &str) -> String {
         match self {
             Self::Remote(path) => format!("{id}:{path}"),
@@ -51,7 +50,7 @@ impl Path {
     }
 }
 
-/// Reads sources and destination: exactly one side is in exactly one instance.
+/// Parses the paths. Exactly one side must be remote, in a single instance.
 fn plan(paths: &[String]) -> Result<Plan> {
     let usage = |text: &str| {
         Error::usage(text).hint("cloudctl scp ./file web:/tmp/, or cloudctl scp web:/etc/motd .")
@@ -77,7 +76,7 @@ fn plan(paths: &[String]) -> Result<Plan> {
     })
 }
 
-/// `NAME:PATH` with the colon before any slash, as scp itself reads it.
+/// Parses `NAME:PATH`. As in scp, the colon must precede any slash.
 fn parse(text: &str) -> (Option<String>, Path) {
     match text.split_once(':') {
         Some((name, path)) if !name.contains('/') => {

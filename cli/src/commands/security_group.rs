@@ -1,5 +1,4 @@
-//! `security-group create`, `list`, `show`, `add-rule`, `remove-rule`, `attach`,
-//! `detach`, `delete`.
+//! The `security-group` commands.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +16,6 @@ use super::{App, instance};
 use crate::args::security_group::{AddRule, Members, SecurityGroup as Verb};
 use crate::output::table::{Fields, Style, Table};
 
-/// `security-group …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -70,8 +68,8 @@ async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
     )
 }
 
-/// What looks like an address is one, so that a typing error is reported as such. A group
-/// with such a name is given by its id.
+/// Treats anything that looks like an address as one, so that a typo gives an address error. A
+/// group with such a name must be given by id.
 fn is_range(peer: &str) -> bool {
     let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
     peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
@@ -153,7 +151,7 @@ async fn remove(client: &Client, security_group: String, rule_id: String) -> Res
     )
 }
 
-/// Names and ids of the same groups must meet: both ends are asked for.
+/// Resolves each group to its name first, because the instance lists its groups by name.
 async fn change(app: &App, client: &Client, members: Members, attach: bool) -> Result<()> {
     let now = instance::get(client, &members.instance).await?;
     let mut groups = now.security_groups;

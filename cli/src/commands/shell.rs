@@ -1,4 +1,4 @@
-//! `completion` and `man`: what a package or a user installs beside the program.
+//! `completion` and `man`: generate shell completion scripts and manual pages.
 
 use std::path::Path;
 
@@ -9,10 +9,9 @@ use crate::args::Cli;
 use crate::args::shell::{Completion, Man, Shell};
 use crate::output::print;
 
-/// The variable by which the script asks this program for candidates.
+/// The environment variable with which the script requests candidates.
 const VARIABLE: &str = "COMPLETE";
 
-/// `completion`.
 pub fn completion(args: &Completion) -> Result<()> {
     print(&script(args.shell)?)
 }
@@ -31,7 +30,6 @@ fn script(shell: Shell) -> Result<String> {
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
-/// `man`.
 pub fn man(args: &Man) -> Result<()> {
     let pages = write_pages(&args.dir)?;
     print(&format!("{pages} pages in {}\n", args.dir.display()))
@@ -39,14 +37,14 @@ pub fn man(args: &Man) -> Result<()> {
 
 fn write_pages(dir: &Path) -> Result<usize> {
     let mut root = Cli::command();
-    // Gives each command its whole path as name, and the global flags.
+    // Propagates full command names and global flags to the subcommands.
     root.build();
     let mut pages = 0;
     write_page(&root, "cloudctl", dir, &mut pages)?;
     Ok(pages)
 }
 
-/// One page for `command`, named `name`, and one for each below it.
+/// Writes the page of `command` and, recursively, those of its subcommands.
 fn write_page(command: &clap::Command, name: &str, dir: &Path, pages: &mut usize) -> Result<()> {
     let what = format!("`{}`", dir.join(format!("{name}.1")).display());
     let page = clap_mangen::Man::new(command.clone())
@@ -114,7 +112,7 @@ mod test {
         assert_eq!(complete(&["cloudctl", "exp"]), ["explain", "explain-path"]);
         assert_eq!(complete(&["cloudctl", "project", "quo"]), ["quota"]);
         assert_eq!(complete(&["cloudctl", "launch", "--dry"]), ["--dry-run"]);
-        // No cloud is there: no names, no noise, and soon.
+        // Without a cluster, completion returns quickly with no names and no errors.
         let none = ["cloudctl", "--config", "/nonexistent", "show", "w"];
         assert!(complete(&none).iter().all(|name| name.starts_with('-')));
     }

@@ -1,4 +1,4 @@
-//! `snapshot create`, `restore`, `list`, `show`, `delete`.
+//! The `snapshot` commands.
 
 use std::time::Duration;
 
@@ -15,11 +15,9 @@ use super::App;
 use crate::args::snapshot::Snapshot as Verb;
 use crate::output::table::{Fields, Style, Table};
 
-/// The answer to `create` comes when the disk is copied, and that to `restore` when the
-/// instance's host has the file.
+/// `create` responds once the disk is copied, and `restore` once the host has the file.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
-/// `snapshot …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -94,7 +92,7 @@ async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
         .await
 }
 
-/// Says whether the restored instance runs, at once or, with `wait`, when it runs again.
+/// Reports the restored instance's state; with `wait`, after it is running again.
 async fn tell(app: &App, client: &Client, now: Instance, wait: Option<Duration>) -> Result<()> {
     let starts = now.desired_state() == DesiredState::Running;
     let now = match wait {
@@ -106,9 +104,9 @@ async fn tell(app: &App, client: &Client, now: Instance, wait: Option<Duration>)
     };
     let name = escape(&now.name);
     let say = match now.state() {
-        InstanceState::Running => format!("{name} runs with the disk it had then\n"),
-        _ if starts => format!("{name} starts with the disk it had then\n"),
-        _ => format!("{name} has the disk it had then at its next start\n"),
+        InstanceState::Running => format!("{name} runs with the restored disk\n"),
+        _ if starts => format!("{name} starts with the restored disk\n"),
+        _ => format!("{name} uses the restored disk at its next start\n"),
     };
     app.output.message(&now, |_| say)
 }
@@ -152,7 +150,7 @@ fn table(style: Style, snapshots: &[Snapshot]) -> String {
     table.render_or("no snapshots; `cloudctl snapshot create NAME --from INSTANCE` makes one")
 }
 
-/// What an instance did with its disk when that was copied.
+/// Short label for the consistency of a disk copy.
 fn disk_use(of: DiskUse) -> &'static str {
     match of {
         DiskUse::Unspecified => "-",
@@ -171,7 +169,7 @@ pub fn warn_if_crash_consistent(of: DiskUse) {
     }
 }
 
-/// The same in words.
+/// Describes the consistency of a disk copy.
 pub fn explained(of: DiskUse) -> &'static str {
     match of {
         DiskUse::Unspecified => "",

@@ -1,13 +1,11 @@
-//! `ssh`: the system's OpenSSH through a tunnel, strict from the first login.
+//! `ssh`: runs the system's OpenSSH through a tunnel, with strict host key checking.
 //!
-//! The host key was made by the control plane before the guest booted, so there
-//! is nothing to trust on first use: OpenSSH gets a private file with exactly
-//! that key, and refuses every other. `-F none` keeps settings of the user's
-//! own configuration (connection sharing, DNS host keys) from weakening this.
+//! The control plane generates the host key before the guest boots, so there is no trust on first
+//! use: OpenSSH gets a private known_hosts file with only that key. `-F none` prevents the user's
+//! configuration (connection sharing, DNS host keys) from weakening this.
 //!
-//! ProxyCommand is run by a shell. Only two things get into it: the path of
-//! this program, quoted, and a checked instance id. Which cloud is meant
-//! travels in the environment instead.
+//! A shell runs ProxyCommand, so it contains only this program's quoted path and a validated
+//! instance id. The choice of cluster is passed in the environment.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -25,10 +23,10 @@ use super::{App, instance};
 use crate::args::ssh::{Login, Ssh};
 use crate::files;
 
-/// What OpenSSH says when it failed itself.
+/// OpenSSH's exit code for its own errors.
 const SSH_FAILED: u8 = 255;
 
-/// `ssh`: the exit code is that of the remote command.
+/// Returns the exit code of the remote command.
 pub async fn run(app: &App, args: Ssh) -> Result<u8> {
     let instance = instance::get(&app.client()?, &args.instance).await?;
     let session = Session::prepare(app, &instance, &args.login)?;
@@ -38,8 +36,7 @@ pub async fn run(app: &App, args: Ssh) -> Result<u8> {
     }
     command.arg(&session.id);
     if !args.command.is_empty() {
-        // The host name is behind us: a command that starts with a dash is none
-        // of ssh's options.
+        // `--` prevents ssh from parsing a command that starts with a dash as an option.
         command.arg("--").args(&args.command);
     }
     let code = session.run(command, "ssh").await?;
@@ -53,7 +50,7 @@ pub async fn run(app: &App, args: Ssh) -> Result<u8> {
     Ok(code)
 }
 
-/// What one connection to one guest needs, and a file that goes away with it.
+/// The options and temporary known_hosts file of one connection.
 pub struct Session {
     /// Host alias for OpenSSH: the instance id.
     pub id: String,
@@ -64,7 +61,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Checks everything that comes from the server before it gets near ssh.
+    /// Validates all data from the server before it is passed to ssh.
     pub fn prepare(app: &App, instance: &Instance, login: &Login) -> Result<Self> {
         check_state(instance)?;
         let locations = app.locations()?;
@@ -84,7 +81,7 @@ impl Session {
         if let Some(project) = &app.global.project {
             environment.push(("NUBE_PROJECT", Some(project.into())));
         }
-        // ssh hands ProxyCommand to $SHELL, and the quoting is for this one.
+        // ssh runs ProxyCommand with $SHELL, and the quoting assumes a POSIX shell.
         environment.push(("SHELL", Some(OsString::from("/bin/sh"))));
         let options = options(
             id,
@@ -113,7 +110,7 @@ impl Session {
             let file = std::path::absolute(identity).context("the identity file")?;
             command.arg("-i").arg(file);
         }
-        // The first value of an option wins in OpenSSH: these cannot undo ours.
+        // OpenSSH uses the first value of an option, so these cannot override ours.
         command.args(&login.ssh_args);
         for (name, value) in &self.environment {
             match value {
@@ -124,15 +121,15 @@ impl Session {
         Ok(command)
     }
 
-    /// Runs to the end and cleans up, also when a signal ends it.
+    /// Runs the command and removes the temporary file, even after a signal.
     pub async fn run(self, mut command: Command, program: &str) -> Result<u8> {
         command.kill_on_drop(true);
         let mut child = command.spawn().map_err(|error| {
             Error::failed(format!("cannot run `{program}`: {error}"))
                 .hint("install it: apt-get install openssh-client")
         })?;
-        // Ctrl-C reaches ssh by itself; this process must outlive it to clean
-        // up. The others are meant for both.
+        // The terminal sends SIGINT and SIGQUIT to ssh too, and this process must outlive it to
+        // clean up. SIGTERM and SIGHUP kill ssh.
         let mut interrupt = signal(SignalKind::interrupt()).context("signals")?;
         let mut quit = signal(SignalKind::quit()).context("signals")?;
         let mut terminate = signal(SignalKind::terminate()).context("signals")?;
@@ -164,9 +161,9 @@ fn check_state(instance: &Instance) -> Result<()> {
     })
 }
 
-/// `<instance-id> <algorithm> <base64>`: one line, whatever the server sent.
+/// Builds `<instance-id> <algorithm> <base64>`, validated so that the server cannot inject lines.
 fn known_hosts_line(id: InstanceId, instance: &Instance) -> Result<String> {
-    let refuse = || Error::failed(format!("the cloud holds no usable host key of `{id}`"));
+    let refuse = || Error::failed(format!("the cluster has no usable host key for `{id}`"));
     let mut words = instance.ssh_host_public_key.split(' ');
     let (Some("ssh-ed25519"), Some(key)) = (words.next(), words.next()) else {
         return Err(refuse());
@@ -189,9 +186,9 @@ fn login_user(instance: &Instance) -> Result<&str> {
     .hint("give one with -l"))
 }
 
-/// Private halves that `ssh-key generate` saved, of the keys this guest has.
+/// The private keys saved by `ssh-key generate` that this guest accepts.
 fn saved_keys(dir: &Path, key_ids: &[String]) -> Vec<PathBuf> {
-    // Parsing keeps a key id from being a path.
+    // Parsing the id prevents path traversal.
     let ids = key_ids.iter().filter_map(|id| id.parse::<SshKeyId>().ok());
     ids.map(|id| dir.join(id.to_string()))
         .filter(|path| path.is_file())
@@ -249,7 +246,7 @@ fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// As a shell would say it: the code itself, or 128 and the signal.
+/// As in a shell: the exit code, or 128 plus the signal number.
 fn exit_code(status: ExitStatus) -> u8 {
     let by_signal = status.signal().map(|signal| 128 + signal);
     let code = status.code().or(by_signal);

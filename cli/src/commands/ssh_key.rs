@@ -1,4 +1,4 @@
-//! `ssh-key import`, `generate`, `list`, `show`, `delete`.
+//! The `ssh-key` commands.
 
 pub mod public;
 
@@ -20,7 +20,6 @@ use crate::files;
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};
 
-/// `ssh-key …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     match verb {
@@ -88,7 +87,7 @@ async fn import(client: &Client, name: String, public_key: String) -> Result<Ssh
 
 async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     let client = app.client()?;
-    // The place is taken before the key is made: it cannot be asked for twice.
+    // Reserve the destination first, because the private key cannot be requested twice.
     let place = Place::take(app, out)?;
     let request = GenerateSshKeyRequest {
         request_id: client.request_id(),
@@ -105,7 +104,7 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     let made: GenerateSshKeyResponse = client.call("generate ssh key", generate).await?;
     let key = made.ssh_key.clone().unwrap_or_default();
     if made.private_key.is_empty() {
-        let text = "the answer with the private half was lost, and it is not stored";
+        let text = "the answer with the private key was lost, and it is not stored";
         return Err(Error::failed(text).hint(format!(
             "`cloudctl ssh-key delete {}`, then generate again",
             key.name
@@ -113,21 +112,20 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     }
     let saved = place.save(&key.id, made.private_key.as_bytes())?;
     let Some(saved) = saved else {
-        // `--out -`: the private half alone, so that it can be piped.
+        // `--out -`: print only the private key, so that it can be piped.
         return print(&made.private_key);
     };
-    // It is in the file now, and nowhere else: not in a log of this output.
+    // Print only the metadata, so that the private key cannot end up in a log of this output.
     app.output.message(&key, |_| {
         let path = escape(&saved.display().to_string());
-        format!("{}private half in {path}\n", details(&key))
+        format!("{}private key in {path}\n", details(&key))
     })
 }
 
-/// Where a private half goes.
 enum Place {
     Stdout,
     File(files::Reserved),
-    /// `keys/<key-id>`: the id is known only afterwards.
+    /// `keys/<key-id>`. The id is not known until the key is generated.
     Keys(PathBuf),
 }
 

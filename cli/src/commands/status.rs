@@ -1,4 +1,4 @@
-//! `status`: the whole cloud on one screen.
+//! `status`: summarizes controllers, nodes, instances and the bill.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,6 @@ use serde_json::json;
 use super::{App, bill, cluster, instance, node};
 use crate::output::table::Style;
 
-/// `status`.
 pub async fn run(app: &App) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -76,8 +75,7 @@ fn view(
     )
 }
 
-/// Each controller and agent that runs an older release than another one, or than this
-/// program.
+/// The controllers and agents that are older than the newest component, including this program.
 fn to_upgrade(cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
     let controllers = cluster.members.iter().map(|member| {
         // A controller of the first releases knows only its own version.

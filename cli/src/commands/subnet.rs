@@ -1,4 +1,4 @@
-//! `subnet create`, `list`, `show`, `delete`.
+//! The `subnet` commands.
 
 use nube_client::error::Result;
 use nube_present::text::{escape, time};
@@ -11,7 +11,6 @@ use super::App;
 use crate::args::network::Subnet as Verb;
 use crate::output::table::{Style, Table};
 
-/// `subnet …`.
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -72,7 +71,6 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     }
 }
 
-/// Subnets for people.
 pub fn table(style: Style, subnets: &[Subnet]) -> String {
     let header = [
         "SUBNET", "RANGE", "GATEWAY", ">FREE", "+ID", "+NETWORK", "+CREATED",

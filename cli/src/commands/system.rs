@@ -1,4 +1,4 @@
-//! The packaged services on this host: their directories, their checks and systemd.
+//! Paths, host checks and systemd control for the packaged services.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -19,7 +19,7 @@ use crate::output::progress;
 
 /// The units read their configuration below this directory.
 pub const HOME: &str = "/var/lib/nube";
-/// A controller's port unless the operator chooses another.
+/// Default port of a controller.
 pub const PORT: u16 = 7101;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +48,12 @@ impl Service {
         self.dir().join(format!("{}.toml", self.word()))
     }
 
-    /// The configuration is written last, so the rest is there too.
+    /// The configuration is written last, so its presence implies the other files.
     pub fn is_configured(self) -> bool {
         self.config().exists()
     }
 
-    /// Starts it now and at every boot. Harmless when it runs.
+    /// Enables and starts the unit. Idempotent.
     pub fn start(self) -> Result<()> {
         let unit = self.unit();
         let systemctl = |verb: &[&str]| quietly(Command::new("systemctl").args(verb).arg(&unit));
@@ -82,8 +82,8 @@ impl Service {
     }
 }
 
-/// Fails unless this host can run the packaged services. While the file is open, no other
-/// `init` or `join` changes them.
+/// Checks that this host can run the packaged services, and returns a lock that excludes other runs
+/// of `init` and `join`.
 pub fn take_turn() -> Result<File> {
     let elsewhere = "`cloudctl up` and `cloudctl join --dir` work without";
     if !rustix::process::geteuid().is_root() {
@@ -105,8 +105,8 @@ pub fn take_turn() -> Result<File> {
         .context(format!("locking `{HOME}`"))
 }
 
-/// Checks this host for an agent, and for a controller that listens at these addresses.
-/// Changes nothing. Returns what is wrong but need not stop the installation.
+/// Checks this host for an agent, and for a controller that listens on these addresses. Changes
+/// nothing. Fails on fatal problems and returns the others.
 pub fn check(has_agent: bool, listen: &[String]) -> Result<Vec<Problem>> {
     let mut problems: Vec<Problem> = listen.iter().filter_map(|address| taken(address)).collect();
     let missing = preflight::programs_missing();
@@ -128,26 +128,26 @@ pub fn check(has_agent: bool, listen: &[String]) -> Result<Vec<Problem>> {
     Err(error.hint("fix these and run the same command again"))
 }
 
-/// By this a node is known to be this machine.
+/// Identifies the node that runs on this host.
 pub fn boot_id() -> String {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     text.map_or_else(|error| error.to_string(), |text| text.trim().to_owned())
 }
 
-/// Guests start in spite of it.
+/// Whether instances can still start despite the problem.
 pub fn is_warning(problem: &Problem) -> bool {
     matches!(problem.effect, Effect::Degraded | Effect::NoInternet)
 }
 
-/// What the agent finds when it tries cgroups, network devices and QEMU.
+/// Runs the agent's checks of cgroups, network devices and QEMU.
 pub fn agent_check() -> Result<Vec<Problem>> {
     let found = capture(Command::new(binary("cloud-agent")?).arg("check"));
     let found = found.map_err(|error| Error::failed(format!("checking this host: {error:#}")))?;
     serde_json::from_slice(&found).context("the agent's check")
 }
 
-/// What another firewall on this machine drops: packets forwarded for links whose name begins
-/// with `links`, and those to local ports.
+/// Reports traffic that another firewall on this host drops: packets forwarded on links with the
+/// prefix `links`, and packets to local `ports`.
 pub fn firewall(links: Option<&str>, ports: &[(&str, u16)]) -> Vec<Problem> {
     if needs::find("nft").is_none() {
         return Vec::new();
@@ -170,7 +170,7 @@ pub fn firewall(links: Option<&str>, ports: &[(&str, u16)]) -> Vec<Problem> {
     }
 }
 
-/// The same for an agent, and for the packaged controller if this host has one.
+/// [`firewall`] for an agent, and for the packaged controller if this host has one.
 pub fn firewall_of_services() -> Vec<Problem> {
     #[derive(serde::Deserialize)]
     struct Config {
@@ -212,7 +212,7 @@ fn taken(address: &str) -> Option<Problem> {
     Some(Problem::new("port", Effect::NoGuests, cause).advise(advice, []))
 }
 
-/// A problem for people: cause and advice, then its commands, indented.
+/// Formats the cause and advice, followed by the indented commands.
 pub fn lines(problem: &Problem) -> Vec<String> {
     let first = match problem.advice.as_str() {
         "" => problem.cause.clone(),
@@ -234,7 +234,7 @@ pub fn warn(problem: &Problem) {
         .for_each(|command| eprintln!("{}", escape(command)));
 }
 
-/// This host's address on the route to the first of these that has one.
+/// This host's source address for the first target that has a route.
 pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
     let own = |target: SocketAddr| {
         let any: IpAddr = match target {
@@ -251,7 +251,7 @@ pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
         .filter_map(|target| target.to_socket_addrs().ok())
         .flatten();
     resolved.find_map(own).ok_or_else(|| {
-        Error::usage("cannot tell this host's address from its routes")
+        Error::usage("cannot determine this host's address from its routes")
             .hint("name it with --address")
     })
 }

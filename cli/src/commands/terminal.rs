@@ -1,5 +1,5 @@
-//! The user's terminal, raw while a console or a command in a container is open: every
-//! key goes there, also Ctrl-C. It is as before again on every way out.
+//! Raw terminal mode for `console` and `exec`, in which every key, including Ctrl-C, goes to the
+//! guest. The settings are restored on every exit path.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use nube_client::error::{Context, Result};
 use rustix::termios::{OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The settings to come back to; restored when dropped, also by a panic.
+/// Restores the saved terminal settings on drop, including during a panic.
 #[derive(Debug)]
 pub struct Raw(Termios);
 
@@ -27,18 +27,17 @@ impl Raw {
 impl Drop for Raw {
     fn drop(&mut self) {
         let stdin = io::stdin();
-        // A terminal that is gone needs no settings.
+        // The terminal may have been closed.
         if isatty(&stdin) {
             let _ = tcsetattr(&stdin, OptionalActions::Flush, &self.0);
         }
     }
 }
 
-/// What would end this process and leave its terminal raw.
+/// Handles the signals that would otherwise kill the process and leave the terminal in raw mode.
 pub struct Signals([Signal; 3]);
 
 impl Signals {
-    /// Listens from now on.
     pub fn new() -> Result<Self> {
         let open = |kind| signal(kind).context("signals");
         Ok(Self([
@@ -48,7 +47,6 @@ impl Signals {
         ]))
     }
 
-    /// Returns when one came.
     pub async fn next(&mut self) {
         let [terminate, hangup, interrupt] = &mut self.0;
         tokio::select! {

@@ -19,20 +19,19 @@ use tonic::{Status, Streaming};
 use super::App;
 use crate::args::ssh::Tunnel;
 
-/// Bytes per message: small enough to keep a keystroke's way short, large
-/// enough for a fast copy; the API accepts 256 KiB.
+/// Bytes per message: small enough for low latency, large enough for throughput. The API accepts
+/// 256 KiB.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Messages under way: flow control of the stream does the rest.
+/// Messages in flight; the stream's flow control does the rest.
 const QUEUE: usize = 8;
 /// Time to reach the guest's host, in addition to the time that the guest may take.
 const WAY_MAX: Duration = Duration::from_secs(10);
-/// For how long one attempt waits until the guest accepts. The next attempt asks anew on
-/// which host the guest is.
+/// How long one attempt waits for the guest to accept. Each attempt looks up the guest's host
+/// again.
 const SSH_WAIT_MS: u32 = 20_000;
-/// A server that has accepted sends its banner at once, or after a moment on a
-/// busy emulated guest.
+/// A busy emulated guest may delay its banner after accepting.
 const BANNER_WAIT: Duration = Duration::from_secs(15);
-/// Servers may send lines before the banner (RFC 4253 4.2), not for ever.
+/// Limit on the lines that a server may send before its banner (RFC 4253 4.2).
 const BANNER_BYTES_MAX: usize = 8 * 1024;
 
 /// A tunnel that the guest has accepted.
@@ -41,7 +40,6 @@ pub struct Open {
     from_guest: Streaming<TunnelResponse>,
 }
 
-/// `tunnel`.
 pub async fn run(app: &App, args: Tunnel) -> Result<()> {
     let target = TunnelOpen {
         instance: args.instance,
@@ -88,8 +86,8 @@ async fn open_once(
     }
 }
 
-/// Carries bytes both ways until the guest's side ends. The end of `input` is
-/// passed on, and the guest may still answer after it.
+/// Copies bytes in both directions until the guest closes its side. EOF on `input` is passed on as
+/// a half-close.
 pub async fn splice(
     tunnel: Open,
     mut input: impl AsyncRead + Unpin + Send + 'static,
@@ -143,8 +141,9 @@ pub async fn wait_for_ssh(client: &Client, instance: &Instance) -> Result<()> {
 }
 
 async fn ssh_answers(client: &Client, instance: &Instance) -> Result<bool> {
-    // A guest that boots may listen long before it can answer, so its banner is waited for. One
-    // that has continued has taken its identity already, and a banner would only delay the login.
+    // A booting guest may listen long before it can respond, so wait for its banner. A guest
+    // resumed from a boot snapshot already has its identity, and waiting would only delay the
+    // login.
     let probe = instance.stage() == InstanceStage::Continued;
     let target = TunnelOpen {
         instance: instance.id.clone(),

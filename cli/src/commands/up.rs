@@ -1,8 +1,8 @@
-//! `up` and `down`: a whole cloud on this machine, as real processes. Running
-//! `up` again starts what does not run; nothing is decided twice.
+//! `up` and `down`: run a trial cluster as processes on this host. Running `up` again starts the
+//! stopped processes with the original settings.
 //!
 //! ```text
-//! check machine ─► hosts (namespaces) ─► bootstrap (once) ─► controllers ─► agents ─► ready
+//! check host ─► hosts (namespaces) ─► bootstrap (once) ─► controllers ─► agents ─► ready
 //! ```
 
 mod down;
@@ -36,11 +36,10 @@ pub use self::restore::run as restore;
 const CONTROLLERS: u32 = 3;
 const NODES: u32 = 2;
 const BASE_PORT: u16 = 7101;
-/// Guests get this much of what is free; the rest is for everything else.
+/// Fraction of the free memory and disk that the nodes offer to instances.
 const SHARE_NUMERATOR: u64 = 2;
 const SHARE_DENOMINATOR: u64 = 3;
 
-/// `up`.
 pub async fn run(app: &App, args: Up) -> Result<()> {
     app.output.refuse_csv()?;
     layout::keep_private();
@@ -49,7 +48,7 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
         .is_none()
         .then(wait_for_turn)
         .flatten();
-    // Another `up` may have made this cloud while this one waited.
+    // Another `up` may have created the cluster while this one waited for the lock.
     let known = LocalCluster::read(&dir)?;
     let turn = turn.filter(|_| known.is_none());
     let cluster = match &known {
@@ -59,20 +58,20 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     restore::refuse_half(&dir)?;
     let progress = Progress::new();
     let track = progress.track("up");
-    track.doing("looking at this machine");
+    track.doing("checking this host");
     let report = preflight::check(&dir, &cluster, known.is_none());
     for line in &report.degraded {
         warn(line);
     }
     report.firewall.iter().for_each(super::system::warn);
     report.into_result()?;
-    track.done("this machine can run a cloud");
+    track.done("this host can run a cluster");
     if args.check {
         return Ok(());
     }
-    // The record first: whatever is made from here on, `down --purge` finds it.
+    // Write the record first, so that `down --purge` finds everything created after it.
     cluster.write(&dir)?;
-    // Two at a time would start the same processes twice.
+    // Concurrent runs would start the same processes twice.
     let alone = File::open(&dir).and_then(|dir| dir.lock().map(|()| dir));
     let _alone = alone.context(format!("locking `{}`", dir.display()))?;
     let hosts = make_hosts(&cluster)?;
@@ -87,11 +86,11 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     next_steps(app, &cluster)
 }
 
-/// A cloud keeps the sizes it was made with.
+/// Rejects flags that differ from the existing cluster's sizes.
 fn keep(cluster: &LocalCluster, args: &Sizes) -> Result<LocalCluster> {
     let differs = |what: &str, have: u64, want: Option<u64>| match want {
         Some(want) if want != have => Err(Error::usage(format!(
-            "this cloud was made with {have} {what}, not {want}"
+            "this cluster was created with {have} {what}, not {want}"
         ))
         .hint("`cloudctl down --purge` first, or leave the flag out")),
         _ => Ok(()),
@@ -129,9 +128,8 @@ fn decide(args: &Sizes) -> Result<LocalCluster> {
     })
 }
 
-/// Held from the choice of a free network until its addresses are taken: two clouds
-/// that begin at the same moment would choose the same one. Without the right to this
-/// file there is no right to make a network either, and the checks say so.
+/// A lock held from choosing a free subnet until its addresses are assigned, so that concurrent
+/// runs do not choose the same one. `None` without privileges, which the preflight checks report.
 fn wait_for_turn() -> Option<File> {
     std::fs::create_dir_all("/run/nube").ok()?;
     let file = File::create("/run/nube/up.lock").ok()?;
@@ -139,7 +137,7 @@ fn wait_for_turn() -> Option<File> {
     Some(file)
 }
 
-/// A network whose first address is not this machine's already.
+/// Finds a subnet whose first address is not assigned on this host.
 fn free_subnet() -> Result<u8> {
     let taken = |index: &u8| UdpSocket::bind((format!("10.213.{index}.1"), 0)).is_ok();
     (1..=254)
@@ -169,7 +167,7 @@ fn make_hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     serde_json::from_slice(&out).context("the testbed's answer")
 }
 
-/// Runs a helper to its end; its words go into the error.
+/// Runs a command and returns its output. An error includes the end of its standard error.
 fn output(command: &mut Command, what: &str) -> Result<Vec<u8>> {
     let output = command.stdin(Stdio::null()).output().context(what)?;
     if output.status.success() {
@@ -187,7 +185,7 @@ fn output(command: &mut Command, what: &str) -> Result<Vec<u8>> {
         .fold(error, Error::detail))
 }
 
-/// CA, certificates and config files, the first time.
+/// Creates the CA, certificates and configuration files on the first run.
 fn bootstrap(dir: &Path, cluster: &LocalCluster, sizes: &Sizes, hosts: &[Host]) -> Result<()> {
     if dir.join("pki").exists() {
         return Ok(());
@@ -202,7 +200,7 @@ fn bootstrap(dir: &Path, cluster: &LocalCluster, sizes: &Sizes, hosts: &[Host]) 
     Ok(())
 }
 
-/// The arguments that say what the cluster looks like.
+/// Adds the arguments that describe the cluster's size and addresses.
 fn describe(command: &mut Command, dir: &Path, cluster: &LocalCluster, sizes: &Sizes) {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let share = |free: u64| free * SHARE_NUMERATOR / SHARE_DENOMINATOR / u64::from(cluster.nodes);
@@ -240,7 +238,7 @@ fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> R
     let mut stopped = cluster.controller_names(dir);
     stopped.retain(|name| !Process::of(&dir.join(name)).is_running());
     let config = |name: &str| dir.join(name).join("controller.toml");
-    // Each migrates old data when it starts: none may do so unless all of them can.
+    // Each controller migrates old data at startup, so first check that all of them can.
     for name in &stopped {
         let mut check = Command::new(&program);
         check.args(["check-data", "--config"]).arg(config(name));
@@ -254,8 +252,8 @@ fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> R
     Ok(())
 }
 
-/// An agent renews an expired certificate only for a limited time. The CA's key is on this
-/// machine, so no node has to join again.
+/// An agent can renew an expired certificate only for a limited time. The CA's key is on this host,
+/// so reissue certificates here instead of making nodes join again.
 fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
     let mut off: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
     off.retain(|node| !Process::of(&dir.join(node)).is_running());
@@ -302,7 +300,7 @@ fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until there is a leader and every node is heard.
+/// Waits until there is a leader and every node is ready.
 async fn ready(
     app: &App,
     dir: &Path,
@@ -312,7 +310,7 @@ async fn ready(
 ) -> Result<()> {
     const POLL: Duration = Duration::from_millis(200);
     let begun = Instant::now();
-    // This cloud's own file, whatever other cloud the environment names.
+    // Use this cluster's file even if the environment selects another cluster.
     let config = Some(dir.join("client.toml"));
     let client = crate::client::open(&Global {
         config,
@@ -347,7 +345,7 @@ async fn ready(
     Ok(())
 }
 
-/// What is not ready yet.
+/// Describes what is not ready yet, if anything.
 async fn not_ready(client: &Client, cluster: &LocalCluster) -> Result<Option<String>> {
     let status = cluster::get_from_all(client).await?;
     if status.leader_id == 0 {
@@ -373,7 +371,7 @@ async fn not_ready(client: &Client, cluster: &LocalCluster) -> Result<Option<Str
     Ok((ready < wanted).then(|| format!("{ready} of {wanted} nodes are ready")))
 }
 
-/// A process that ended will not become ready: say why at once.
+/// Fails early, with the end of its log, if a process has exited.
 fn all_alive(dir: &Path, cluster: &LocalCluster) -> Result<()> {
     for name in cluster
         .controller_names(dir)
@@ -383,7 +381,7 @@ fn all_alive(dir: &Path, cluster: &LocalCluster) -> Result<()> {
         let process = Process::of(&dir.join(&name));
         if !process.is_running() {
             let log = dir.join(&name).join("log");
-            let error = Error::failed(format!("{name} ended"));
+            let error = Error::failed(format!("{name} exited"));
             let error = process.log_tail().into_iter().fold(error, Error::detail);
             return Err(error.hint(format!("the whole log is in `{}`", log.display())));
         }
@@ -403,12 +401,12 @@ fn next_steps(app: &App, cluster: &LocalCluster) -> Result<()> {
     app.output.value(&answer, |_| first_steps(app))
 }
 
-/// What to type next, for a cluster on this machine.
+/// The first commands to run on a new local cluster.
 pub fn first_steps(app: &App) -> String {
     let other = app.locations().is_ok_and(|meant| meant.context.is_some());
     let ctl = match &app.global.dir {
         Some(dir) => format!("cloudctl --dir {}", shell_word(&dir.display().to_string())),
-        // Another cloud is in use: what is typed next must not go there.
+        // Another context is current, so the suggested commands must select this cluster.
         None if other => "cloudctl --context local".to_owned(),
         None => "cloudctl".to_owned(),
     };

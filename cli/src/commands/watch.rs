@@ -1,4 +1,4 @@
-//! `watch` prints each change as one line, and goes on after lost connections.
+//! `watch`: prints each change as one line and resumes after lost connections.
 
 mod difference;
 
@@ -34,7 +34,7 @@ pub async fn run(app: &App, args: Watch) -> Result<()> {
             Ok(News::Compacted { after }) => {
                 known = Known::default();
                 warn(&format!(
-                    "changes after revision {after} are no longer kept: everything is listed anew"
+                    "changes after revision {after} are no longer kept: everything is listed again"
                 ));
             }
             Err(error) => return Err(resumable(error, changes.revision())),
@@ -47,7 +47,7 @@ fn resumable(error: Error, revision: u64) -> Error {
     match revision {
         0 => error,
         _ => error.detail(format!(
-            "seen up to revision {revision}: `--after {revision}` goes on"
+            "seen up to revision {revision}: `--after {revision}` resumes"
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! `whoami`: who the cloud takes the caller for.
+//! `whoami`: shows the caller's identity and roles.
 
 use nube_client::error::Result;
 use nube_present::text::role;
@@ -8,7 +8,6 @@ use nube_proto::v1::{AccessRole, WhoAmIRequest, WhoAmIResponse};
 use super::App;
 use crate::output::table::Fields;
 
-/// `whoami`.
 pub async fn run(app: &App) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -30,19 +29,18 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
         (name, id) => format!("{name} ({id})"),
     };
     fields.add("project", project);
-    fields.add("role there", words(me.project_role(), false));
-    fields.add("in the cell", words(me.cell_role(), true));
+    fields.add("project role", words(me.project_role(), false));
+    fields.add("cluster role", words(me.cell_role(), true));
     fields.render()
 }
 
-/// The role, and what it means.
 fn words(given: AccessRole, cluster: bool) -> String {
     let meaning = match (given, cluster) {
         (AccessRole::Unspecified, _) => return "no role".to_owned(),
         (AccessRole::Viewer, _) => "reads everything",
         (AccessRole::Member, _) => "reads, creates, changes and deletes",
         (AccessRole::Operator, _) => "hosts, controllers, events; reads every project",
-        (AccessRole::Admin, false) => "everything, also people and access keys",
+        (AccessRole::Admin, false) => "everything, also roles and access keys",
         (AccessRole::Admin, true) => "everything",
     };
     format!("{}: {meaning}", role(given))

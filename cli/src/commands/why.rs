@@ -1,5 +1,4 @@
-//! `why`: the story of one instance in words, from its events and the placement
-//! kept from its launch.
+//! `why`: shows an instance's history from its events and its stored placement.
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
@@ -11,11 +10,10 @@ use serde_json::json;
 use super::{App, event, explain, instance};
 use crate::args::event::Why;
 
-/// More than any instance's life has; the newest win.
+/// More than an instance normally has; the newest are kept.
 const EVENTS_MAX: usize = 10_000;
-/// How far back a deleted instance is looked for by its name.
+/// Number of recent events searched for a deleted instance's name.
 const SEARCH_MAX: usize = 5_000;
-/// `why`.
 pub async fn run(app: &App, args: Why) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
@@ -46,7 +44,7 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
     known.events.reverse();
     let placement = match explain::get(client, id.clone()).await {
         Ok(placement) => Some(placement),
-        // Forgotten with the record; the events tell what they know.
+        // The placement is deleted with the instance's record.
         Err(error) if error.exit() == Exit::NotFound => None,
         Err(error) => return Err(error),
     };
@@ -60,7 +58,7 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
     })
 }
 
-/// The newest instance of this name or id that events tell of.
+/// Finds the newest instance with this name or id in the events.
 async fn remembered(client: &Client, typed: &str, absent: Error) -> Result<(String, String)> {
     let query = ListEventsRequest::default();
     let known = event::newest(client, query, SEARCH_MAX).await?;
@@ -112,7 +110,7 @@ mod test {
 
     #[test]
     fn scenarios_are_golden() {
-        // One of several: its own event of the launch is the placement.
+        // In a launch of several instances, this one's first event is its placement.
         let mut second = timeline();
         second.events.drain(..1);
         second.placement = None;

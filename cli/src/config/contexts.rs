@@ -12,21 +12,19 @@ use super::Profile;
 use super::profile::refuse_readable_by_others;
 use crate::files;
 
-/// The context that every machine has: `client.toml` in the cloud's directory.
+/// The built-in context: `client.toml` in the cluster's directory.
 pub const LOCAL: &str = "local";
 
 const CONTEXTS_MAX: usize = 256;
-const HEAD: &str = "# Clouds that cloudctl knows. `cloudctl context add|use|remove` write this \
-                    file anew;\n# comments are not kept.\n\n";
+const HEAD: &str = "# Contexts of cloudctl. `cloudctl context add|use|remove` rewrite this \
+                    file;\n# comments are not kept.\n\n";
 
-/// The file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
     /// Used when neither flag nor environment names another. None: `local`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
-    /// By name.
     #[serde(default)]
     pub contexts: BTreeMap<String, Profile>,
 }
@@ -47,7 +45,7 @@ impl Contexts {
             .ok_or_else(|| Error::usage("neither XDG_CONFIG_HOME nor HOME is set: give --config"))
     }
 
-    /// Reads the file; no file is a file without contexts.
+    /// A missing file is treated as empty.
     pub fn read(path: &Path) -> Result<Self> {
         let name = format!("`{}`", path.display());
         let Some(text) = crate::files::read_text_if_there(path)? else {
@@ -73,7 +71,7 @@ impl Contexts {
         Ok(read)
     }
 
-    /// Writes the file, whole or not at all, for its owner alone.
+    /// Writes the file atomically, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<()> {
         let name = format!("`{}`", path.display());
         let dir = path.parent().unwrap_or(Path::new("/"));
@@ -86,7 +84,7 @@ impl Contexts {
             .and_then(|()| file.sync_all())
             .and_then(|()| std::fs::rename(&fresh, path));
         if written.is_err() {
-            // What is left of it is of no use; the first error counts.
+            // Best-effort cleanup; the write error is the one to report.
             let _ = std::fs::remove_file(&fresh);
         }
         written.context(&name)
@@ -99,7 +97,7 @@ impl Contexts {
     }
 }
 
-/// Names are typed and shown: the rule of every other name here.
+/// Context names follow the same rule as resource names.
 pub fn check_name(name: &str) -> Result<(), &'static str> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let ends = !name.starts_with('-') && !name.ends_with('-');

@@ -1,5 +1,4 @@
-//! What a `client.toml` and each context say: where the controllers are, whom
-//! to trust, and how to prove who calls.
+//! The connection settings in a `client.toml` or a context: endpoints, CA and credentials.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Format;
 
-/// Far above any real cell; a longer list is a broken file.
+/// Far more than any real cluster has; a longer list means a corrupt file.
 const ENDPOINTS_MAX: usize = 64;
 const TOKEN_BYTES_MAX: usize = 512;
 
-/// One cloud as a client knows it. Paths are relative to the file.
+/// Paths are relative to the file that contains the profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -33,15 +32,15 @@ pub struct Profile {
     /// A file, mode 0600, with an access key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// Name or id of the project that calls go to.
+    /// Name or id of the default project.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// How answers are printed unless -o says otherwise.
+    /// Default output format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output: Option<Format>,
 }
 
-/// A text that no log and no error may show.
+/// A string that is redacted from `Debug` output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
@@ -52,18 +51,17 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// How calls prove who makes them.
 #[derive(Debug)]
 pub enum Credentials {
     /// Mutual TLS.
     Certificate { cert: PathBuf, key: PathBuf },
-    /// A bearer token, over TLS that only the controller proves.
+    /// A bearer token, over TLS with only server authentication.
     AccessKey(Secret),
 }
 
 impl Profile {
-    /// Checks what can be checked without opening another file, and makes paths
-    /// absolute. `what` names the place in error texts.
+    /// Validates the profile without opening other files, and makes its paths absolute. `what`
+    /// identifies it in errors.
     pub fn settle(mut self, what: &str, dir: &Path) -> Result<Self> {
         let bad = |text: &str| Err(Error::failed(format!("{what}: {text}")));
         if self.endpoints.is_empty() {
@@ -97,7 +95,7 @@ impl Profile {
         Ok(self)
     }
 
-    /// The proof itself; reads `token_file`.
+    /// Reads `token_file` if necessary.
     pub fn credentials(&self) -> Result<Credentials> {
         if let (Some(cert), Some(key)) = (&self.cert, &self.key) {
             let (cert, key) = (cert.clone(), key.clone());
@@ -111,7 +109,7 @@ impl Profile {
         Ok(Credentials::AccessKey(token))
     }
 
-    /// In words, without any secret.
+    /// Describes the credentials without revealing a secret.
     pub fn proof(&self) -> String {
         match (&self.cert, &self.token_file) {
             (Some(cert), _) => format!("certificate {}", cert.display()),
@@ -133,7 +131,7 @@ pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Reads an access key from a file that nobody else may read.
+/// Reads an access key from a file that only its owner may read.
 pub fn read_token(file: &Path) -> Result<Secret> {
     refuse_readable_by_others(file)?;
     check_token(&crate::files::read_text(file)?)
@@ -150,7 +148,7 @@ pub fn check_token(text: &str) -> Result<Secret, &'static str> {
     }
 }
 
-/// A secret in a file that others can read is no secret any more.
+/// Fails if the file's group or other users have any access to it.
 pub fn refuse_readable_by_others(file: &Path) -> Result<()> {
     let name = file.display();
     let metadata = std::fs::metadata(file).context(format!("`{name}`"))?;

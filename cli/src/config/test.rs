@@ -1,4 +1,4 @@
-//! Which cloud is meant, and which files are refused.
+//! Tests of context selection and configuration validation.
 
 use super::*;
 use std::os::unix::fs::PermissionsExt;
@@ -84,11 +84,14 @@ fn the_command_line_beats_the_environment_and_that_beats_the_file() {
     let both = global(Some("home"), Some("/srv/x"));
     assert_eq!(home.chosen(&both), "/srv/x/client.toml", "--dir was typed");
     home.env.push(("NUBE_DIR", "/srv/x".into()));
-    assert!(home.chosen(&both).contains("NUBE_CONTEXT names one cloud"));
+    assert!(
+        home.chosen(&both)
+            .contains("NUBE_CONTEXT names one cluster")
+    );
     let typed = global(Some("work"), Some("/srv/x"));
     assert_eq!(home.chosen(&typed), "work", "--context was typed");
     home.env.retain(|(name, _)| *name == "HOME");
-    assert!(home.chosen(&both).contains("--context names one cloud"));
+    assert!(home.chosen(&both).contains("--context names one cluster"));
 }
 
 #[test]

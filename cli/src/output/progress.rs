@@ -11,7 +11,7 @@ use nube_present::text::{amount_mib, escape};
 /// Without a terminal, a long step prints a line this often.
 const LINE_SECONDS: u64 = 10;
 
-/// The progress of one or several things that happen at the same time.
+/// Progress display for one or more concurrent operations.
 #[derive(Debug, Clone)]
 pub struct Progress {
     screen: Option<MultiProgress>,
@@ -19,7 +19,6 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Starts counting the seconds.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -28,7 +27,7 @@ impl Progress {
         }
     }
 
-    /// Adds a thing whose stages are shown.
+    /// Adds an operation whose stages are shown.
     #[must_use]
     pub fn track(&self, subject: &str) -> Track<'_> {
         let bar = self.screen.as_ref().map(|screen| {
@@ -74,7 +73,7 @@ impl Progress {
         let seconds = self.started.elapsed().as_secs_f64();
         let line = format!("{seconds:6.1} s  {}", escape(text));
         match &self.screen {
-            // A failing terminal is no reason to let a launch fail.
+            // A terminal error must not fail the operation.
             Some(screen) => drop(screen.println(line)),
             None => eprintln!("{line}"),
         }
@@ -127,7 +126,6 @@ impl Drop for Meter {
     }
 }
 
-/// The stages of one thing.
 #[derive(Debug)]
 pub struct Track<'a> {
     progress: &'a Progress,
@@ -136,7 +134,7 @@ pub struct Track<'a> {
 }
 
 impl Track<'_> {
-    /// Says what is being done at the moment. Only shown on a terminal.
+    /// Shows the current step. Only visible on a terminal.
     pub fn doing(&self, text: &str) {
         if let Some(bar) = &self.bar {
             bar.set_message(format!("{}: {}", self.subject, escape(text)));

@@ -1,11 +1,9 @@
-//! Tables with plain columns, two spaces apart and without lines, so that people and
-//! `awk` can read them. On a terminal they are folded to its width; in a pipe each row
-//! stays on one line.
+//! Borderless tables with columns two spaces apart, readable by `awk`. On a terminal they wrap to
+//! its width; in a pipe each row stays on one line.
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table as Comfy};
 use nube_present::text::escape;
 
-/// How tables are drawn on the current output.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Style {
     /// Show every column, even if the table becomes wider than the terminal.
@@ -61,7 +59,6 @@ impl<T: Into<String>> From<T> for Value {
     }
 }
 
-/// The side to which a column is aligned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
     Left,
@@ -167,7 +164,7 @@ impl Table {
     }
 }
 
-/// Prints one thing as lines of name and value.
+/// Prints one resource as name and value lines.
 #[derive(Debug, Default)]
 pub struct Fields {
     lines: Vec<(&'static str, String)>,

@@ -1,5 +1,5 @@
-//! A cloud in this process, behind real TLS: few objects, fixed answers, and a
-//! note of what every call carried.
+//! An in-process fake controller behind real TLS. It returns fixed responses and records the
+//! metadata of every call.
 
 mod service;
 
@@ -19,18 +19,18 @@ use tonic::{Request, Status};
 
 pub const TOKEN: &str = "nube1.ak-00c0ffee00c0ffee.c2VjcmV0";
 
-/// What calls did.
+/// What the fake controller has recorded.
 #[derive(Clone, Default)]
 pub struct Notes {
     stamps: Arc<Mutex<Vec<String>>>,
     deleted: Arc<Mutex<Vec<String>>>,
 }
 
-/// The cloud, and the home directory of one who uses it.
+/// The fake controller and a user's home directory.
 pub struct Cloud {
     notes: Notes,
     home: tempfile::TempDir,
-    // Ends the servers when it is dropped.
+    // Dropping it stops the server.
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -107,7 +107,7 @@ impl Cloud {
         self.run_with(std::process::Stdio::null(), args)
     }
 
-    /// The same with something on standard input.
+    /// Like `run`, with the given standard input.
     pub fn run_with(
         &self,
         input: impl Into<std::process::Stdio>,
@@ -147,7 +147,7 @@ impl Cloud {
     }
 }
 
-/// The authority's certificate, and a controller's with its key.
+/// The CA certificate and a controller's identity.
 fn certificates() -> (String, Identity) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

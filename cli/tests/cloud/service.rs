@@ -1,4 +1,4 @@
-//! The answers.
+//! The fake controller's gRPC services.
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -166,7 +166,7 @@ impl ProjectService for Notes {
 }
 
 fn not_admin<T>() -> Answer<T> {
-    let text = "this needs admin of the cell";
+    let text = "this needs admin of the cluster";
     Err(refused(Code::PermissionDenied, "PERMISSION_DENIED", text))
 }
 
@@ -367,7 +367,7 @@ impl InstanceService for Notes {
         tokio::spawn(async move {
             for message in container(asked).await {
                 let message = Some(message);
-                // Who is asked comes to the end of his answers.
+                // The client may already have disconnected.
                 let _ = answers.send(Ok(ExecResponse { message })).await;
             }
         });
@@ -381,7 +381,7 @@ impl InstanceService for Notes {
     }
 }
 
-/// Repeats what it is told on one output, counts its input on the other, and ends with 3.
+/// Echoes the command on standard output, counts the input on standard error, and exits with 3.
 async fn container(mut asked: Streaming<ExecRequest>) -> Vec<exec_response::Message> {
     use exec_request::Message::{Command, Input};
     use exec_response::Message::{Errors, Exit, Output};

@@ -14,7 +14,7 @@ const MEMORY_KIB_MAX: i64 = 256 << 10;
 const PIECE_MIB: usize = 8;
 const BOMB: &str = "decompression bomb";
 
-/// Linux counts this process's own peak into the child's, so the figure is an upper bound.
+/// Linux includes this process's peak memory in the child's, so the measurement is an upper bound.
 fn check_bomb(folder: &Folder, name: &str, expected: &str) {
     let mut command = folder.command(&format!("{name} --name bomb --user root"));
     command.stderr(File::create(folder.path("stderr")).expect("created"));

@@ -1,4 +1,4 @@
-//! Small disk files made by hand: good ones, and a way to spoil them.
+//! Builds small, valid disk files that tests then corrupt.
 
 /// A file that can be changed byte by byte.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ impl Craft {
         self
     }
 
-    /// Header, first table, table of reference counts; a disk of 1 GiB.
+    /// A qcow2 of 1 GiB: header, L1 table and refcount table.
     pub fn qcow2() -> Self {
         Self(vec![0; 4 << 16])
             .put(0, b"QFI\xfb")
@@ -50,7 +50,7 @@ impl Craft {
             .be64(2 << 16, 3 << 16)
     }
 
-    /// A sparse VMDK of 64 MiB with these lines in its description.
+    /// A sparse VMDK of 64 MiB with these lines in its descriptor.
     pub fn vmdk(lines: &str) -> Self {
         let description = format!(
             "# Disk DescriptorFile\nversion=1\nCID=12345678\nparentCID=ffffffff\n\
@@ -76,7 +76,7 @@ impl Craft {
             .put(512, description.as_bytes())
     }
 
-    /// A growing VDI of 64 MiB without data.
+    /// A dynamic VDI of 64 MiB without data.
     pub fn vdi() -> Self {
         Self(vec![0; 2 << 20])
             .put(0, b"<<< Oracle VM VirtualBox Disk Image >>>\n")
@@ -99,7 +99,7 @@ impl Craft {
         cleared.be32(at + field, !sum)
     }
 
-    /// A VHD's footer of a disk of 64 MiB, changed by `change` before it is summed.
+    /// The footer of a 64 MiB VHD. `change` is applied before the checksum.
     fn footer(kind: u32, change: impl FnOnce(Self) -> Self) -> Vec<u8> {
         let footer = Self(vec![0; 512])
             .put(0, b"conectix")
@@ -110,12 +110,12 @@ impl Craft {
         change(footer).sum(0, 512, 64).0
     }
 
-    /// A VHD that is all disk, cut short: its footer alone.
+    /// A fixed VHD truncated to its footer.
     pub fn fixed_vhd(change: impl FnOnce(Self) -> Self) -> Self {
         Self(Self::footer(2, change))
     }
 
-    /// A growing VHD without data; `footer` and `header` change its two headers.
+    /// A dynamic VHD without data; `footer` and `header` modify its two headers.
     pub fn vhd(
         kind: u32,
         footer: impl FnOnce(Self) -> Self,
@@ -183,7 +183,7 @@ pub struct Member<'a> {
     pub name: &'a str,
     pub kind: u8,
     pub bytes: &'a [u8],
-    /// What its header says.
+    /// The size field of its header.
     pub size: &'a [u8; 12],
 }
 
@@ -224,7 +224,7 @@ pub fn tar(members: &[(&str, &[u8])]) -> Vec<u8> {
     all
 }
 
-/// A description of a machine with this disk.
+/// An OVF descriptor of a VM with this disk.
 pub fn ovf(file: &str) -> String {
     format!(
         "<?xml version=\"1.0\"?><Envelope xmlns:ovf=\"x\"><References>\

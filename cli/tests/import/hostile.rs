@@ -1,4 +1,4 @@
-//! The hostile files: what each one tries, its bytes, and what the error says.
+//! Hostile files, each with a description, its bytes and the expected error.
 
 use crate::craft::{self, Craft, DISK_SIZE, FILE_PARAMETERS, Member, PARENT};
 
@@ -10,7 +10,7 @@ fn file(what: &'static str, bytes: Craft, expected: &'static str) -> File {
     (what, bytes.0, expected)
 }
 
-/// All of them; some name `canary`, a path.
+/// Some of the files refer to the path `canary`.
 pub fn files(canary: &str) -> Vec<File> {
     [
         qcow2(canary),

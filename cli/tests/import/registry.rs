@@ -1,4 +1,4 @@
-//! A registry with one image, which asks for a token or a login, or lies.
+//! A fake registry with one image, configurable authentication and injected faults.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,32 +10,31 @@ use sha2::{Digest, Sha256};
 
 use crate::craft;
 
-/// What differs from a good registry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     None,
-    /// The connection ends in the middle of the layer, the first time.
+    /// The first download of the layer is cut off halfway.
     Cut,
-    /// The layer has other bytes than its digest.
+    /// The layer does not match its digest.
     OtherBytes,
     /// The layer never ends.
     Endless,
-    /// A digest is known, and its file is gone.
+    /// The manifest refers to a layer that does not exist.
     LayerGone,
-    /// The manifest says another size than the layer has.
+    /// The manifest has the wrong size for the layer.
     OtherSize,
-    /// Only for other processors.
+    /// The index lists only other architectures.
     OtherMachines,
-    /// The manifest is larger than memory should be.
+    /// The manifest exceeds the size limit.
     HugeManifest,
-    /// The server of the tokens is elsewhere in plain text, or nowhere.
+    /// The token endpoint rejects the request.
     NoToken,
 }
 
-/// How it wants to know who asks.
+/// The registry's authentication scheme.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Everybody may read, with a token.
+    /// Anonymous access with a bearer token.
     Token,
     /// The same, under the name that OAuth 2.0 uses.
     AccessToken,
@@ -46,15 +45,15 @@ pub enum Access {
 }
 
 pub const PASSWORD: &str = "right: é";
-/// `web` and the password, as HTTP has it.
+/// The HTTP Basic credentials of `web`.
 const PROOF: &str = "Basic d2ViOnJpZ2h0OiDDqQ==";
 const TOKEN: &str = "a.token-of_one=repository";
 
 pub struct Registry {
     pub host: String,
-    /// Each request: what it asked for, and its range.
+    /// The path and range of each request.
     pub asked: Arc<Mutex<Vec<String>>>,
-    /// Of the list of architectures.
+    /// Digest of the image index.
     pub digest: String,
 }
 
@@ -124,7 +123,7 @@ pub fn serve(access: Access, fault: Fault) -> Registry {
     };
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            // A client that hangs up has its reasons.
+            // The client may disconnect early.
             let _ = site.answer(stream, &seen);
         }
     });
@@ -236,7 +235,7 @@ fn send(to: &mut TcpStream, status: &str, header: &str, body: &[u8]) -> std::io:
     to.write_all(body)
 }
 
-/// Sends without a length, until nobody listens any more.
+/// Sends up to 1 GiB without a length, until the client disconnects.
 fn endless(to: &mut TcpStream) -> std::io::Result<()> {
     write!(to, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")?;
     std::io::copy(&mut std::io::repeat(b' ').take(1 << 30), to).map(drop)

@@ -1,4 +1,4 @@
-//! What a disk says about itself: size, snapshots, architecture, firmware and login user.
+//! Tests of what import detects in a disk: size, snapshots, architecture, firmware and login user.
 
 use crate::craft::Craft;
 use crate::folder::{Folder, cloud_config, program};

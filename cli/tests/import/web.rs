@@ -1,4 +1,4 @@
-//! A web server that breaks connections, and remembers what it was asked for.
+//! A web server that injects faults and records the requested ranges.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,26 +7,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// One request: its range, if it had one.
 pub type Asked = Arc<Mutex<Vec<Option<String>>>>;
 
-/// How an answer differs from what HTTP wants.
+/// How a response violates HTTP.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The connection ends after half of what was promised.
+    /// The connection closes after half of the body.
     Half,
-    /// Sends the file anew whatever was asked for, under another tag each time.
+    /// Ignores the range and sends the whole file, with a new ETag each time.
     Changing,
-    /// Calls the whole file the part that was asked for.
+    /// Sends the whole file as a partial response, without Content-Range.
     Unplaced,
-    /// The part begins elsewhere.
+    /// Content-Range starts at the wrong offset.
     Misplaced,
-    /// Claims that nothing is left.
+    /// Responds with 416 although data remains.
     Short,
-    /// Promises a byte more than it has, each time.
+    /// Content-Length is always one byte too large.
     Long,
     None,
 }
 
-/// Serves `file`; the first answer is cut if there is a fault, and the second one has it.
-/// Returns the address.
+/// Serves `file` and returns its URL. With a fault, the first response is cut off and the second
+/// one has the fault.
 pub fn serve(file: Vec<u8>, fault: Fault) -> (String, Asked) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");

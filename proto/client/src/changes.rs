@@ -1,6 +1,5 @@
-//! Follows every change, even when controllers die. A broken or silent stream is opened
-//! again on another controller, after the last revision that was received completely.
-//! So no change is missed and none comes twice.
+//! A resumable watch of all changes. A broken or idle stream is reopened at another controller,
+//! after the last completely received revision, so no change is missed or repeated.
 //!
 //! ```text
 //! listing (after 0, in parts) ─► changes of one revision per message ─► …
@@ -18,18 +17,15 @@ use super::Client;
 use super::retry::{Verdict, verdict};
 use crate::error::{Error, Result, reason_of};
 
-/// After this time without a message the next controller is asked, which costs one
-/// request. A quiet cloud sends nothing, but neither does a controller that lost its
-/// cluster.
+/// After this long without a message, reconnect to the next controller. An idle cluster cannot be
+/// distinguished from a partitioned controller, and reconnecting costs one request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Pause before a stream is opened again, in case a controller ends each stream at
 /// once.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// Streams in a row that may end before they brought a complete message. After that the
-/// watch fails.
+/// The watch fails after this many consecutive streams end without a complete message.
 const FRUITLESS_MAX: u32 = 100;
-/// A listing is kept in memory until it is complete. Nobody reads more changes than
-/// this on a terminal.
+/// Bounds memory use, because a listing is buffered until it is complete.
 const LISTING_CHANGES_MAX: usize = 1_000_000;
 
 /// What a watcher receives.
@@ -79,7 +75,7 @@ impl<'a> Changes<'a> {
         self.request.after_revision
     }
 
-    /// Waits for the next message. Fails if the controllers refuse, or if none answers.
+    /// Waits for the next message. Fails if the request is rejected or no controller responds.
     pub async fn next(&mut self) -> Result<News> {
         loop {
             let mut stream = match self.stream.take() {
@@ -136,8 +132,7 @@ impl<'a> Changes<'a> {
         Ok(Some(listing))
     }
 
-    /// The controllers no longer have all changes since the last revision. Starts again
-    /// with a listing, and tells the caller.
+    /// Restarts with a listing after compaction, and reports that to the caller.
     fn restart(&mut self, error: Error) -> Result<News> {
         let after = self.request.after_revision;
         if after == 0 {
@@ -148,11 +143,10 @@ impl<'a> Changes<'a> {
         Ok(News::Compacted { after })
     }
 
-    /// A stream ended. A refusal, or too many failures in a row, end the watch.
+    /// Handles the end of a stream. A final error or too many consecutive failures end the watch.
     fn broken(&mut self, status: &Status) -> Result<()> {
         self.fruitless += 1;
-        // A controller cuts off a watcher that reads too slowly. It may come back and
-        // continue.
+        // A controller disconnects a watcher that reads too slowly, but lets it resume.
         let slow = status.code() == Code::ResourceExhausted;
         let refused = verdict(status) == Verdict::Final && !slow;
         if refused || self.fruitless >= FRUITLESS_MAX {

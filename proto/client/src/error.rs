@@ -1,5 +1,4 @@
-//! Every failure of `cloudctl` and its exit code: the one table from gRPC
-//! status to what a person reads and a script tests.
+//! The client's error type. Maps gRPC statuses to messages, hints and exit codes.
 
 use std::fmt::Display;
 
@@ -7,37 +6,34 @@ use nube_present::text::escape;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-/// Result of every command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Exit codes, as `--help` documents them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// Refused, or failed on the way.
+    /// Any other failure.
     Failed = 1,
-    /// The command line itself is wrong (clap uses the same number).
+    /// Invalid command line (clap uses the same code).
     Usage = 2,
-    /// The named thing does not exist.
+    /// The resource does not exist.
     NotFound = 3,
     /// No controller answered in time.
     Unavailable = 4,
-    /// The name is taken, or somebody else changed it at the same time.
+    /// The name is taken, or there was a concurrent change.
     Conflict = 5,
-    /// No host has room, or a quota is used up.
+    /// No host has capacity, or a quota is exhausted.
     NoCapacity = 6,
-    /// The caller is not known, or not allowed to do this.
+    /// The caller is not authenticated or not authorized.
     Forbidden = 7,
 }
 
 impl Exit {
-    /// The number for the shell.
     #[must_use]
     pub fn code(self) -> u8 {
         self as u8
     }
 }
 
-/// What went wrong, in the words for a person.
 #[derive(Debug)]
 pub struct Error {
     exit: Exit,
@@ -48,24 +44,23 @@ pub struct Error {
     refusal: Option<Box<Refusal>>,
 }
 
-/// What a controller says beside the text.
+/// Structured details of a controller's error.
 #[derive(Debug)]
 struct Refusal {
     reason: String,
     subject: Option<Subject>,
 }
 
-/// The thing that a controller does not know.
+/// The resource that was not found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
-    /// As `instance`.
+    /// For example `instance`.
     pub kind: String,
-    /// What was typed.
+    /// The name or id in the request.
     pub name: String,
 }
 
 impl Error {
-    /// A failure with its exit code.
     pub fn new(exit: Exit, message: impl Display) -> Self {
         Self {
             exit,
@@ -76,12 +71,12 @@ impl Error {
         }
     }
 
-    /// The common kind: exit code 1.
+    /// An error with exit code 1.
     pub fn failed(message: impl Display) -> Self {
         Self::new(Exit::Failed, message)
     }
 
-    /// The command line asks for something that makes no sense.
+    /// An error with exit code 2.
     pub fn usage(message: impl Display) -> Self {
         Self::new(Exit::Usage, message)
     }
@@ -100,8 +95,7 @@ impl Error {
         self
     }
 
-    /// Translates a controller's refusal; `what` is the action in the
-    /// infinitive, as `launch`.
+    /// Converts a controller's error. `what` names the action, such as `launch`.
     #[must_use]
     pub fn from_status(what: &str, status: &Status) -> Self {
         let exit = exit_of(status.code());
@@ -123,7 +117,7 @@ impl Error {
             let lines_of = quota.violations.iter();
             lines.extend(lines_of.map(|v| format!("{}: {}", v.subject, v.description)));
         }
-        // The first violation often is the message itself: say it once.
+        // The first violation often repeats the message.
         lines.retain(|line| !message.contains(line.as_str()));
         let reason = reason_of(status);
         let server_hint = details.help().and_then(|help| help.links.first());
@@ -144,29 +138,28 @@ impl Error {
         }
     }
 
-    /// The exit code's kind.
     #[must_use]
     pub fn exit(&self) -> Exit {
         self.exit
     }
 
-    /// The controller's word for it, as `COMPACTED`; empty when there is none.
+    /// The controller's reason code, such as `COMPACTED`; empty if there is none.
     #[must_use]
     pub fn reason(&self) -> &str {
         self.refusal.as_ref().map_or("", |refusal| &refusal.reason)
     }
 
-    /// What was not found, where the controller says it.
+    /// The resource that was not found, if the controller reported it.
     #[must_use]
     pub fn subject(&self) -> Option<&Subject> {
         self.refusal.as_ref()?.subject.as_ref()
     }
 
-    /// The text for standard error. Control characters are escaped: names,
-    /// reasons and messages come from other people.
+    /// The text for standard error. Control characters are escaped, because names, reasons and
+    /// messages are untrusted.
     #[must_use]
     pub fn render(&self) -> String {
-        // A refusal may have a line for each host: line ends are the server's.
+        // Keep the server's line breaks: an error may have one line per host.
         let mut lines = self.message.trim_end().lines().map(escape);
         let mut text = format!("error: {}\n", lines.next().unwrap_or_default());
         for line in lines {
@@ -188,7 +181,7 @@ impl From<serde_json::Error> for Error {
     }
 }
 
-/// `context` turns an I/O error into a sentence that names the thing.
+/// Adds context to any displayable error.
 pub trait Context<T> {
     /// Wraps the error as `<what>: <error>`, exit code 1.
     fn context(self, what: impl Display) -> Result<T>;
@@ -200,7 +193,7 @@ impl<T, E: Display> Context<T> for std::result::Result<T, E> {
     }
 }
 
-/// The reason word of a controller's refusal (`google.rpc.ErrorInfo`).
+/// The reason code of a controller's error (`google.rpc.ErrorInfo`).
 #[must_use]
 pub fn reason_of(status: &Status) -> String {
     let info = status.get_details_error_info();
@@ -221,30 +214,33 @@ fn exit_of(code: Code) -> Exit {
 /// The next step, by reason where there is one, otherwise by code.
 fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
     let by_reason = match reason {
-        "REQUEST_ID_REUSED" => "this --request-id was used for another request: draw a new one",
+        "REQUEST_ID_REUSED" => "this --request-id was used for another request: generate a new one",
         "NO_CAPACITY" => {
-            "see the room on each host with `cloudctl node list`, and smaller types with \
+            "see the capacity of each host with `cloudctl node list`, and smaller types with \
              `cloudctl type list`"
         }
         "QUOTA_EXCEEDED" => "`cloudctl project quota` shows what is used, and how much is left",
         "STORAGE_FULL" => {
             "`cloudctl image list` and `snapshot list` show what could be deleted; the operator \
-             can give the controllers more room"
+             can give the controllers more disk space"
         }
-        "TOO_FAST" => "lists and `cloudctl watch` tell about many things in one request",
+        "TOO_FAST" => "lists and `cloudctl watch` return many resources in one request",
         "REVISION_CHANGED" => {
-            "something the preview rested on has changed: look again with `launch --dry-run`, \
-             or leave --if-revision out"
+            "the preview is out of date: run `launch --dry-run` again, or omit --if-revision"
         }
-        "COMPACTED" => "so old changes are forgotten: leave --after out to begin with what is now",
+        "COMPACTED" => {
+            "these changes are no longer retained: omit --after to start from the current state"
+        }
         "SHARES_KERNEL" => {
-            "take a machine's image; `cloudctl project isolation` shows and changes what is asked for"
+            "use a VM image; `cloudctl project isolation` shows and sets the required isolation"
         }
         "NOT_EMPTY" => "with --project NAME, `cloudctl list`, `ssh-key list`, `image list` show it",
-        "ROLE_MISSING" => "`cloudctl principal role NAME ROLE`, with --project or --cell, gives it",
-        "WRONG_STATE" => "`cloudctl why NAME` tells how it came there",
+        "ROLE_MISSING" => {
+            "`cloudctl principal role NAME ROLE`, with --project or --cluster, grants it"
+        }
+        "WRONG_STATE" => "`cloudctl why NAME` shows how it reached this state",
         "IN_USE" => "see what uses it with `cloudctl list -o wide`, and delete that first",
-        "USED_ELSEWHERE" => "`cloudctl image unpublish` and `image unshare` let nobody start more",
+        "USED_ELSEWHERE" => "`cloudctl image unpublish` and `image unshare` prevent new launches",
         "SEVERAL_VERSIONS" => "`cloudctl image list` shows them; --all-versions deletes all",
         _ => return hint_of_code(code),
     };
@@ -263,8 +259,8 @@ fn hint_of_code(code: Code) -> Option<&'static str> {
              --request-id is safe",
         ),
         Code::Unauthenticated => Some(
-            "the certificate or access key is not accepted (ended, deleted, or of another \
-             cloud): `cloudctl context show` says which one is used",
+            "the certificate or access key is not accepted (expired, deleted, or from another \
+             cluster): `cloudctl context show` shows which one is used",
         ),
         Code::PermissionDenied => Some(
             "`cloudctl whoami` shows your roles; an admin gives one with `cloudctl principal \

@@ -1,7 +1,7 @@
-//! Calls the controllers. Any of them answers any call, so a failed attempt goes to the
-//! next one, with the same request id, until the deadline. The connection uses TLS; the
-//! client shows a certificate unless it has an access key. A controller is recognised
-//! by a fixed name in its certificate, not by its address.
+//! Client for the controllers' gRPC API. Any controller can serve any call, so a failed attempt is
+//! retried at the next one, with the same request id, until the deadline. Connections use TLS, and
+//! the client authenticates with a certificate or an access key. A controller is identified by a
+//! fixed name in its certificate, not by its address.
 
 mod changes;
 pub mod error;
@@ -62,8 +62,7 @@ pub struct Client {
     targets: Vec<Target>,
     /// Index of the controller that answered last.
     current: AtomicUsize,
-    /// Whether any attempt was ever answered. If so, there is a cloud worth waiting
-    /// for.
+    /// Whether any attempt has succeeded, which shows that there is a cluster worth waiting for.
     reached: AtomicBool,
     deadline: Option<Duration>,
     request_id: Option<String>,
@@ -71,7 +70,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// It does not connect yet.
+    /// Builds the client without connecting.
     pub fn open(options: Options<'_>) -> Result<Self> {
         Ok(Self {
             notify: options.notify,
@@ -80,8 +79,7 @@ impl Client {
     }
 
     fn new(targets: Vec<Target>, deadline: Option<Duration>, request_id: Option<String>) -> Self {
-        // Starts with a random controller, to spread the clients. Nobody knows the
-        // leader beforehand.
+        // Start with a random controller to spread the load; the leader is not known in advance.
         let first = rand::random_range(0..targets.len().max(1));
         Self {
             targets,
@@ -114,8 +112,7 @@ impl Client {
         Ok(())
     }
 
-    /// The address of each controller and the way to call it, for commands that ask all
-    /// of them.
+    /// The address and link of each controller, for commands that query all of them.
     pub fn each(&self) -> impl Iterator<Item = (&str, Link)> {
         let pair = |target: &Target| target.link.clone();
         self.targets
@@ -198,8 +195,8 @@ struct Tries<'a> {
     started: Instant,
     attempt_max: Duration,
     failures: u32,
-    /// Whether nothing listened at any address that this call tried.
-    nobody: bool,
+    /// Whether every attempt so far ended with a refused connection.
+    all_refused: bool,
     noticed: bool,
 }
 
@@ -210,20 +207,19 @@ impl<'a> Tries<'a> {
             started: Instant::now(),
             attempt_max,
             failures: 0,
-            nobody: true,
+            all_refused: true,
             noticed: false,
         }
     }
 
-    /// The time limit for the whole call: `--timeout` if given, a short time if there
-    /// seems to be no cloud, otherwise the usual time, which is at least that of one
-    /// attempt.
+    /// The time limit for the whole call: `--timeout` if given, a short time if no cluster seems to
+    /// be running, otherwise the default, which is at least that of one attempt.
     fn deadline(&self) -> Duration {
         let usual = retry::DEADLINE.max(self.attempt_max);
-        let absent = self.nobody && self.failures > 0;
+        let absent = self.all_refused && self.failures > 0;
         match self.client.deadline {
             Some(deadline) => deadline,
-            None if absent && !self.client.reached.load(Ordering::Relaxed) => retry::NOBODY_MAX,
+            None if absent && !self.client.reached.load(Ordering::Relaxed) => retry::REFUSED_MAX,
             None => usual,
         }
     }
@@ -242,7 +238,7 @@ impl<'a> Tries<'a> {
     fn failed(&mut self, what: &str, address: &str, status: &Status) -> Result<()> {
         let verdict = retry::verdict(status);
         self.failures = self.failures.saturating_add(1);
-        self.nobody &= verdict == Verdict::RetryRefused;
+        self.all_refused &= verdict == Verdict::RetryRefused;
         let reason = retry::reason(status);
         if verdict == Verdict::Final {
             return Err(match by_controller(status) {
@@ -276,8 +272,8 @@ impl<'a> Tries<'a> {
         let error = Error::new(Exit::Unavailable, message)
             .detail(format!("asked: {endpoints}"))
             .detail(format!("last answer, from {address}: {reason}"));
-        if self.nobody {
-            return error.hint("nothing listens there: `cloudctl up` starts this machine's cloud");
+        if self.all_refused {
+            return error.hint("nothing listens there: `cloudctl up` starts this host's cluster");
         }
         error.hint(
             "`cloudctl cluster status --stale` asks one controller; repeating with the same \
@@ -323,8 +319,8 @@ fn targets(options: &Options<'_>) -> Result<Vec<Target>> {
     options.endpoints.iter().map(target).collect()
 }
 
-/// With pings the client notices that a controller was paused or cut off. Without them
-/// a watch or a tunnel would wait for it for ever.
+/// HTTP/2 pings detect a paused or partitioned controller. Without them a watch or a tunnel would
+/// hang forever.
 fn tuned(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(Duration::from_secs(3))

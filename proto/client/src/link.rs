@@ -1,5 +1,5 @@
-//! The connection to a controller, with the metadata that every call carries: the
-//! access key, unless a certificate says who calls, and the project.
+//! The connection to a controller, with the metadata that every call carries: the access key, if
+//! any, and the project.
 
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;

@@ -1,8 +1,7 @@
-//! When to try again, where, and how long to wait. These functions are pure, so that
-//! tests can cover every case.
+//! The retry policy, as pure functions so that tests can cover every case.
 //!
-//! Repeating a call is safe. Reads change nothing, and all attempts of a mutation have
-//! the same request id, which the controllers answer only once.
+//! Retrying is safe. Reads change nothing, and all attempts of a mutation have the same request id,
+//! which the controllers apply only once.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -13,13 +12,12 @@ use tonic_types::StatusExt;
 /// Longest wait for one answer before another controller is asked. Shorter: a slow
 /// fsync looks like a dead controller. Longer: a paused controller holds up its users.
 pub const ATTEMPT_MAX: Duration = Duration::from_secs(10);
-/// Time limit for a whole call with all its attempts, unless `--timeout` says
-/// otherwise.
+/// Default time limit for a call, including all its attempts.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// Time limit for a call if nothing has ever listened at any address, because then
-/// there seems to be no cloud. It is long enough for a cluster that restarts.
-pub const NOBODY_MAX: Duration = Duration::from_secs(5);
-/// After this time without an answer the user is told that something is wrong.
+/// Time limit for a call if every connection has been refused, which suggests that no cluster is
+/// running. Long enough for a cluster that is restarting.
+pub const REFUSED_MAX: Duration = Duration::from_secs(5);
+/// Notify the user after this long without a response.
 pub const NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 const BACKOFF_MS_MIN: u64 = 50;
@@ -52,7 +50,7 @@ pub fn verdict(status: &Status) -> Verdict {
     // connection broke during the call. A status from a controller has no cause.
     let by_transport = status.source().is_some();
     match status.code() {
-        // The cloud has changed since the preview, and repeating does not undo that.
+        // The state has changed since the preview, so a retry would fail too.
         Code::Aborted if crate::error::reason_of(status) == "REVISION_CHANGED" => Verdict::Final,
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => Verdict::Retry,
         Code::ResourceExhausted if asked_to_wait(status).is_some() => Verdict::Retry,
@@ -61,15 +59,14 @@ pub fn verdict(status: &Status) -> Verdict {
     }
 }
 
-/// How long the controller wants the client to wait, because too many requests came from
-/// this caller. Another controller would serve him sooner, at the cost of the others.
+/// The delay that a rate-limiting controller requested. Switching to another controller instead
+/// would evade the limit at the expense of other callers.
 pub fn asked_to_wait(status: &Status) -> Option<Duration> {
     let info = status.get_details_retry_info();
     info.and_then(|info| info.retry_delay)
 }
 
-/// The innermost cause of a failed attempt. The outermost is just `transport error`,
-/// which helps nobody.
+/// The innermost cause of a failed attempt. The outermost is only `transport error`.
 pub fn reason(status: &Status) -> String {
     match causes(status).pop() {
         Some(cause) => cause,
@@ -78,9 +75,9 @@ pub fn reason(status: &Status) -> String {
     }
 }
 
-/// The pause after this many failures. The first round over all endpoints is quick,
-/// because usually only one controller has died; then the pause doubles each time.
-/// `jitter`, from 0 to 1, spreads clients that failed at the same moment.
+/// The pause after this many failures. The first round over all endpoints is quick, because usually
+/// only one controller is down; then the pause doubles with each round. `jitter`, from 0 to 1,
+/// spreads clients that failed at the same time.
 pub fn pause(failures: u32, endpoints: usize, jitter: f64) -> Duration {
     let endpoints = u32::try_from(endpoints).unwrap_or(u32::MAX).max(1);
     let rounds = (failures.saturating_sub(1) / endpoints).min(10);
@@ -130,7 +127,7 @@ mod test {
     }
 
     #[test]
-    fn whoever_is_too_fast_waits_as_long_as_he_is_told() {
+    fn a_rate_limited_caller_waits_for_the_requested_delay() {
         let wait = Duration::from_millis(30);
         let details = ErrorDetails::with_retry_info(Some(wait));
         let status = Status::with_error_details(Code::ResourceExhausted, "too fast", details);

@@ -139,7 +139,7 @@ async fn spawn(server: Router) -> SocketAddr {
     address
 }
 
-/// An address on which nobody listens.
+/// An address with no listener.
 async fn dead_address() -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await

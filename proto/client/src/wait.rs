@@ -1,4 +1,4 @@
-//! Waiting for an instance to reach a state, by watching it.
+//! Waits for an instance to reach a state by watching it.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use nube_proto::v1::{DesiredState, Instance, InstanceState};
 use crate::error::{Error, Exit, Result};
 use crate::{Client, Watch};
 
-/// Follows `instance` until it is in state `goal` for the wish it carries;
-/// `seen` is told every state on the way.
+/// Waits until `instance` reaches `goal` for its current generation. `seen` is called with each
+/// observed state.
 pub async fn until(
     client: &Client,
     instance: &Instance,
@@ -29,8 +29,7 @@ pub async fn until(
     }
 }
 
-/// Returns when a running instance runs no more, with the reason: what is
-/// waited for meanwhile will not come.
+/// Returns an error, with the reason, as soon as the instance stops running.
 pub async fn while_running(client: &Client, instance: &Instance) -> Error {
     let mut watch = Watch::new(client, &instance.id);
     loop {
@@ -47,7 +46,7 @@ pub async fn while_running(client: &Client, instance: &Instance) -> Error {
     }
 }
 
-/// Ends a wait that takes too long; the instance itself is left alone.
+/// Applies a timeout to a wait. The instance is not affected.
 pub async fn limited<T>(
     timeout: Duration,
     subject: String,
@@ -60,7 +59,7 @@ pub async fn limited<T>(
             format!("`{subject}` is not ready after {} s", timeout.as_secs()),
         )
         .hint(format!(
-            "it goes on by itself: `cloudctl show {subject}`, `cloudctl logs {subject}`"
+            "the operation continues: `cloudctl show {subject}`, `cloudctl logs {subject}`"
         ))),
     }
 }
@@ -71,8 +70,8 @@ enum Step {
     Hopeless(Error),
 }
 
-/// Reads one state. A state counts only once the host has applied the wish that
-/// is waited for: after `reboot`, the old `running` is not the new one.
+/// A state counts only once the host has applied `generation`: after `reboot`, the old `running`
+/// must not end the wait.
 fn progress(now: &Instance, goal: InstanceState, generation: u64) -> Step {
     let state = now.state();
     let applied = now.applied_generation >= generation || goal == InstanceState::Deleted;
@@ -84,8 +83,8 @@ fn progress(now: &Instance, goal: InstanceState, generation: u64) -> Step {
         Step::Hopeless(Error::failed(text).hint(hint))
     };
     if state == InstanceState::Failed && goal != InstanceState::Deleted {
-        // This controller may not know the wish yet, which ended an older failure. A start
-        // that failed is never applied.
+        // This controller may still show a failure from before the request. Compare with
+        // `generation`, because a failed start never advances `applied_generation`.
         if now.generation < generation {
             return Step::OnTheWay;
         }
@@ -95,7 +94,7 @@ fn progress(now: &Instance, goal: InstanceState, generation: u64) -> Step {
     let gone = matches!(state, InstanceState::Deleting | InstanceState::Deleted);
     if goal != InstanceState::Deleted && (gone || other) {
         return fail(format!(
-            "`{}`: somebody asked for another state meanwhile",
+            "`{}`: another request changed its desired state",
             now.name
         ));
     }
@@ -134,7 +133,7 @@ mod test {
         seen_by(requested, state, goal, requested, applied)
     }
 
-    /// `known`: the newest wish that the asked controller knows.
+    /// `known` is the newest generation that the responding controller has.
     fn seen_by(
         known: u64,
         state: InstanceState,
@@ -154,7 +153,7 @@ mod test {
     }
 
     #[test]
-    fn the_goal_counts_for_its_own_desired_only() {
+    fn the_goal_counts_only_for_the_requested_generation() {
         use InstanceState::{Deleted, Failed, Running, Starting, Stopped};
         assert_eq!(step(Running, Running, 2, 2), "reached");
         assert_eq!(step(Running, Running, 2, 1), "on the way");
@@ -166,6 +165,6 @@ mod test {
         assert_eq!(step(Deleted, Deleted, 3, 1), "reached");
         assert_eq!(step(Failed, Deleted, 3, 3), "on the way");
         assert_eq!(step(Stopped, Stopped, 2, 2), "reached");
-        assert!(step(Deleted, Running, 1, 1).contains("somebody"));
+        assert!(step(Deleted, Running, 1, 1).contains("another request"));
     }
 }

@@ -1,6 +1,5 @@
-//! Follows one instance, even when controllers die. A broken or silent stream is opened
-//! again on another controller. Each stream begins with the current state, so nothing
-//! that still matters is missed.
+//! A resumable watch of one instance. A broken or idle stream is reopened. Each stream starts with
+//! the current state, so only intermediate states can be missed.
 
 use std::time::Duration;
 
@@ -11,15 +10,13 @@ use tonic::Streaming;
 use super::Client;
 use crate::error::Result;
 
-/// After this time without a message the stream is opened again, because a controller
-/// may be alive and have lost its cluster. A shorter time would only cost more
-/// requests.
+/// Reopen the stream after this long without a message, because the controller may be partitioned
+/// from its cluster. A shorter time would only cost more requests.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Pause before a stream is opened again, in case a controller ends each stream at
 /// once.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// A stream with the states of one instance.
 #[derive(Debug)]
 pub struct Watch<'a> {
     client: &'a Client,
@@ -29,7 +26,6 @@ pub struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    /// Starts with the current state.
     #[must_use]
     pub fn new(client: &'a Client, instance: &str) -> Self {
         Self {

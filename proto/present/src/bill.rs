@@ -44,7 +44,7 @@ pub fn sums(bill: &Bill, key: impl Fn(&BillLine) -> String) -> Vec<Sum<'_>> {
     sums.into_values().collect()
 }
 
-/// Rows of one thing and one resource of it.
+/// Grouping key: a resource id and what it is billed for.
 pub fn thing(line: &BillLine) -> String {
     format!("{}/{}", line.resource_id, line.resource)
 }

@@ -1,5 +1,4 @@
-//! One check: what was looked at, what was found, what to do. And all of them
-//! for people and for programs.
+//! Health check results and their JSON form.
 
 pub mod cluster;
 pub mod load;
@@ -7,14 +6,13 @@ pub mod load;
 use nube_proto::v1::{HostProblem, HostProblemEffect};
 use serde_json::{Value as Json, json};
 
-/// How a check ended. Ordered: the last is the worst.
+/// Ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// As it should be.
     Ok,
-    /// It works, and should not stay so.
+    /// Works, but needs attention.
     Warn,
-    /// Something does not work, or soon will not.
+    /// Broken, or about to break.
     Fail,
 }
 
@@ -29,20 +27,18 @@ impl Verdict {
     }
 }
 
-/// One line of the answer.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// `client`, `cell`, `load` or `host`.
     pub area: &'static str,
-    /// What was looked at.
     pub name: String,
-    /// How it is.
     pub verdict: Verdict,
-    /// What was found, with numbers.
+    /// What was observed.
     pub found: String,
-    /// What to do; empty when all is well.
+    /// The suggested fix; empty if the verdict is `Ok`.
     pub todo: String,
-    /// Shell commands that do it, one each.
+    /// Shell commands that apply the fix.
     pub commands: Vec<String>,
 }
 
@@ -64,13 +60,13 @@ impl Check {
         }
     }
 
-    /// What a host's own checks found.
+    /// Converts a problem that a host's own checks found.
     pub fn problem(area: &'static str, name: impl Into<String>, problem: &HostProblem) -> Self {
         let verdict = match problem.effect() {
             HostProblemEffect::Degraded => Verdict::Warn,
             _ => Verdict::Fail,
         };
-        // The table cuts what was found.
+        // Repeat the cause, because the table truncates `found`.
         let todo = match problem.advice.as_str() {
             "" => problem.cause.clone(),
             advice => format!("{}; {advice}", problem.cause),
@@ -81,12 +77,10 @@ impl Check {
         }
     }
 
-    /// All is well.
     pub fn ok(area: &'static str, name: impl Into<String>, found: impl Into<String>) -> Self {
         Self::new(area, name, Verdict::Ok, found, "")
     }
 
-    /// It works, and should not stay so.
     pub fn warn(
         area: &'static str,
         name: impl Into<String>,
@@ -96,7 +90,6 @@ impl Check {
         Self::new(area, name, Verdict::Warn, found, todo)
     }
 
-    /// Something does not work.
     pub fn fail(
         area: &'static str,
         name: impl Into<String>,
@@ -107,13 +100,11 @@ impl Check {
     }
 }
 
-/// The worst of all.
 pub fn worst(checks: &[Check]) -> Verdict {
     let verdicts = checks.iter().map(|check| check.verdict);
     verdicts.max().unwrap_or(Verdict::Ok)
 }
 
-/// For programs.
 pub fn json(checks: &[Check]) -> Json {
     let one = |check: &Check| {
         json!({

@@ -12,19 +12,18 @@ pub fn is_paused(instance: &Instance) -> bool {
     instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
 }
 
-/// What else happened in the same log entry stands below its time.
+/// Indents further events of the same log entry below its timestamp.
 const INDENT: &str = "                      ";
 
-/// All that is known of one instance.
 pub struct Timeline {
     pub name: String,
     pub id: String,
-    /// Gone from the list an hour after its end.
+    /// `None` once the record is removed, an hour after deletion.
     pub instance: Option<Instance>,
     /// Oldest first.
     pub events: Vec<Event>,
     pub placement: Option<PlacementExplanation>,
-    /// Older events than this are forgotten; 0: none.
+    /// Events before this revision are no longer retained; 0 if all are.
     pub oldest_revision: u64,
 }
 
@@ -33,19 +32,19 @@ pub fn render(timeline: &Timeline) -> String {
         .iter()
         .map(|line| escape(line) + "\n")
         .collect();
-    let whole = timeline.events.first().is_some_and(is_birth);
+    let whole = timeline.events.first().is_some_and(is_creation);
     if timeline.oldest_revision > 0 && !whole {
         let oldest = timeline.oldest_revision;
         text.push_str(&format!(
-            "\n(what was before revision {oldest} is forgotten)\n"
+            "\n(events before revision {oldest} are no longer retained)\n"
         ));
     }
     if !timeline.events.is_empty() {
         text.push('\n');
     }
-    // One log entry is one moment: the wish, and what followed from it at once.
-    // The explanation that is kept is that of its newest place.
-    let newest = timeline.events.iter().rfind(|event| is_new_place(event));
+    // Events of one log entry share a timestamp: a request and its immediate effects. The stored
+    // explanation belongs to the most recent placement.
+    let newest = timeline.events.iter().rfind(|event| is_replacement(event));
     for entry in timeline.events.chunk_by(|a, b| a.revision == b.revision) {
         let mut margin = format!("{}  ", time(entry[0].time_ms));
         let explained = newest.is_none_or(|newest| newest.revision == entry[0].revision);
@@ -76,10 +75,10 @@ fn heading(timeline: &Timeline) -> Vec<String> {
     };
     let mut lines = vec![format!("{name} ({id}) {is}{since}")];
     if state == InstanceState::Running && !instance.node_reachable {
-        lines.push("as far as anybody knows: its host is silent".to_owned());
+        lines.push("unconfirmed: its host is unreachable".to_owned());
     }
     if state == InstanceState::Running && instance.stage() == InstanceStage::Continued {
-        let how = "it did not boot: it continued from a moment of its image that its host keeps";
+        let how = "it did not boot: it resumed from its image's boot snapshot";
         lines.push(how.to_owned());
     }
     if !instance.reason.is_empty() {
@@ -88,9 +87,9 @@ fn heading(timeline: &Timeline) -> Vec<String> {
     lines
 }
 
-/// The launch itself, or what it meant for one of several instances: only the
-/// first one's entry names the launch.
-fn is_birth(event: &Event) -> bool {
+/// Whether the event creates the instance. In a launch of several, only the first has the launch
+/// event; the others start with their placement.
+fn is_creation(event: &Event) -> bool {
     event.action == "instance.launch" || is_placement(event)
 }
 
@@ -98,19 +97,19 @@ fn is_placement(event: &Event) -> bool {
     event.reason_code() == ReasonCode::Placed
 }
 
-/// It began anew on another host.
-fn is_new_place(event: &Event) -> bool {
+/// Whether the instance was replaced on another host.
+fn is_replacement(event: &Event) -> bool {
     event.reason_code() == ReasonCode::Replaced
 }
 
-/// What one log entry did.
+/// Describes the events of one log entry.
 fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<String> {
     let mut lines = Vec::new();
     let mut actor = None;
-    let mut born = false;
+    let mut created = false;
     for event in entry {
-        if is_birth(event) && !born {
-            born = true;
+        if is_creation(event) && !created {
+            created = true;
             actor = Some(&event.actor);
             lines.push(match event.action.as_str() {
                 "instance.launch" => sentence(event),
@@ -120,11 +119,11 @@ fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<Strin
         }
         match event.action.as_str() {
             "instance.launch" => {}
-            _ if is_new_place(event) => {
+            _ if is_replacement(event) => {
                 lines.push(sentence(event));
                 lines.extend(placement.iter().flat_map(|placement| placed(placement)));
             }
-            // The explanation says it better.
+            // The placement explanation already covers this.
             _ if is_placement(event) && placement.is_some() => {}
             "instance.state" if actor == Some(&event.actor) => lines.push(event.detail.clone()),
             _ => lines.push(sentence(event)),
@@ -176,7 +175,7 @@ fn sentence(event: &Event) -> String {
     }
 }
 
-/// Where it was placed, and why there and not elsewhere.
+/// Describes the chosen host and why the others lost.
 fn placed(placement: &PlacementExplanation) -> Vec<String> {
     let fitting = placement::fitting(placement);
     let mut lines = match placement::chosen(placement) {

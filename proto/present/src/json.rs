@@ -63,7 +63,7 @@ fn dynamic<M: Message + Name>(message: &M) -> Result<DynamicMessage> {
     let name = M::full_name();
     let descriptor = POOL.get_message_by_name(&name);
     let descriptor =
-        descriptor.ok_or_else(|| Error::custom(format!("`{name}` is not in the contract")))?;
+        descriptor.ok_or_else(|| Error::custom(format!("`{name}` is not in the API")))?;
     let bytes = message.encode_to_vec();
     DynamicMessage::decode(descriptor, bytes.as_slice()).map_err(Error::custom)
 }

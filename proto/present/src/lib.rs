@@ -1,4 +1,4 @@
-//! Turns API messages into what people read, for every client. No I/O.
+//! Formats API messages for display, for all clients. Performs no I/O.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Reads a placement explanation.
+//! Helpers for displaying a placement explanation.
 
 use nube_proto::v1::{HostVerdict, PlacementExplanation, PlacementStrategy};
 
@@ -19,12 +19,11 @@ pub fn fitting(placement: &PlacementExplanation) -> String {
     format!("{fit} of {hosts} {verb}, {wins}")
 }
 
-/// The host that won, if one did.
 pub fn chosen(placement: &PlacementExplanation) -> Option<&HostVerdict> {
     placement.hosts.iter().find(|host| host.chosen)
 }
 
-/// Its name; tenants see one that says nothing about the cell.
+/// The node's name or id. Tenants receive an anonymized name.
 pub fn host_name(host: &HostVerdict) -> &str {
     match host.node_name.as_str() {
         "" => &host.node_id,

@@ -1,5 +1,5 @@
-//! Formats money, durations, times and sizes for people, and escapes texts of others so
-//! that they cannot control the terminal.
+//! Formats money, durations, times and sizes, and escapes untrusted text so that it cannot control
+//! the terminal.
 
 use nube_types::{Mib, Nanos};
 
@@ -74,8 +74,7 @@ pub fn hms(seconds: u64) -> String {
     )
 }
 
-/// Prints a moment in UTC, as `2026-11-22 23:28:01Z`. The result is `-` if there is
-/// none.
+/// Formats a time in UTC, as `2026-11-22 23:28:01Z`; `-` if it is zero or out of range.
 #[must_use]
 pub fn time(ms: u64) -> String {
     let timestamp = i64::try_from(ms)
@@ -100,7 +99,7 @@ pub fn age(since_ms: u64, now_ms: u64) -> String {
     }
 }
 
-/// Machine, container or application; empty when the controller does not say.
+/// `machine`, `container` or `application`; empty if unspecified.
 #[must_use]
 pub fn kind_word(kind: nube_proto::v1::InstanceKind) -> String {
     match kind {
@@ -143,7 +142,7 @@ pub fn enum_word(full: &str, prefix: &str) -> String {
     word.trim_start_matches('_').to_lowercase()
 }
 
-/// The text as one word of a shell's command line, safe to print.
+/// Quotes and escapes text as one shell argument that is safe to print.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-:".contains(c);

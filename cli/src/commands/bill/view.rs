@@ -1,5 +1,5 @@
-//! Bills as tables and spreadsheets. Summing lines is all the arithmetic here:
-//! every amount was rated and rounded by the controllers, once per line.
+//! Formats bills as tables and CSV. It only sums lines: the controllers have already rated and
+//! rounded each amount.
 
 use indicatif::BinaryBytes;
 use nube_present::bill::{Sum, is_traffic, sums, thing};
@@ -12,7 +12,6 @@ use nube_proto::v1::{
 use crate::args::bill::By;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-/// The bill for people, with the total to the second at its end.
 pub fn bill(style: Style, bill: &Bill, by: By) -> String {
     let rows = match by {
         By::Instance => by_instance(style, bill),
@@ -122,7 +121,7 @@ fn used(sum: &Sum<'_>) -> String {
     }
 }
 
-/// Time that only the minimum per run adds.
+/// Time added by the minimum charge per run.
 fn minimum(seconds: u64) -> Value {
     match seconds {
         0 => "-".into(),
@@ -137,7 +136,7 @@ fn open(open: bool) -> Value {
     }
 }
 
-/// The bill for a spreadsheet: plain numbers, units in the header.
+/// CSV rows with plain numbers; the units are in the header.
 pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
     let tail = [
         "seconds",
@@ -192,7 +191,7 @@ pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
     rows
 }
 
-/// What a row of the spreadsheet is about: its columns before the sums.
+/// The columns that precede the sums in a CSV row.
 fn subject(sum: &Sum<'_>, by: By) -> Vec<String> {
     let (line, kind) = (sum.last, kind_word(sum.last.kind()));
     match by {
@@ -217,7 +216,6 @@ fn subject(sum: &Sum<'_>, by: By) -> Vec<String> {
     }
 }
 
-/// From a line to its intervals, price and rounding.
 pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     let mut text = String::new();
     if let Some(line) = &explanation.line {
@@ -283,7 +281,6 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     text
 }
 
-/// What was compared, and the verdict.
 pub fn verification(v: &BillVerification) -> String {
     let mut fields = Fields::default();
     fields.add("compared at", format!("log index {}", v.index));
@@ -314,7 +311,6 @@ pub fn verification(v: &BillVerification) -> String {
     text
 }
 
-/// The ledger for people.
 pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
     let header = [
         "ID", ">RUN", "RESOURCE", "FROM", ">SECONDS", "END", "+TO", "+>OPENED", "+>CLOSED",
@@ -341,7 +337,6 @@ pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
     format!("{rows}\nas of {}\n", time(usage.as_of_ms))
 }
 
-/// The ledger for a spreadsheet.
 pub fn usage_csv(usage: &ListUsageResponse) -> Vec<Vec<String>> {
     let header = [
         "resource_id",

@@ -1,4 +1,4 @@
-//! `cluster backup`: the stream becomes a file, whole and checked or not at all.
+//! `cluster backup`: writes the backup stream to a file, which appears only once it is verified.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -17,7 +17,6 @@ use crate::output::table::Fields;
 
 type Fresh = Writer<BufWriter<tempfile::NamedTempFile>>;
 
-/// Saves the state and says what was saved.
 pub async fn run(app: &App, args: &Backup) -> Result<()> {
     let path = &args.file;
     if !args.force && path.symlink_metadata().is_ok() {
@@ -35,11 +34,11 @@ pub async fn run(app: &App, args: &Backup) -> Result<()> {
         _ => Path::new("."),
     };
     let header = header(&mut stream).await?;
-    // Mode 0600 from its first moment on.
+    // Created with mode 0600.
     let fresh = tempfile::NamedTempFile::new_in(dir).context(format!("`{}`", dir.display()))?;
     let writer = Writer::new(BufWriter::new(fresh), &header).context("backup")?;
     let writer = receive(&mut stream, writer).await?;
-    // Size and digest are compared in here.
+    // `finish` verifies the size and digest.
     let buffer = writer.finish().context("backup")?;
     let fresh = buffer
         .into_inner()
@@ -71,7 +70,7 @@ async fn next(stream: &mut Streaming<BackupChunk>) -> Result<Option<backup_chunk
     Ok(message.and_then(|chunk| chunk.message))
 }
 
-/// Gives the file its name once it is on disk.
+/// Syncs the file, then renames it to `path`.
 fn keep(fresh: tempfile::NamedTempFile, dir: &Path, path: &Path, force: bool) -> Result<()> {
     let name = || format!("`{}`", path.display());
     fresh.as_file().sync_all().context(name())?;
@@ -106,7 +105,7 @@ fn view(path: &Path, header: &BackupHeader) -> String {
     fields.add("size", format!("{} bytes", header.size_bytes));
     fields.add("sha256", &header.sha256);
     format!(
-        "{}Keep `cluster.secret` of a controller too, and apart from it: a restore needs both.\n",
+        "{}Also back up a controller's `cluster.secret`, separately: a restore needs both.\n",
         fields.render()
     )
 }
@@ -126,9 +125,9 @@ mod test {
             sha256: "cd".repeat(32),
             ..BackupHeader::default()
         };
-        crate::golden::check("cluster_backup", &view(Path::new("cell.nube"), &header));
+        crate::golden::check("cluster_backup", &view(Path::new("backup.nube"), &header));
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("cell.nube");
+        let path = dir.path().join("backup.nube");
         std::fs::write(&path, "older").expect("written");
         let fresh = || tempfile::NamedTempFile::new_in(dir.path()).expect("made");
         let error = keep(fresh(), dir.path(), &path, false).expect_err("it exists");

@@ -1,4 +1,4 @@
-//! Files of this machine as an archive. In the instance they belong to root.
+//! Packs local files into a tar archive whose entries belong to root.
 
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 
 use crate::commands::exec::{CHUNK_BYTES, request};
 
-/// The name that the copy gets below the directory that it goes to: an empty one stands for
-/// what is in the source. `there` says what is at the target: see `CopyFiles`.
+/// The name of the copy in the target directory; empty to copy only the source's contents. `there`
+/// is the type of the existing target: see `CopyFiles`.
 pub fn name(source: &Path, is_dir: bool, target: &str, there: u8) -> Result<PathBuf> {
     let shown = source.display();
     match there {
         b'd' => {
-            // `Path` overlooks a dot at the end.
+            // `Path` ignores a trailing dot.
             let text = source.as_os_str().as_encoded_bytes();
             if is_dir && (text == b"." || text.ends_with(b"/.")) {
                 return Ok(PathBuf::new());
@@ -43,10 +43,10 @@ pub fn name(source: &Path, is_dir: bool, target: &str, there: u8) -> Result<Path
     }
 }
 
-/// Writes the source and all that is in it under the name `top`.
+/// Archives `source` recursively under the name `top`.
 pub fn write(source: &Path, top: &Path, to: impl Write) -> io::Result<()> {
     let mut builder = Builder::new(BufWriter::with_capacity(CHUNK_BYTES, to));
-    // A link that the user names means what it leads to. Others stay links.
+    // Follow a symbolic link only if it is the source itself.
     let found = std::fs::metadata(source)?;
     let mut waiting = vec![(source.to_owned(), top.to_owned(), found)];
     while let Some((from, name, found)) = waiting.pop() {
@@ -95,12 +95,12 @@ fn add(
         return Ok(());
     }
     header.set_size(found.len());
-    // It may grow or shrink meanwhile; what the header says must come.
+    // The file may grow or shrink while it is read; the length must match the header.
     let data = File::open(from)?.take(found.len()).chain(io::repeat(0));
     builder.append_data(&mut header, name, data.take(found.len()))
 }
 
-/// The input of the instance.
+/// Writes to the instance's input stream.
 pub struct Sender(pub mpsc::Sender<ExecRequest>);
 
 impl Write for Sender {

@@ -1,9 +1,8 @@
-//! An archive from an instance, unpacked on this machine. Whoever is root in the instance may
-//! have made it to harm the user here: with names that climb, links that lead away, or texts
-//! that fill the memory.
+//! Unpacks an archive from an instance. The archive is untrusted: it may contain `..` paths, links
+//! that escape the target, or headers large enough to exhaust memory.
 //!
-//! It is unpacked in a new directory beside the target, where nothing is that a name could
-//! lead through, and moved when all of it has come. So a copy that fails leaves nothing.
+//! It is unpacked into a new, empty directory next to the target, so there are no existing links to
+//! follow, and moved only when complete. A failed copy leaves nothing behind.
 
 use std::fs;
 use std::io::{self, Read};
@@ -17,11 +16,11 @@ use tar::{Archive, EntryType};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// Nobody else may write to what comes.
+/// Removes group and other write permission from unpacked files.
 const MASK: u32 = 0o022;
 
-/// A new directory on the target's file system. `name` is that of what is copied: where it is
-/// empty, only what is in a directory comes.
+/// Creates a temporary directory on the target's file system. `name` is the name of the source, or
+/// empty if only a directory's contents are copied.
 pub fn scratch(target: &Path, name: &str) -> Result<TempDir> {
     let place = match target.parent() {
         _ if target.is_dir() => target,
@@ -30,7 +29,10 @@ pub fn scratch(target: &Path, name: &str) -> Result<TempDir> {
         None => target,
     };
     if target.is_file() && name.is_empty() {
-        let text = format!("`{}` is a file, and a directory comes", target.display());
+        let text = format!(
+            "`{}` is a file, but the source is a directory",
+            target.display()
+        );
         return Err(Error::failed(text));
     }
     let made = tempfile::Builder::new()
@@ -39,7 +41,7 @@ pub fn scratch(target: &Path, name: &str) -> Result<TempDir> {
     made.context(format!("`{}`", place.display()))
 }
 
-/// Unpacks into a directory that is empty.
+/// `to` must be an empty directory.
 pub fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
     let (stream, records) = Stream::new(archive);
     let mut archive = Archive::new(stream);
@@ -58,10 +60,10 @@ pub fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
             continue;
         }
         if !entry.unpack_in(to)? {
-            return Err(io::Error::other("a name in the archive climbs out of it"));
+            return Err(io::Error::other("an archive path escapes the target"));
         }
         if kind.is_dir() {
-            // Others that lie in it come later.
+            // Keep the directory writable for the entries that follow.
             let names = entry.path()?;
             let names = names.components();
             let names = names.filter(|part| matches!(part, Component::Normal(_)));
@@ -73,21 +75,21 @@ pub fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves what has come to the target, as `cp` would have put it there.
+/// Moves the unpacked files to the target, following the naming rules of `cp`.
 pub fn place(scratch: &Path, name: &str, target: &Path) -> Result<()> {
     if name.is_empty() {
         if !target.is_dir() {
             fs::create_dir(target).context(format!("`{}`", target.display()))?;
         }
-        for entry in fs::read_dir(scratch).context("what has come")? {
-            let entry = entry.context("what has come")?;
+        for entry in fs::read_dir(scratch).context("unpacked files")? {
+            let entry = entry.context("unpacked files")?;
             rename(&entry.path(), &target.join(entry.file_name()))?;
         }
         return Ok(());
     }
     let from = scratch.join(name);
     if fs::symlink_metadata(&from).is_err() {
-        let text = "nothing came: only files, directories and links are copied";
+        let text = "nothing was received: only files, directories and links are copied";
         return Err(Error::failed(text));
     }
     match target.is_dir() {
@@ -106,7 +108,7 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
     })
 }
 
-/// What comes from the instance, to read from a thread of its own.
+/// Blocking reader of the instance's output, for use on a separate thread.
 pub struct Receiver {
     receiver: mpsc::Receiver<Bytes>,
     rest: Bytes,

@@ -1,5 +1,4 @@
-//! The client's own files: are they there, do they still count, can others read
-//! the key.
+//! Checks that the client's certificates and keys exist, are valid and are private.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -13,18 +12,17 @@ use crate::config::Locations;
 const AREA: &str = "client";
 const CA: &str = "CA certificate";
 const DAY: i64 = 86_400;
-/// Time to notice and to renew.
+/// Leaves enough time to notice and renew.
 const SOON_DAYS: i64 = 30;
 
-/// Certificates and key that `client.toml` names; nothing when it cannot be
-/// read, for that is told elsewhere.
+/// Returns no checks if `client.toml` is unreadable, which is reported elsewhere.
 pub fn check(locations: &Locations, now: u64) -> Vec<Check> {
     let Ok(file) = locations.read() else {
         return Vec::new();
     };
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     let mut checks = vec![certificate(CA, &file.ca, now)];
-    // Absent with an access key: the controllers know when that ends.
+    // There is no certificate with an access key, whose expiry only the controllers know.
     checks.extend(
         file.cert
             .map(|path| certificate("client certificate", &path, now)),
@@ -51,7 +49,7 @@ fn certificate(name: &str, path: &Path, now: i64) -> Check {
     }
 }
 
-/// Unix seconds between which the first certificate of a PEM file counts.
+/// Validity period of the first certificate in a PEM file, in Unix seconds.
 fn validity(pem: &[u8]) -> Option<(i64, i64)> {
     let pem = Pem::iter_from_buffer(pem).next()?.ok()?;
     let certificate = pem.parse_x509().ok()?;
@@ -66,15 +64,15 @@ pub fn expiry(name: &str, from: i64, to: i64, now: i64) -> Check {
     let at = |seconds: i64| time(u64::try_from(seconds).unwrap_or_default() * 1_000);
     let days = (to - now) / DAY;
     let renew = match name {
-        CA => "ask who runs the cloud for its new CA certificate",
+        CA => "ask the cluster's operator for the new CA certificate",
         _ => {
             "`cloudctl cluster renew-certificate`; once it has expired, `cloud-controller \
              certify-operator` on a controller's host"
         }
     };
     if now < from {
-        let found = format!("counts only from {} on", at(from));
-        return Check::fail(AREA, name, found, "set this machine's clock");
+        let found = format!("not valid before {}", at(from));
+        return Check::fail(AREA, name, found, "set this host's clock");
     }
     if now >= to {
         return Check::fail(AREA, name, format!("expired at {}", at(to)), renew);

@@ -1,4 +1,4 @@
-//! This machine as a host of the cloud: pure, over what `machine` found.
+//! Turns the facts that `machine` collected about this host into checks. Performs no I/O.
 
 use std::time::Duration;
 
@@ -11,60 +11,55 @@ const MEMORY_MIB_MIN: u64 = 1_024;
 /// Logs, snapshots and guests' disks grow; a full log stops writes.
 const DISK_MIB_MIN: u64 = 2_048;
 const DISK_PERCENT_MIN: u64 = 10;
-/// Tunnels, sessions and guests each take some.
+/// Tunnels, sessions and guests all need file descriptors.
 const FILES_MIN: u64 = 4_096;
-/// etcd's advice for its own log: slower disks make slow writes.
+/// The fsync latency that etcd recommends for its log.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
-/// Near an election timeout: leaders fall.
+/// Close to the election timeout, so leaders lose their leadership.
 const SYNC_BAD: Duration = Duration::from_millis(200);
 
-/// How cgroups are mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cgroups {
-    /// One tree.
+    /// The unified hierarchy.
     V2,
-    /// One tree per controller.
+    /// One hierarchy per controller.
     V1,
     Missing,
 }
 
-/// What a data directory's disk was found to be.
 #[derive(Debug, Clone)]
 pub struct Disk {
-    /// As people know it: `controller-1`, or a path.
+    /// Display name: `controller-1`, or a path.
     pub name: String,
     pub free_mib: u64,
     pub size_mib: u64,
-    /// Middle and slowest of several small synced writes; `None` when nothing
-    /// may be written there.
+    /// Median and maximum latency of small synced writes; `None` if the directory is not writable.
     pub sync: Option<(Duration, Duration)>,
 }
 
-/// What was found here.
 #[derive(Debug, Clone)]
 pub struct Facts {
     pub root: bool,
-    /// Programs that a host starts and that are not here.
+    /// Required programs that are not installed.
     pub missing: Vec<Missing>,
     /// First line of `qemu-system-x86_64 --version`.
     pub qemu: Option<String>,
     /// First line of `nft --version`, and whether the kernel listed its rules.
     pub nftables: Option<(String, bool)>,
-    /// The agent's probe; `None` without an agent beside cloudctl.
+    /// Result of the agent's KVM probe; `None` if no agent is installed next to cloudctl.
     pub kvm: Option<bool>,
     pub cgroups: Cgroups,
-    /// Network namespaces that may be made; `None`: the kernel has none.
+    /// Limit on network namespaces; `None` if the kernel does not support them.
     pub namespaces_max: Option<u64>,
     /// Modules that are neither loaded nor built in.
     pub modules_missing: Vec<&'static str>,
     pub files_max: u64,
     pub memory_free_mib: u64,
     pub disks: Vec<Disk>,
-    /// From trying cgroups, devices and QEMU, and from the firewall. Found only as root.
+    /// Problems with cgroups, devices, QEMU and the firewall. Collected only as root.
     pub problems: Vec<Problem>,
 }
 
-/// Everything that can be said of this machine.
 pub fn check(facts: &Facts) -> Vec<Check> {
     let mut checks = vec![
         programs(facts),
@@ -103,7 +98,7 @@ fn programs(facts: &Facts) -> Check {
     match facts.root {
         true => Check::ok(AREA, name, qemu),
         false => {
-            let todo = "run `doctor` as root: the rest of the host is looked at as root";
+            let todo = "run `doctor` as root: the remaining host checks require it";
             Check::warn(AREA, name, format!("{qemu}; not run as root"), todo)
         }
     }

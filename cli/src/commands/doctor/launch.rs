@@ -17,13 +17,13 @@ use crate::commands::{exec, image, node};
 use crate::output::progress::Progress;
 
 const AREA: &str = "launch";
-/// For each kind of guest: its name here, its image, and the node's driver.
+/// For each kind of instance: its display name, image and driver.
 const KINDS: [Kind; 2] = [
     ("vm", "micro", "qemu"),
     ("container", "micro-container", "container"),
 ];
 type Kind = (&'static str, &'static str, &'static str);
-/// Marks what an interrupted run has left.
+/// Identifies instances left over from an interrupted run.
 const LABEL: &str = "nube-doctor";
 /// A first start fetches the image, and an emulated guest boots slowly.
 const START: Duration = Duration::from_secs(300);
@@ -133,7 +133,7 @@ async fn try_one(
     }
 }
 
-/// What does not work inside, and what to do about it.
+/// Tests the network from inside. Returns the first failure and its suggested fix.
 async fn test(
     client: &Client,
     guest: &Instance,

@@ -1,5 +1,4 @@
-//! Looks at this machine. Blocks; changes nothing but a small file beside each
-//! log, which is removed again.
+//! Collects facts about this host. Blocks, and writes only a temporary file in each data directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -16,16 +15,15 @@ use crate::commands::system;
 use crate::commands::up::layout::{LocalCluster, binary};
 use crate::commands::up::preflight;
 
-/// Synced writes of one measurement, and how long it may take at most.
+/// Number of synced writes per measurement; `MEASURE` limits its duration.
 const WRITES: usize = 21;
 const MEASURE: Duration = Duration::from_secs(3);
-/// Taps, and the packet filter's table.
+/// Required kernel modules, each with a path that exists if it is available.
 const MODULES: [(&str, &str); 2] = [
     ("tun", "/dev/net/tun"),
     ("nf_tables", "/proc/net/netfilter"),
 ];
 
-/// Everything `host` wants to know.
 pub fn inspect(dir: &Path, cluster: Option<&LocalCluster>) -> Facts {
     let nft = version("nft");
     Facts {
@@ -96,7 +94,7 @@ fn runs(program: &str, args: &[&str]) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// As the agent reads it: one tree, or a tree for each of three controllers.
+/// Like the agent, accepts cgroup v2, or v1 with the memory, cpu and pids controllers.
 fn cgroups(mountinfo: &str) -> Cgroups {
     let has = |wanted: &str| {
         mountinfo.lines().any(|line| {
@@ -126,7 +124,7 @@ fn namespaces_max() -> Option<u64> {
     Some(text.map_or(u64::from(u32::MAX), |text| text.trim().parse().unwrap_or(0)))
 }
 
-/// What works does not need a module's name in a list: it may be built in.
+/// A module may be built in, so a working feature also counts.
 fn modules_missing() -> Vec<&'static str> {
     let absent = |(name, proof): &(&'static str, &str)| {
         let loaded = Path::new("/sys/module").join(name).exists() || Path::new(proof).exists();
@@ -136,7 +134,7 @@ fn modules_missing() -> Vec<&'static str> {
     MODULES.iter().filter_map(absent).collect()
 }
 
-/// Where the parts of this machine's cloud write, or the directory itself.
+/// The data directories of the local cluster, or the nearest existing ancestor of `dir`.
 fn data_dirs(dir: &Path, cluster: Option<&LocalCluster>) -> Vec<(String, PathBuf)> {
     let Some(cluster) = cluster else {
         let existing = dir.ancestors().find(|path| path.exists());
@@ -180,7 +178,7 @@ fn disk((name, path): (String, PathBuf)) -> Disk {
     }
 }
 
-/// Middle and slowest of small synced writes: what each commit waits for.
+/// Median and maximum latency of small synced writes, which every commit waits for.
 fn measure(dir: &Path) -> std::io::Result<(Duration, Duration)> {
     let path = dir.join(format!(".doctor-{}", std::process::id()));
     let file = OpenOptions::new()
@@ -233,7 +231,7 @@ mod test {
     }
 
     #[test]
-    fn every_look_at_this_machine_ends() {
+    fn inspecting_this_host_terminates() {
         let facts = inspect(Path::new("/nonexistent/cloud"), None);
         assert!(facts.files_max > 0 && facts.disks.len() == 1);
     }

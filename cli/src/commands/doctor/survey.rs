@@ -1,4 +1,4 @@
-//! Asks every controller for itself, and one with a leader for the rest.
+//! Queries each controller for its local view, and the leader for nodes and instances.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::commands::{cluster, instance, node};
 use crate::output::now_ms;
 
-/// A controller that needs longer counts as silent.
+/// A controller that takes longer counts as unreachable.
 const SILENT: Duration = Duration::from_secs(3);
-/// Between the rounds of questions.
+/// Delay between rounds.
 const PAUSE: Duration = Duration::from_millis(70);
-/// Rounds, until all were met at one index: a tick changes it each second.
+/// Rounds in which to observe all controllers at one log index, which advances every second.
 const ROUNDS: usize = 8;
 
-/// Every controller's own view, asked several times at once.
+/// Queries all controllers concurrently, repeating until their state hashes are comparable.
 pub async fn controllers(client: &Client) -> Vec<Answer> {
     let mut answers: Vec<Answer> = Vec::new();
     for round in 0..ROUNDS {
@@ -44,7 +44,7 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
     answers
 }
 
-/// Whether all who answer were seen at one index.
+/// Whether all responding controllers were observed at a common log index.
 fn have_met(answers: &[Answer]) -> bool {
     let said: Vec<&Said> = answers
         .iter()
@@ -57,7 +57,7 @@ fn have_met(answers: &[Answer]) -> bool {
     first.hashes.keys().any(common)
 }
 
-/// The newer view, with what the older one knew of hashes.
+/// Keeps the newer view and adds the older one's hashes.
 fn merge((older, newer): (Answer, Answer)) -> Answer {
     let said = match (older.said, newer.said) {
         (Ok(older), Ok(mut newer)) => {
@@ -98,7 +98,7 @@ async fn ask(channel: Link) -> std::result::Result<Said, String> {
     })
 }
 
-/// The innermost cause says most: `Connection refused`, not `transport error`.
+/// Returns the innermost cause: `Connection refused` rather than `transport error`.
 fn reason(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut next = std::error::Error::source(status);
@@ -109,14 +109,13 @@ fn reason(status: &tonic::Status) -> String {
     text
 }
 
-/// By the answer's `date` header: whole seconds, so half of one is added.
+/// Clock skew from the `date` header, which is truncated to seconds, so 500 ms are added.
 fn skew_ms(date: &str, took: Duration) -> Option<i64> {
     let theirs = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
     let ours = i64::try_from(now_ms()).ok()? - i64::try_from(took.as_millis() / 2).ok()?;
     Some(theirs.as_millisecond() + 500 - ours)
 }
 
-/// Hosts and guests as the leader lists them.
 pub async fn load(client: &Client) -> Result<Load> {
     let cluster = cluster::get(client, false).await?;
     Ok(Load {

@@ -1,4 +1,4 @@
-//! Whole answers over fakes, as a user reads them.
+//! Tests of the complete `doctor` output, from fake facts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::output::table::Style;
 
 const NOW_MS: u64 = 1_790_000_000_000;
 
-/// Controller `id` of three, the second leads; all are at one entry.
+/// Controller `id` of three. The second is the leader, and all are at the same index.
 fn answer(id: u64) -> Answer {
     let mut cluster = crate::commands::cluster::test::sample();
     cluster.answered_by = id;
@@ -174,7 +174,7 @@ fn the_margin_of_the_quorum_is_counted() {
         (5, 5, Verdict::Ok, "survives 2 failures"),
         (5, 4, Verdict::Ok, "survives 1 failure"),
         (5, 3, Verdict::Warn, "one more failure"),
-        // An even number survives no more than one fewer.
+        // An even number of voters tolerates no more failures than the odd number below it.
         (4, 4, Verdict::Ok, "survives 1 failure"),
         (2, 2, Verdict::Warn, "one more failure"),
     ];

@@ -1,4 +1,4 @@
-//! `image export`: the disk as a file that other clouds and hypervisors take.
+//! `image export`: writes an image's disk in a format for other clouds and hypervisors.
 
 use std::fs::File;
 use std::io::Write;
@@ -18,7 +18,6 @@ use crate::output::progress::Progress;
 /// A slow link may take this long; dead ones are noticed by pings.
 const DOWNLOAD_MAX: Duration = Duration::from_secs(6 * 3600);
 
-/// Writes the image's disk to `file`.
 pub async fn run(
     client: &Client,
     image: Image,
@@ -35,8 +34,8 @@ pub async fn run(
         return Err(Error::failed(text));
     }
     let format = format.or_else(|| of_name(&file)).ok_or_else(|| {
-        Error::usage("the file's name does not say which format is wanted")
-            .hint("say --format qcow2, raw, vmdk, vdi, vhd or ova")
+        Error::usage("cannot infer the format from the file name")
+            .hint("use --format qcow2, raw, vmdk, vdi, vhd or ova")
     })?;
     if file.exists() {
         let text = format!("`{}` exists", file.display());
@@ -47,7 +46,7 @@ pub async fn run(
     let stored = scratch.path().join("stored");
     download(client, &image, &stored, &progress).await?;
     if image.kernel.is_some() {
-        progress.say("its kernel is kept beside the disk: elsewhere the disk must start by itself");
+        progress.say("the kernel is not exported: elsewhere the disk needs its own boot loader");
     }
     let target = match format {
         ExportFormat::Qcow2 => Target::Disk(Format::Qcow2),
@@ -74,7 +73,7 @@ fn of_name(file: &Path) -> Option<ExportFormat> {
     }
 }
 
-/// Fetches the stored file; another controller goes on where one fell silent.
+/// Downloads the disk. If a controller fails, resumes at the same offset from another.
 async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress) -> Result<()> {
     let blob = image.disk.clone().unwrap_or_default();
     let meter = &progress.bytes("download", blob.size_bytes);
@@ -108,6 +107,8 @@ async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress
     let (sha256, size) = tokio::task::block_in_place(|| nube_image::digest(to))?;
     match (sha256, size) == (blob.sha256, blob.size_bytes) {
         true => Ok(()),
-        false => Err(Error::failed("what came is not what was registered").hint("try again")),
+        false => {
+            Err(Error::failed("the download does not match the image's digest").hint("try again"))
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `image import`: check here, send what is missing, register.
+//! `image import`: verifies an image locally, uploads the missing files and registers it.
 
 mod options;
 
@@ -27,18 +27,18 @@ use crate::args::image::ImportOptions;
 use crate::commands::App;
 use crate::output::progress::{Meter, Progress, warn};
 
-/// A dry run needs no cloud, and does not wait long for one.
+/// A dry run needs no cluster, so it waits only briefly for one.
 const DRY_RUN_WAIT: Duration = Duration::from_secs(5);
 /// Chunks read ahead of the network.
 const QUEUE: usize = 4;
 /// A slow link may take this long for one file; dead ones are noticed by pings.
 const UPLOAD_MAX: Duration = Duration::from_secs(6 * 3600);
 
-/// Imports a directory with `image.json` as it is, and makes an image of everything else.
-/// Returns what is registered, also when it was there already.
+/// Imports a directory with `image.json` unchanged, and converts any other source. Returns the
+/// registered image, even if it already existed.
 pub async fn run(app: &App, source: String, options: ImportOptions) -> Result<Image> {
     options.check()?;
-    // Before minutes of work: is there a cloud to send the result to?
+    // Check the client configuration before a conversion that takes minutes.
     let client = match app.client() {
         Err(error) if !options.dry_run => return Err(error),
         client => client.ok(),
@@ -67,7 +67,7 @@ pub async fn run(app: &App, source: String, options: ImportOptions) -> Result<Im
         (Ok(()), Some(client), true) => rehearse(&client, image).await,
         (Ok(()), None, _) => Ok(image),
     };
-    // After a dry run or a failure, the layers of a registry's image stay for the real import.
+    // After a dry run or a failure, downloaded layers stay cached for the next import.
     if let Some(prepared) = prepared.filter(|_| !options.dry_run) {
         prepared.finish(done.is_ok());
     }
@@ -95,7 +95,7 @@ async fn rehearse(client: &Client, image: Image) -> Result<Image> {
     Ok(image)
 }
 
-/// Refuses what the cloud would refuse after the upload. Returns the image if it is there.
+/// Runs the cluster's checks before the upload. Returns the image if it already exists.
 async fn preview(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     if let Some(there) = existing(client, wanted).await? {
         return Ok(Some(there));
@@ -116,8 +116,8 @@ async fn preview(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     client.call("import image", preview).await.map(|_| None)
 }
 
-/// An image of the same system for containers, which a directory may have below it. It gets a
-/// version of its own, because a version is one image.
+/// The container variant in the source's `container` subdirectory, if there is one. It gets its own
+/// version, because a version identifies one image.
 pub fn for_containers(source: &str, options: &ImportOptions) -> Option<(String, ImportOptions)> {
     let inside = Path::new(source).join("container");
     if !inside.join(MANIFEST).is_file() {
@@ -128,7 +128,7 @@ pub fn for_containers(source: &str, options: &ImportOptions) -> Option<(String, 
     Some((inside.to_str()?.to_owned(), options))
 }
 
-/// Sends what the cloud lacks, and registers.
+/// Uploads the files that the cluster lacks and registers the image.
 async fn send(
     client: &Client,
     wanted: Image,
@@ -136,7 +136,7 @@ async fn send(
     progress: &Progress,
 ) -> Result<Image> {
     let there = preview(client, &wanted).await?;
-    // Also for an image that is there: after a restore its files may not be.
+    // Upload even if the image exists: its files may be missing after a restore.
     for file in files {
         let answer = upload(client, file, progress).await?;
         let how = if answer.existed {
@@ -168,8 +168,8 @@ async fn send(
     client.call("register image", register).await
 }
 
-/// The same version of the project's image if it is the same in all; a different one is a
-/// conflict, as is a new image that has no version to tell it from the others.
+/// Returns the project's image with this name and version if it is identical. A different image is
+/// a conflict, as is a new unversioned image under an existing name.
 async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     let (name, version) = (&wanted.name, &wanted.version);
     let reference = match version.as_str() {
@@ -178,7 +178,7 @@ async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     };
     let there = match super::get(client, reference.clone()).await {
         Ok(there) if there.offered_by.is_empty() => there,
-        // Another project's does not stand in the way.
+        // Another project's image does not conflict.
         Ok(_) => return Ok(None),
         Err(error) if error.exit() == Exit::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -193,7 +193,7 @@ async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     )))
 }
 
-/// Equal in everything but what the cloud decides.
+/// Compares all fields except those that the cluster assigns.
 fn same_content(there: &Image, wanted: &Image) -> bool {
     let mut there = there.clone();
     there.id = wanted.id.clone();
@@ -209,11 +209,11 @@ fn same_content(there: &Image, wanted: &Image) -> bool {
     there.user_data_support = wanted.user_data_support;
     there.disk_mib_min = wanted.disk_mib_min;
     there.shared_with.clone_from(&wanted.shared_with);
-    // A controller from before firmware says none, and means the BIOS.
+    // An older controller leaves the firmware unset, which means BIOS.
     if there.firmware() == Firmware::Unspecified {
         there.set_firmware(Firmware::Bios);
     }
-    // A controller from before sources says none, and means the seed.
+    // An older controller leaves the datasource unset, which means the seed.
     if there.datasource() == Datasource::Unspecified {
         there.set_datasource(Datasource::Seed);
     }
@@ -227,7 +227,7 @@ async fn upload(
 ) -> Result<UploadBlobResponse> {
     let meter = Arc::new(progress.bytes(file.what, file.blob.size_bytes));
     let send = |channel| {
-        // A fresh stream for each attempt: it always begins at the first byte.
+        // Each attempt restarts from the first byte.
         let stream = chunks(file.clone(), Arc::clone(&meter));
         async move { ImageServiceClient::new(channel).upload_blob(stream).await }
     };
@@ -237,8 +237,8 @@ async fn upload(
 fn chunks(file: Checked, meter: Arc<Meter>) -> ReceiverStream<UploadBlobRequest> {
     let (sender, queue) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
-        // The receiver's end means that the server wants no more; a read error
-        // ends the stream early, and the server misses bytes and says so.
+        // A closed receiver means that the server needs no more data. A read error ends the stream
+        // early, and the server reports the missing bytes.
         if let Err(error) = feed(&file, &sender, &meter).await {
             eprintln!("{}: {}", file.what, error.message());
         }

@@ -1,4 +1,4 @@
-//! `image.json`: what a directory says of its image, and whether that is true.
+//! Parses `image.json` and verifies the files that it lists.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,6 @@ use nube_client::error::{Context, Error, Result};
 use nube_proto::v1::{Blob, Datasource, DiskFormat, Firmware, Image, UserDataSupport};
 use serde::Deserialize;
 
-/// Its name in the directory.
 pub const MANIFEST: &str = "image.json";
 
 /// The file as written by `image build`.
@@ -17,10 +16,10 @@ pub struct Manifest {
     version: String,
     architecture: String,
     user: String,
-    /// Images from before this key read the seed.
+    /// Images that predate this key read the seed.
     #[serde(default)]
     datasource: Source,
-    /// What starts the disk when no kernel is beside it.
+    /// Firmware that boots the disk if the image has no separate kernel.
     #[serde(default)]
     firmware: Start,
     user_data: Option<UserData>,
@@ -35,7 +34,6 @@ pub struct Manifest {
     disk_mib_min: u64,
 }
 
-/// Where guests look for their name and keys.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Source {
@@ -81,21 +79,20 @@ struct Disk {
 /// A file to send, checked against the manifest.
 #[derive(Debug, Clone)]
 pub struct Checked {
-    /// What it is, for people.
+    /// Display name: `disk`, `kernel` or `initrd`.
     pub what: &'static str,
     pub path: PathBuf,
     pub blob: Blob,
 }
 
 impl Manifest {
-    /// Reads `DIR/image.json`.
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(MANIFEST);
         let name = format!("`{}`", path.display());
         serde_json::from_str(&crate::files::read_text(&path)?).context(name)
     }
 
-    /// The image to register, without what the cloud decides.
+    /// The image to register, without the fields that the cluster assigns.
     pub fn image(&self, name: Option<String>) -> Result<Image> {
         let disk_format = match self.disk.format.as_str() {
             "qcow2" => DiskFormat::Qcow2,
@@ -142,8 +139,7 @@ impl Manifest {
         })
     }
 
-    /// Hashes every file: a broken build or a bad copy is found before it is
-    /// sent, and named.
+    /// Hashes every file, so that a corrupt one is reported before the upload.
     pub fn check_files(&self, dir: &Path) -> Result<Vec<Checked>> {
         let kernel = self.kernel.as_ref().map(|entry| ("kernel", entry));
         let initrd = self.initrd.as_ref().map(|entry| ("initrd", entry));
@@ -162,8 +158,7 @@ impl Entry {
     }
 
     fn check(&self, what: &'static str, dir: &Path) -> Result<Checked> {
-        // A file name, not a path: an image from elsewhere must not pick files
-        // of this machine to upload.
+        // Reject paths: an untrusted manifest must not select other local files for upload.
         let plain = !self.file.contains(['/', '\0']) && !matches!(&*self.file, "" | "." | "..");
         if !plain {
             let file = &self.file;
@@ -179,7 +174,7 @@ impl Entry {
         }
         let (sha256, size_bytes) = nube_image::digest(&path)?;
         if size_bytes != self.size_bytes || sha256 != self.sha256 {
-            return Err(Error::failed(format!("{name} is not what image.json says"))
+            return Err(Error::failed(format!("{name} does not match image.json"))
                 .detail(format!(
                     "image.json: {} bytes, sha256 {}",
                     self.size_bytes, self.sha256
@@ -264,7 +259,7 @@ pub mod test {
             .expect_err("changed")
             .render();
         assert!(
-            error.contains("initrd` is not what image.json says"),
+            error.contains("initrd` does not match image.json"),
             "{error}"
         );
     }

@@ -1,4 +1,4 @@
-//! Images that other projects may launch from: `image publish`, `share`, and their ends.
+//! `image publish`, `unpublish`, `share` and `unshare`.
 
 use nube_client::Client;
 use nube_client::error::Result;
@@ -8,7 +8,6 @@ use nube_proto::v1::{Image, SetImagePublicRequest, SetImageShareRequest};
 
 use crate::commands::App;
 
-/// `image publish` and `image unpublish`.
 pub async fn set_public(app: &App, client: &Client, image: String, public: bool) -> Result<()> {
     let request = SetImagePublicRequest {
         request_id: client.request_id(),
@@ -27,7 +26,6 @@ pub async fn set_public(app: &App, client: &Client, image: String, public: bool)
     })
 }
 
-/// `image share` and `image unshare`.
 pub async fn set_share(
     app: &App,
     client: &Client,
@@ -57,12 +55,12 @@ pub async fn set_share(
     })
 }
 
-/// The version that was meant by a plain name.
+/// Name and version, which shows the version that a plain name resolved to.
 fn title(image: &Image) -> String {
     escape(format!("{} {}", image.name, image.version).trim_end())
 }
 
-/// Whose an image is, or who else has it, in a column.
+/// Short form for a table column: the image's owner, or who it is shared with.
 pub fn summary(image: &Image) -> String {
     match (image.offered_by.as_str(), image.shared_with.as_slice()) {
         ("", _) if image.public => "public".to_owned(),
@@ -73,7 +71,7 @@ pub fn summary(image: &Image) -> String {
     }
 }
 
-/// The same in full; empty when there is nothing to say.
+/// Long form of [`summary`]; empty for a private image.
 pub fn details(image: &Image) -> String {
     let public = image.public.then(|| "with all projects".to_owned());
     let some = image.shared_with.join(", ");

@@ -1,5 +1,5 @@
-//! What a member or a host needs on its disk, as `cloud-controller` and
-//! `cloud-agent` read it. Keys are private; the configuration comes last.
+//! Writes the keys, certificates and configuration of a new controller or agent. Keys are private
+//! to the owner, and the configuration is written last.
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +11,7 @@ use serde::Serialize;
 
 use crate::args::join::Join;
 
-/// A controller's configuration.
 pub const CONFIG_CONTROLLER: &str = "controller.toml";
-/// A host's configuration.
 pub const CONFIG_AGENT: &str = "agent.toml";
 const KEY: &str = "tls.key";
 
@@ -47,14 +45,14 @@ struct Agent<'a> {
     controllers: &'a [String],
 }
 
-/// The key of an earlier attempt, or a new one that is on disk when this returns.
+/// Returns the key of an earlier attempt, or generates one and saves it durably.
 pub fn key(dir: &Path) -> Result<KeyRequest> {
     let path = dir.join(KEY);
     let what = || format!("`{}`", path.display());
     match std::fs::read_to_string(&path) {
         Ok(pem) => KeyRequest::from_pem(&pem).context(what()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let request = KeyRequest::generate().context("drawing a key")?;
+            let request = KeyRequest::generate().context("generating a key")?;
             replace(&path, request.key_pem.as_bytes(), SECRET).context(what())?;
             Ok(request)
         }
@@ -62,7 +60,7 @@ pub fn key(dir: &Path) -> Result<KeyRequest> {
     }
 }
 
-/// Writes everything else; the path of the configuration.
+/// Writes the remaining files and returns the path of the configuration.
 pub fn write(dir: &Path, args: &Join, answer: &JoinResponse) -> Result<PathBuf> {
     let put = |name: &str, text: &str, mode| {
         let path = dir.join(name);
@@ -74,7 +72,8 @@ pub fn write(dir: &Path, args: &Join, answer: &JoinResponse) -> Result<PathBuf> 
         Some(address) => {
             put("ca.key", &answer.ca_key, SECRET)?;
             put("cluster.secret", &answer.cluster_secret, SECRET)?;
-            // An empty member that waits to be added; see the controller's server.
+            // Marks an empty member that waits to be added to the cluster; see the controller's
+            // server.
             put("first-start", "joined\n", PUBLIC)?;
             (CONFIG_CONTROLLER, controller(args, address, answer)?)
         }
@@ -126,8 +125,7 @@ fn agent(args: &Join, answer: &JoinResponse) -> Result<String> {
     toml::to_string_pretty(&config).context("encoding the configuration")
 }
 
-/// Counts on from the installation before: the controllers listen to the newest
-/// life of a host, and to no older one.
+/// Stores the previous installation's agent epoch, because the controllers reject older epochs.
 fn remember_epoch(dir: &Path, epoch: u64) -> Result<()> {
     if epoch == 0 {
         return Ok(());
@@ -188,7 +186,7 @@ mod test {
     }
 
     #[test]
-    fn a_host_counts_on_from_its_last_life() {
+    fn a_host_keeps_its_previous_agent_epoch() {
         let dir = tempfile::tempdir().expect("a directory");
         let answer = JoinResponse {
             node_id: "n-0000000000000001".to_owned(),

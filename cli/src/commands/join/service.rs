@@ -1,4 +1,4 @@
-//! `join` without `--dir`: this host gets the packaged agent or controller, under systemd.
+//! `join` without `--dir`: sets up the packaged agent or controller under systemd.
 
 use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
@@ -25,7 +25,7 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
             format!("This host has joined already; {unit} runs.\n")
         });
     }
-    // Before the token is spent.
+    // Check the host before the one-time token is used.
     let listen = match args.listen.is_empty() {
         true => args.address.iter().cloned().collect(),
         false => args.listen.clone(),

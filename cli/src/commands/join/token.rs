@@ -1,15 +1,14 @@
-//! The text of a join token, as an operator hands it over.
+//! Parses join tokens.
 
 use nube_client::error::{Error, Result};
 
 use crate::files;
 
-/// Longer texts are no token.
 const BYTES_MAX: usize = 200;
 
-/// A token whose cloud is known by its CA.
+/// A join token, which identifies its cluster by the CA's fingerprint.
 pub struct Token {
-    /// As it goes to the controller.
+    /// The complete token, as sent to the controller.
     pub text: String,
     /// SHA-256 of the CA's certificate.
     pub fingerprint: [u8; 32],

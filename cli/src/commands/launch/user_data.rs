@@ -1,4 +1,4 @@
-//! Reads user-data, and predicts what a guest will not do with it.
+//! Reads user-data and warns if the guest will ignore it.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use serde_yaml_ng::Value;
 use crate::files;
 
 const CLOUD_CONFIG: &str = "#cloud-config";
-/// How cloud-init's other formats start, in lower case.
+/// Prefixes of cloud-init's other formats, in lower case.
 const CLOUD_INIT: [&str; 6] = [
     "#cloud-",
     "#include",
@@ -24,7 +24,8 @@ pub fn read(file: &Path) -> Result<Vec<u8>> {
     Ok(normalize(files::read_argument(file)?))
 }
 
-/// Removes what editors add and guests trip over. Other data, such as gzip, stays as it is.
+/// Removes byte order marks, leading whitespace and CRLF line endings from scripts and cloud-init
+/// formats. Other data, such as gzip, is unchanged.
 fn normalize(bytes: Vec<u8>) -> Vec<u8> {
     let Ok(text) = text::decode_only(&bytes) else {
         return bytes;
@@ -34,7 +35,7 @@ fn normalize(bytes: Vec<u8>) -> Vec<u8> {
     if !text.starts_with("#!") && !is_for_cloud_init(text) {
         return bytes;
     }
-    // A script with LF line ends may need the CRs that it has.
+    // A script with LF line endings may contain CRs on purpose.
     match first_line.ends_with("\r\n") {
         true => text.replace("\r\n", "\n").into_bytes(),
         false => text.into(),
@@ -47,7 +48,7 @@ fn is_for_cloud_init(text: &str) -> bool {
     CLOUD_INIT.iter().any(|known| start.starts_with(known))
 }
 
-/// Why the guest will not run it as its author expects.
+/// Returns a warning if the guest will not run the user-data as intended.
 pub fn warning(user_data: &[u8], image: &Image) -> Option<String> {
     let name = &image.name;
     if user_data.is_empty() || image.disk_format() == DiskFormat::Application {

@@ -1,9 +1,7 @@
-//! `logs --follow`: through the death of controllers and hosts' agents, without
-//! repeating what was printed.
+//! `logs --follow`: continues across controller and agent failures without repeating output.
 //!
-//! A log has no positions on the wire. After a lost connection the newest 64 KiB
-//! are read again, and the last bytes that were printed are looked for in them:
-//! what comes behind is new.
+//! The API has no log offsets. After a lost connection, the last 64 KiB are read again and searched
+//! for the last bytes printed; whatever follows them is new.
 
 use std::io::Write;
 use std::time::Duration;
@@ -16,14 +14,14 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use super::plain::Plain;
 use crate::args::instance::Logs;
 
-/// Read again after a lost connection; comes in one message.
+/// Bytes to read again after a lost connection. They arrive in one message.
 const RESUME_BYTES: u64 = 64 * 1024;
-/// Remembered of what was printed: enough to be found again and no other place.
+/// Printed bytes to remember: enough to identify the position uniquely.
 const TAIL_BYTES: usize = 1024;
-/// A controller that ends each stream at once must not be asked in a tight loop.
+/// Avoids a tight loop if a controller closes every stream immediately.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// Until Ctrl-C, the end of the reader or of the instance.
+/// Runs until Ctrl-C, until the pipe is closed or until the instance is deleted.
 pub async fn run(client: &Client, args: Logs) -> Result<()> {
     tokio::select! {
         followed = follow(client, args) => followed,
@@ -79,7 +77,7 @@ async fn follow(client: &Client, args: Logs) -> Result<()> {
     }
 }
 
-/// False when nobody reads any more (`| head`).
+/// Returns false if the pipe is closed (`| head`).
 fn print(bytes: &[u8]) -> Result<bool> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
@@ -101,7 +99,7 @@ impl Tail {
         self.0.drain(..surplus);
     }
 
-    /// What of a log's newest bytes was not printed yet.
+    /// Returns the part of `newest` that has not been printed.
     fn after<'a>(&self, newest: &'a [u8]) -> &'a [u8] {
         if self.0.is_empty() {
             return newest;
@@ -111,8 +109,8 @@ impl Tail {
             Some(start) => &newest[start + self.0.len()..],
             None => {
                 eprintln!(
-                    "logs: the connection was lost for long: some lines may be missing or \
-                     come twice"
+                    "logs: the connection was lost for too long: some lines may be missing or \
+                     repeated"
                 );
                 newest
             }

@@ -1,17 +1,15 @@
-//! What of a guest's bytes is text: a log must not drive the reader's terminal.
-//! Escape sequences (ECMA-48: CSI, OSC and other strings, two-byte escapes)
-//! vanish whole; other controls vanish alone.
+//! Filters guest output so that it cannot control the terminal. Removes whole escape sequences
+//! (ECMA-48: CSI, OSC and other strings, two-byte escapes) and other control characters.
 
-/// A filter over a log that comes in pieces.
+/// A streaming filter that keeps its state between chunks.
 #[derive(Debug, Default)]
 pub struct Plain {
     state: Escape,
-    /// Begin of a character whose rest has not come yet.
+    /// An incomplete UTF-8 sequence from the previous chunk.
     part: Vec<u8>,
 }
 
 impl Plain {
-    /// The text of the next piece.
     pub fn feed(&mut self, bytes: &[u8]) -> String {
         let mut all = std::mem::take(&mut self.part);
         all.extend_from_slice(bytes);
@@ -33,7 +31,7 @@ impl Plain {
     }
 }
 
-/// The text of a whole log.
+/// Filters a complete log.
 pub fn plain(bytes: &[u8]) -> String {
     let mut filter = Plain::default();
     let mut text = filter.feed(bytes);
@@ -43,7 +41,7 @@ pub fn plain(bytes: &[u8]) -> String {
     text
 }
 
-/// Where in an escape sequence the reader is.
+/// Parser state within an escape sequence.
 #[derive(Debug, Clone, Copy, Default)]
 enum Escape {
     #[default]
@@ -56,13 +54,13 @@ enum Escape {
     Csi,
     /// After ESC ], P, X, ^ or _: until BEL or ESC \.
     Text,
-    /// ESC within such a text: `\` follows if it ends here.
+    /// After ESC within such a string; `\` terminates it.
     TextEnd,
 }
 
 impl Escape {
     fn next(self, c: char, out: &mut String) -> Self {
-        // A newline ends every sequence: a cut one must not swallow the log.
+        // A newline ends any sequence, so that a truncated one cannot hide the rest of the log.
         if c == '\n' {
             out.push(c);
             return Self::None;

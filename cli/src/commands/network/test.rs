@@ -1,4 +1,4 @@
-//! A small project drawn: tables, tree and picture.
+//! Tests of network tables, the tree and the SVG diagram.
 
 use nube_present::network_map::{picture, tree};
 use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap, Subnet};

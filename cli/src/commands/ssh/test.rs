@@ -1,4 +1,4 @@
-//! What reaches OpenSSH, and above all what cannot.
+//! Tests of the options passed to OpenSSH, including injection attempts.
 
 use super::super::instance::test::sample;
 use super::*;
@@ -79,7 +79,7 @@ fn openssh_itself_reads_the_options_as_meant() {
         .args(["-o", "StrictHostKeyChecking=no", &ID.to_string()])
         .output();
     let Ok(output) = ssh else {
-        return; // No OpenSSH here: nothing to compare with.
+        return; // OpenSSH is not installed.
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     for line in [

@@ -1,7 +1,7 @@
-//! Reads public keys as people have them: OpenSSH lines, RFC 4716 and PEM, several per file.
+//! Parses public key files: OpenSSH lines, RFC 4716 and PEM, with several keys per file.
 //!
-//! The result is encoded anew from the parsed key, and errors never quote the file. So no part
-//! of a secret can leave the client, whatever file was named by mistake.
+//! The result is re-encoded from the parsed key, and errors never quote the file, so naming a
+//! secret file by mistake cannot leak any of it.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub enum Refused {
     NotText,
     Empty,
     TooMany,
-    /// With the number of the line.
+    /// This and the next variant hold the line number.
     Options(usize),
     Unreadable(usize),
 }
@@ -35,12 +35,12 @@ impl Refused {
         let (text, hint) = match self {
             Self::Private if file.extension().is_some_and(|ending| ending == "ppk") => (
                 " is a private key".to_owned(),
-                format!("`puttygen -L {name}` prints its public half"),
+                format!("`puttygen -L {name}` prints its public key"),
             ),
             Self::Private => (
                 " is a private key".to_owned(),
                 format!(
-                    "its public half usually is `{name}.pub`; `ssh-keygen -y -f {name}` prints it"
+                    "its public key usually is `{name}.pub`; `ssh-keygen -y -f {name}` prints it"
                 ),
             ),
             Self::NotText => (format!(" is {}", text::NotText), forms.to_owned()),
@@ -159,7 +159,7 @@ fn spki(der: &[u8]) -> Option<KeyData> {
     if *algorithm == oid::OID_SIG_ED25519 {
         return Ed25519PublicKey::try_from(data).ok().map(KeyData::Ed25519);
     }
-    // The library tells curves apart by length, and others have the same.
+    // The library identifies curves by key length, which other curves share.
     let curve = info.algorithm.parameters.as_ref()?.as_oid().ok()?;
     let curves = [
         oid::OID_EC_P256,

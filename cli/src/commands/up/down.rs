@@ -1,4 +1,4 @@
-//! `down`: stops agents, guests and controllers; with `--purge` nothing stays.
+//! `down`: stops agents, instances and controllers. `--purge` also deletes all data.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,29 +13,29 @@ use crate::commands::App;
 use crate::confirm;
 use crate::output::progress::{Progress, Track};
 
-/// `down`.
 pub async fn run(app: &App, args: &Down) -> Result<()> {
     let dir = app.cloud_dir()?;
     let Some(cluster) = LocalCluster::read(&dir)? else {
         if args.purge && !dir.exists() {
             return Ok(());
         }
-        return Err(
-            Error::failed(format!("`{}` holds no cloud of `up`", dir.display()))
-                .hint("--dir or NUBE_DIR names another directory"),
-        );
+        return Err(Error::failed(format!(
+            "`{}` holds no cluster created by `up`",
+            dir.display()
+        ))
+        .hint("--dir or NUBE_DIR names another directory"));
     };
     if args.purge {
         let name = dir.file_name().unwrap_or(dir.as_os_str()).to_string_lossy();
         let loss = format!(
-            "the cloud in {} with its disks, its state and its bill",
+            "the cluster in {} with its disks, its state and its bill",
             dir.display()
         );
         confirm::ask(args.confirm, &loss, &name)?;
     }
     let progress = Progress::new();
     let track = progress.track("down");
-    // Agents first: without them nobody starts again what is being stopped.
+    // Stop the agents first, so that they cannot restart instances.
     stop(&dir, &cluster.node_names(), &track).await?;
     stop_guests(&dir, &cluster, args.purge, &track)?;
     stop(&dir, &cluster.controller_names(&dir), &track).await?;
@@ -62,14 +62,14 @@ async fn stop(dir: &Path, names: &[String], track: &Track<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The agents' own command knows what belongs to a node.
+/// Runs `cloud-agent clean`, which knows the resources of each node.
 fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_>) -> Result<()> {
     for host in hosts(cluster)? {
         let config = dir.join(&host.node).join("agent.toml");
         if !config.exists() {
             continue;
         }
-        track.doing(&format!("ending the guests of {}", host.node));
+        track.doing(&format!("stopping the guests of {}", host.node));
         let mut command = Command::new(binary("cloud-agent")?);
         command
             .arg("clean")
@@ -79,12 +79,15 @@ fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_
         if !purge {
             command.arg("--keep-disks");
         }
-        output(&mut command, &format!("ending the guests of {}", host.node))?;
+        output(
+            &mut command,
+            &format!("stopping the guests of {}", host.node),
+        )?;
     }
     Ok(())
 }
 
-/// None when `up` ended before it made any.
+/// Empty if `up` exited before it created any hosts.
 fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
     command.args(["testbed", "show", "--cell", &cluster.id]);

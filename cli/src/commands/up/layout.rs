@@ -1,5 +1,4 @@
-//! The directory of a local cloud that `cloudctl up` makes, and the record in it of the
-//! cloud's sizes, ports and networks.
+//! The directory of a trial cluster, and its record of sizes, ports and networks.
 
 use std::fs;
 use std::io::Write;
@@ -10,16 +9,16 @@ use serde::{Deserialize, Serialize};
 
 /// A controller that was removed from the cluster leaves this file and never starts again.
 const REMOVED: &str = "removed";
-/// Marks a directory as a local cloud's; `down --purge` deletes no other.
+/// Marks a trial cluster's directory; `down --purge` deletes no other.
 const MARKER: &str = "nube.cell";
 
-/// The record of a local cloud. The first `up` decides its values, and they never change.
+/// The record of a trial cluster. The first `up` sets its values, and they never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalCluster {
     /// Eight hexadecimal digits, used in the names of bridges and namespaces.
     pub id: String,
-    /// Controllers that `up` makes. Others may join later.
+    /// Number of controllers that `up` creates. Others may join later.
     pub controllers: u32,
     pub nodes: u32,
     /// Port of the first controller.
@@ -29,7 +28,7 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Reads the record; `None` when the directory holds no cloud.
+    /// Returns `None` if the directory holds no cluster.
     pub fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(MARKER);
         let text = match fs::read_to_string(&path) {
@@ -40,8 +39,8 @@ impl LocalCluster {
         Ok(Some(cluster))
     }
 
-    /// Writes the record, whole or not at all. A directory that holds other
-    /// things is refused: `down --purge` would delete them.
+    /// Writes the record atomically. Rejects a directory with unrelated files, because `down
+    /// --purge` would delete them.
     pub fn write(&self, dir: &Path) -> Result<()> {
         fs::create_dir_all(dir).context(format!("`{}`", dir.display()))?;
         let (path, partial) = (dir.join(MARKER), dir.join("nube.cell.new"));
@@ -49,10 +48,10 @@ impl LocalCluster {
         // A crash before the rename below leaves this file, and must not block the next `up`.
         let mut others = entries.filter(|it| !it.as_ref().is_ok_and(|it| it.path() == partial));
         if others.next().is_some() && Self::read(dir)?.is_none() {
-            let text = format!("`{}` is not empty and holds no cloud", dir.display());
+            let text = format!("`{}` is not empty and holds no cluster", dir.display());
             return Err(Error::failed(text).hint("--dir or NUBE_DIR names another directory"));
         }
-        let text = toml::to_string(self).context("encoding the cell's record")?;
+        let text = toml::to_string(self).context("encoding the cluster's record")?;
         fs::File::create(&partial)
             .and_then(|mut file| {
                 file.write_all(text.as_bytes())
@@ -74,8 +73,8 @@ impl LocalCluster {
         format!("10.213.{}.0", self.subnet_index)
     }
 
-    /// The firewall rules that this machine needs: agents reach the controllers, and guests
-    /// the internet, through a bridge that `cloud-agent testbed` names `nub…`.
+    /// Checks this host's firewall. Agents reach the controllers, and guests the internet, through
+    /// a bridge that `cloud-agent testbed` names `nub…`.
     #[must_use]
     pub fn firewall_problems(&self) -> Vec<nube_os::problem::Problem> {
         let ports: Vec<_> = (1..=self.controllers)
@@ -90,8 +89,8 @@ impl LocalCluster {
         format!("198.18.{}.0/24", self.subnet_index)
     }
 
-    /// First user id of this cloud's guests. Each cloud has ids for 64 nodes, 4096 for
-    /// each, so that two clouds on one machine never share a user.
+    /// First user id of this cluster's guests. Each cluster has 4096 ids for each of 64 nodes, so
+    /// that clusters on one host never share a user.
     #[must_use]
     pub fn uid_base(&self) -> u32 {
         1_000_000 + u32::from(self.subnet_index) * 64 * 4096
@@ -133,8 +132,8 @@ impl LocalCluster {
     }
 }
 
-/// Makes all files that this program and its children create unreadable for other users,
-/// because a cloud's directory holds logs, keys, images and disks.
+/// Sets the umask so that other users cannot read the files that this program and its children
+/// create: a cluster's directory holds logs, keys, images and disks.
 pub fn keep_private() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }
@@ -228,9 +227,9 @@ mod test {
     }
 
     #[test]
-    fn somebody_elses_directory_is_left_alone_and_ours_goes_whole() {
+    fn only_a_cluster_directory_is_written_or_removed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("cell");
+        let path = dir.path().join("cluster");
         let cluster = LocalCluster {
             id: "00c0ffee".to_owned(),
             controllers: 1,

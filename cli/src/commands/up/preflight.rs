@@ -1,5 +1,5 @@
-//! Looks at the machine before anything is started: what is missing, with the
-//! package that brings it, and what will work less well.
+//! Checks this host before `up` starts anything. Reports missing requirements, with the packages
+//! that provide them, and degraded features.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -14,14 +14,13 @@ use super::layout::{LocalCluster, binary};
 use super::process::Process;
 use crate::commands::system;
 
-/// What was found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Without these nothing starts.
+    /// Requirements without which the cluster cannot start.
     pub missing: Vec<String>,
-    /// With these it runs, but not as well as it could.
+    /// Problems that only degrade the cluster.
     pub degraded: Vec<String>,
-    /// What another firewall on this machine drops.
+    /// Traffic that another firewall on this host drops.
     pub firewall: Vec<Problem>,
 }
 
@@ -29,28 +28,27 @@ const MEMORY_MIB_MIN: u64 = 1024;
 const DISK_MIB_MIN: u64 = 2048;
 
 impl Report {
-    /// An error that lists everything at once: nobody likes to fix one thing
-    /// only to hear of the next.
+    /// Lists all missing requirements in one error, so that they can be fixed together.
     pub fn into_result(self) -> Result<()> {
         if self.missing.is_empty() {
             return Ok(());
         }
-        let error = Error::failed("this machine cannot run a cloud yet");
+        let error = Error::failed("this host cannot run a cluster yet");
         let error = self
             .missing
             .iter()
             .fold(error, |error, line| error.detail(line));
-        Err(error.hint("put these right and run `cloudctl up` again"))
+        Err(error.hint("fix these and run `cloudctl up` again"))
     }
 }
 
-/// Looks at everything; changes nothing.
+/// Runs all checks without changing anything.
 pub fn check(dir: &Path, cluster: &LocalCluster, starts_fresh: bool) -> Report {
     let mut report = Report::default();
     if !rustix::process::geteuid().is_root() {
         report
             .missing
-            .push("root: networks and guests of other users need it".to_owned());
+            .push("root: needed to create networks and run guests".to_owned());
     }
     let programs = programs_missing();
     for Missing { proof, purpose, .. } in &programs {
@@ -109,7 +107,7 @@ fn try_host(report: &mut Report) {
     }
 }
 
-/// Programs that a cloud on this machine would start and that are not here.
+/// Required programs that are not installed.
 #[must_use]
 pub fn programs_missing() -> Vec<Missing> {
     needs::missing(&[Use::Host])
@@ -153,12 +151,12 @@ fn free_space(dir: &Path, report: &mut Report) {
     }
 }
 
-/// The ports of controllers that are going to be started.
+/// Checks the ports of the controllers that are about to start.
 fn ports(dir: &Path, cluster: &LocalCluster, starts_fresh: bool, report: &mut Report) {
     let names = cluster.controller_names(dir);
     let next = match starts_fresh {
         true => "choose another with --base-port",
-        false => "this cloud needs it: end the program that `ss -ltnp` shows there",
+        false => "this cluster needs it: stop the program that `ss -ltnp` shows there",
     };
     for number in 1..=cluster.controllers {
         let (name, port) = (format!("controller-{number}"), cluster.port(number));
@@ -170,8 +168,8 @@ fn ports(dir: &Path, cluster: &LocalCluster, starts_fresh: bool, report: &mut Re
     }
 }
 
-/// The agent's own probe: KVM that opens is not yet KVM that works, and KVM that
-/// does not work may hang who tries.
+/// Uses the agent's probe: `/dev/kvm` may open even if KVM does not work, and broken KVM may hang
+/// the calling process.
 fn accelerator(report: &mut Report) {
     let Ok(agent) = binary("cloud-agent") else {
         return;

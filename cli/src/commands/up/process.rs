@@ -1,5 +1,5 @@
-//! The cloud's processes: started so that they outlive this program, found
-//! again by pid and start time, ended politely and then for certain.
+//! Manages a trial cluster's processes. They outlive this program, are identified by pid and start
+//! time, and are stopped with SIGTERM, then SIGKILL.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt;
@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal, kill_process};
 const GRACE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 
-/// A process of the cloud, known by the directory that holds its `pid` file.
+/// A process, identified by the directory that holds its `pid` file.
 #[derive(Debug, Clone)]
 pub struct Process {
     dir: PathBuf,
 }
 
-/// What a pid file says: with the start time a reused pid is told apart.
+/// Contents of a pid file. The start time detects pid reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
     pid: i32,
@@ -48,7 +48,6 @@ fn parse(text: &str) -> Option<Identity> {
 }
 
 impl Process {
-    /// The process of a directory, running or not.
     #[must_use]
     pub fn of(dir: &Path) -> Self {
         Self {
@@ -61,14 +60,13 @@ impl Process {
         (start_ticks(identity.pid) == Some(identity.start_ticks)).then_some(identity)
     }
 
-    /// The very process that was started runs.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.identity().is_some()
     }
 
-    /// Starts a program with its output appended to `log`. Its own process
-    /// group: a Ctrl-C in the terminal that ran `up` does not reach it.
+    /// Starts a program with its output appended to `log`. It gets its own process group, so that
+    /// Ctrl-C in the terminal that ran `up` does not reach it.
     pub fn start(&self, program: &Path, args: &[&str]) -> Result<()> {
         let log = self.dir.join("log");
         let open = OpenOptions::new().create(true).append(true).open(&log);
@@ -84,7 +82,7 @@ impl Process {
             .spawn()
             .context(format!("starting `{}`", program.display()))?;
         let pid = i32::try_from(child.id()).context("a process id")?;
-        let ended = || Error::failed(format!("`{}` ended at once", program.display()));
+        let ended = || Error::failed(format!("`{}` exited immediately", program.display()));
         let start_ticks = start_ticks(pid).ok_or_else(ended)?;
         fs::write(self.dir.join("pid"), format!("{pid} {start_ticks}\n"))
             .context(format!("`{}`", self.dir.join("pid").display()))
@@ -95,17 +93,16 @@ impl Process {
             .identity()
             .and_then(|identity| Pid::from_raw(identity.pid));
         if let Some(pid) = pid {
-            // It may end between the look and the signal: then all is well.
+            // The process may already have exited.
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Asks the process to end.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// Waits until it has ended, and makes it.
+    /// Waits for the process to exit, and sends SIGKILL after the grace period.
     pub async fn ended(&self) -> Result<()> {
         for limit in [GRACE, GRACE] {
             let begun = Instant::now();
@@ -120,7 +117,7 @@ impl Process {
         if self.is_running() {
             let dir = self.dir.display();
             return Err(Error::failed(format!(
-                "the process of `{dir}` does not end"
+                "the process of `{dir}` does not exit"
             )));
         }
         Ok(())

@@ -1,6 +1,5 @@
-//! `cluster restore`: a cloud of this machine that begins with a backup.
-//! `cloud-controller` knows what a backup is and makes the files; here is what
-//! belongs to this machine: the cell's record, its sizes, its processes.
+//! `cluster restore`: creates a trial cluster from a backup. `cloud-controller` reads the backup
+//! and writes the files; this module handles the cluster's record, sizes and processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +16,7 @@ use crate::commands::App;
 use crate::output::progress::{Progress, Track};
 use crate::output::table::Fields;
 
-/// Where `cloud-controller restore` makes everything first.
+/// Staging directory of `cloud-controller restore`.
 const STAGING: &str = "restoring";
 
 /// What `cloud-controller backup-show` prints.
@@ -36,30 +35,31 @@ struct Restored {
     index: u64,
     state_hash: String,
     aside: Option<PathBuf>,
-    sleeping_keys: Vec<SleepingKey>,
+    sleeping_keys: Vec<SuspendedKey>,
 }
 
-/// An access key of the backup: whoever had it deleted since would find it alive.
+/// An access key from the backup. It is suspended, because it may have been deleted since.
 #[derive(Debug, Deserialize, Serialize)]
-struct SleepingKey {
+struct SuspendedKey {
     id: String,
     principal: String,
     project: Option<String>,
     role: String,
 }
 
-/// More are in `access-key list`.
+/// `access-key list` shows the rest.
 const KEYS_SHOWN_MAX: usize = 20;
 
-fn keys_text(keys: &[SleepingKey]) -> String {
+fn keys_text(keys: &[SuspendedKey]) -> String {
     if keys.is_empty() {
         return String::new();
     }
-    let mut text = "These access keys sleep until you confirm them (cloudctl access-key confirm \
+    let mut text =
+        "These access keys are suspended until you confirm them (cloudctl access-key confirm \
                     KEY):\n"
-        .to_owned();
+            .to_owned();
     for key in keys.iter().take(KEYS_SHOWN_MAX) {
-        let place = key.project.as_deref().unwrap_or("the cell");
+        let place = key.project.as_deref().unwrap_or("the cluster");
         let line = format!("  {} {}, {} of {place}", key.id, key.principal, key.role);
         text += &(escape(&line) + "\n");
     }
@@ -69,7 +69,7 @@ fn keys_text(keys: &[SleepingKey]) -> String {
     text
 }
 
-/// A restore that ended half-way: `up` would take the directory for a new cloud.
+/// Rejects an interrupted restore, which `up` would mistake for a new cluster.
 pub fn refuse_half(dir: &Path) -> Result<()> {
     if !dir.join(STAGING).exists() {
         return Ok(());
@@ -78,7 +78,6 @@ pub fn refuse_half(dir: &Path) -> Result<()> {
     Err(Error::failed(text).hint("repeat `cloudctl cluster restore … --replace`"))
 }
 
-/// `cluster restore`.
 pub async fn run(app: &App, args: Restore) -> Result<()> {
     app.output.refuse_csv()?;
     layout::keep_private();
@@ -87,7 +86,7 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     let progress = Progress::new();
     let track = progress.track("restore");
     track.doing("reading the backup");
-    // Before anything is touched: a damaged file ends here.
+    // Verify the backup before changing anything.
     let mut show = Command::new(&program);
     let shown = output(
         show.arg("backup-show").arg(&args.file),
@@ -102,7 +101,7 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     if args.replace {
         stop(&dir, &cluster, &track).await?;
     }
-    // The record first: whatever is made from here on, `down --purge` finds it.
+    // Write the record first, so that `down --purge` finds everything created after it.
     cluster.write(&dir)?;
     let mut command = Command::new(&program);
     command.arg("restore").arg("--backup").arg(&args.file);
@@ -121,19 +120,20 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     tell(app, &dir, &cluster, &shown, &restored)
 }
 
-/// The cell's record: the directory's own, or a new one for the backup's hosts.
+/// The directory's existing record, or a new one sized for the backup's nodes.
 fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
     match (LocalCluster::read(dir)?, args.replace) {
         (Some(cluster), true) => keep(&cluster, &args.sizes),
         (Some(_), false) => Err(Error::failed(format!(
-            "`{}` holds a cloud already",
+            "`{}` already holds a cluster",
             dir.display()
         ))
-        .hint("--dir names another directory; --replace puts this cloud's controllers aside")),
-        (None, true) => Err(
-            Error::failed(format!("`{}` holds no cloud of `up`", dir.display()))
-                .hint("leave --replace out to make one there"),
-        ),
+        .hint("--dir names another directory; --replace moves this cluster's controllers aside")),
+        (None, true) => Err(Error::failed(format!(
+            "`{}` holds no cluster created by `up`",
+            dir.display()
+        ))
+        .hint("leave --replace out to make one there")),
         (None, false) => {
             let mut cluster = decide(&args.sizes)?;
             if args.sizes.nodes.is_none() {
@@ -144,7 +144,7 @@ fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
     }
 }
 
-/// Highest N of the names `node-N`: what `up` can start.
+/// Highest N among the names `node-N`, which are the nodes that `up` can start.
 fn numbered(nodes: &[String]) -> u32 {
     let number = |name: &String| name.strip_prefix("node-")?.parse::<u32>().ok();
     nodes
@@ -155,7 +155,7 @@ fn numbered(nodes: &[String]) -> u32 {
         .unwrap_or_default()
 }
 
-/// Agents first, then controllers. Guests are nobody's children and go on.
+/// Stops the agents, then the controllers. Instances keep running.
 async fn stop(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
     let names = cluster
         .node_names()
@@ -193,7 +193,7 @@ fn tell(
         "sleeping_keys": restored.sleeping_keys,
         "other_nodes": foreign,
     });
-    let people = |_| {
+    let view = |_| {
         let mut fields = Fields::default();
         fields.add("cluster", &restored.cluster_id);
         fields.add("was", &shown.cluster_id);
@@ -218,7 +218,7 @@ fn tell(
         let keys = keys_text(&restored.sleeping_keys);
         format!("{}{missing}{keys}{up}", fields.render())
     };
-    app.output.value(&answer, people)
+    app.output.value(&answer, view)
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
-//! What changed between two versions of a record, in a few words. Versions are
-//! compared field by field as the contract names them, so a new field needs no
-//! line here.
+//! Summarizes the difference between two versions of a resource. Fields are compared generically by
+//! their API names, so new fields need no code here.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +12,22 @@ use serde_json::{Map, Value as Json};
 use super::Seen;
 use crate::output::table::Tone;
 
-/// Beyond this many records the oldest ones are forgotten: their next change is
-/// told without what was before.
+/// Beyond this many resources, entries are evicted, and their next change is shown without the
+/// previous values.
 const RECORDS_MAX: usize = 100_000;
-/// Longer values say that they changed, not into what.
+/// Longer values are reported only as changed.
 const SHOWN_CHARS_MAX: usize = 60;
 
 type Fields = Map<String, Json>;
 
-/// The records as they were seen last.
+/// The last seen version of each resource.
 #[derive(Debug, Default)]
 pub struct Known {
     records: BTreeMap<(String, String), (String, Fields)>,
 }
 
 impl Known {
-    /// Takes note of a change and says what it is.
+    /// Records a change and describes it.
     pub fn see(&mut self, change: &Change, initial: bool) -> Seen {
         let key = (change.kind.clone(), change.id.clone());
         let Some(object) = change.object.as_ref().filter(|_| !change.removed) else {
@@ -46,7 +45,7 @@ impl Known {
             (name, String::new(), Tone::Plain)
         });
         if let Object::Event(_) = object {
-            // Events never change: there is nothing to compare the next one with.
+            // Events never change, so they need not be stored.
             let what = summary;
             return Seen { name, what, tone };
         }
@@ -64,7 +63,7 @@ impl Known {
     }
 }
 
-/// Name, how it is now, and whether that is good; nothing of what a name says enough of.
+/// Name, current state and tone. `None` for kinds that have no state worth showing.
 fn summary(object: &Object) -> Option<(String, String, Tone)> {
     Some(match object {
         Object::Instance(one) => {
@@ -130,7 +129,7 @@ fn summary(object: &Object) -> Option<(String, String, Tone)> {
     })
 }
 
-/// The object of a change, as JSON has it.
+/// The fields of a change's object, as JSON.
 fn fields(change: &Change) -> Fields {
     match json::value(change) {
         Ok(Json::Object(mut all)) => match all.remove(&change.kind) {
@@ -142,7 +141,7 @@ fn fields(change: &Change) -> Fields {
 }
 
 /// Fields that change with every change, or follow from others.
-const UNTOLD: [&str; 5] = [
+const IGNORED: [&str; 5] = [
     "revision",
     "state_changed_at_ms",
     "last_seen_at_ms",
@@ -150,15 +149,15 @@ const UNTOLD: [&str; 5] = [
     "applied_generation",
 ];
 
-/// As `state starting → running, reason no space`.
+/// For example `state starting → running, reason no space`.
 fn differences(before: &Fields, now: &Fields) -> String {
     let mut told = Vec::new();
-    // The state first: it is what one looks for.
+    // Show the state first, because it matters most.
     let first = now.get_key_value("state").into_iter();
     let rest = now.iter().filter(|(field, _)| *field != "state");
     for (field, value) in first.chain(rest) {
         let was = before.get(field);
-        if was == Some(value) || UNTOLD.contains(&field.as_str()) {
+        if was == Some(value) || IGNORED.contains(&field.as_str()) {
             continue;
         }
         let name = field.strip_suffix("_ms").unwrap_or(field).replace('_', " ");
@@ -173,13 +172,13 @@ fn differences(before: &Fields, now: &Fields) -> String {
         );
     }
     match told.is_empty() {
-        // Another wish or report that shows in no field of its own.
+        // Only ignored fields changed.
         true => "touched".to_owned(),
         false => told.join(", "),
     }
 }
 
-/// A short value as a person says it.
+/// Formats a value for display; `None` if it is long or structured.
 fn word(field: &str, value: &Json) -> Option<String> {
     let text = match value {
         Json::Null => String::new(),

@@ -1,5 +1,4 @@
-//! Watches a controller that cuts the stream, forgets changes, repeats them, or sends
-//! nothing.
+//! Tests with a controller that cuts the stream, compacts or repeats changes, or sends nothing.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,7 +17,7 @@ use crate::test::{client, serve_service};
 #[derive(Clone)]
 struct Log {
     newest: u64,
-    /// Changes up to here are forgotten.
+    /// Changes up to this revision are no longer retained.
     compacted: u64,
     /// Number of messages after which each stream breaks.
     cut_after: usize,

@@ -1,4 +1,4 @@
-//! The controllers, compared: pure, over what each of them answered.
+//! Health checks that compare the controllers' responses. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,38 +8,37 @@ use super::Check;
 use crate::text::plural;
 
 const AREA: &str = "cell";
-/// The header that tells a controller's time has whole seconds.
+/// Allows for the `date` header's resolution of one second.
 const SKEW_MS_MAX: i64 = 2_500;
-/// Tokens live ten minutes; bills follow what most controllers agree on.
+/// Join tokens last ten minutes, and billing uses the controllers' agreed time.
 const SKEW_MS_BAD: i64 = 60_000;
-/// Further behind, a member is busy catching up: it does not count as a spare.
+/// A member that lags further does not count towards the failure tolerance.
 const LAG_MAX: u64 = 1_000;
-/// A disk or a network this slow shows in every call.
+/// Latency above this slows down every call.
 const ANSWER_MS_MAX: u64 = 500;
 
-/// One controller as it was found.
+/// The result of querying one controller.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// As in `client.toml`.
     pub address: String,
-    /// What it said of itself, or why it did not.
+    /// Its report, or why the query failed.
     pub said: Result<Said, String>,
 }
 
-/// What a controller said.
+/// A controller's report about itself.
 #[derive(Debug, Clone)]
 pub struct Said {
-    /// Its own view, at the newest index that most had in common.
+    /// Its most recent local view.
     pub cluster: Cluster,
-    /// State hashes by index, from every time it was asked.
+    /// State hashes by log index, from all rounds.
     pub hashes: BTreeMap<u64, String>,
     /// Its clock minus ours.
     pub skew_ms: Option<i64>,
-    /// Of the fastest answer.
+    /// Latency of the fastest response.
     pub took_ms: u64,
 }
 
-/// Everything that can be said of the control plane.
 pub fn check(answers: &[Answer]) -> Vec<Check> {
     let mut checks: Vec<Check> = answers.iter().map(controller).collect();
     checks.push(leader(answers));
@@ -64,7 +63,7 @@ fn controller(answer: &Answer) -> Check {
         Ok(said) => said,
         Err(reason) => {
             let name = format!("controller {}", answer.address);
-            let todo = "start it, or look into its log; `cloudctl up` starts this machine's cloud";
+            let todo = "start it, or check its log; `cloudctl up` starts this host's cluster";
             return Check::fail(AREA, name, reason.as_str(), todo);
         }
     };
@@ -78,7 +77,7 @@ fn controller(answer: &Answer) -> Check {
         cluster.version,
         cluster.term,
         cluster.applied_index,
-        // Minus zero reads like a finding.
+        // Adding 0.0 turns -0 into +0.
         (skew as f64 / 1_000.0).round() + 0.0,
     );
     if skew.abs() > SKEW_MS_BAD {
@@ -86,19 +85,14 @@ fn controller(answer: &Answer) -> Check {
         return Check::fail(AREA, name, found, todo);
     }
     if skew.abs() > SKEW_MS_MAX {
-        return Check::warn(AREA, name, found, "keep the clocks together with NTP");
+        return Check::warn(AREA, name, found, "synchronize the clocks with NTP");
     }
     if nube_os::version::release(&cluster.version) != own {
         let todo = format!("finish the upgrade: this cloudctl is {own}");
         return Check::warn(AREA, name, found, todo);
     }
     if said.took_ms > ANSWER_MS_MAX {
-        return Check::warn(
-            AREA,
-            name,
-            found,
-            "look for load, and at the network between",
-        );
+        return Check::warn(AREA, name, found, "check its load and the network");
     }
     Check::ok(AREA, name, found)
 }
@@ -115,7 +109,12 @@ fn leader(answers: &[Answer]) -> Check {
     let text = text.collect::<Vec<_>>().join(", ");
     let ids: BTreeSet<u64> = seen.iter().map(|seen| seen.0).collect();
     match (ids.contains(&0), ids.len(), seen.len()) {
-        (_, 0, _) => Check::fail(AREA, name, "nobody answered", "start the controllers"),
+        (_, 0, _) => Check::fail(
+            AREA,
+            name,
+            "no controller answered",
+            "start the controllers",
+        ),
         (true, 1, _) => {
             let todo = "a majority of the controllers must run and reach each other";
             Check::fail(AREA, name, text, todo)
@@ -129,7 +128,7 @@ fn leader(answers: &[Answer]) -> Check {
     }
 }
 
-/// Replicas with one index have one hash, or one of them is wrong.
+/// Replicas at the same log index must have the same state hash.
 fn hashes(answers: &[Answer]) -> Check {
     let name = "state hash";
     let mut at: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
@@ -164,7 +163,10 @@ fn hashes(answers: &[Answer]) -> Check {
             )
         }
         None => {
-            let found = format!("{} met at no common entry", plural(asked, "controller"));
+            let found = format!(
+                "{} not observed at a common entry",
+                plural(asked, "controller")
+            );
             let todo = "run this again; a member that stays behind is listed above";
             Check::warn(AREA, name, found, todo)
         }
@@ -207,10 +209,10 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
             None if voter.reachable => {
                 good += 1;
                 let found = format!(
-                    "{}: the leader hears it, this client does not",
+                    "{}: the leader reaches it, this client does not",
                     voter.address
                 );
-                let todo = "add it to `endpoints` in client.toml, or open the way to it";
+                let todo = "add it to `endpoints` in client.toml, or make it reachable";
                 checks.push(Check::warn(
                     AREA,
                     format!("member {}", voter.id),
@@ -218,7 +220,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
                     todo,
                 ));
             }
-            // Told above, with the reason.
+            // Already reported by `controller`, with the reason.
             None if answers.iter().any(|answer| answer.address == voter.address) => {}
             None => {
                 let found = format!("{}: silent", voter.address);
@@ -236,7 +238,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
     checks
 }
 
-/// How many more failures the cell survives.
+/// How many more controller failures the cluster tolerates.
 pub fn margin(voters: usize, good: usize) -> Check {
     let name = "quorum";
     let majority = voters / 2 + 1;

@@ -1,4 +1,4 @@
-//! Nodes and instances: pure, over what a leader's view lists.
+//! Health checks of nodes and instances. Performs no I/O.
 
 use nube_proto::v1::{
     HostProblem, Instance, InstanceState, IsolationClassOffered, Node, NodeState,
@@ -10,19 +10,17 @@ use crate::instance::is_paused;
 use crate::text::{age, enum_word, plural};
 
 const AREA: &str = "load";
-/// Names in one line; the rest is a number.
+/// Further names are only counted.
 const NAMED_MAX: usize = 5;
 
-/// What the cloud carries.
 #[derive(Debug, Clone, Default)]
 pub struct Load {
-    /// Replicated time of the look.
+    /// The cluster's replicated time at the listing.
     pub now_ms: u64,
     pub nodes: Vec<Node>,
     pub instances: Vec<Instance>,
 }
 
-/// Everything that can be said of hosts and guests.
 pub fn check(load: &Load) -> Vec<Check> {
     let mut checks = vec![reachable(load)];
     checks.extend(problems(load));
@@ -85,7 +83,8 @@ fn problems(load: &Load) -> impl Iterator<Item = Check> {
     })
 }
 
-/// An instance that failed may have a broken image, but a paused one has a broken host.
+/// A failed instance is only a warning, since its image may be at fault. A paused one means that
+/// its host has a problem.
 fn failed(load: &Load) -> Vec<Check> {
     let list = |is_meant: fn(&Instance) -> bool| {
         let meant = load.instances.iter().filter(|instance| is_meant(instance));
@@ -104,8 +103,7 @@ fn failed(load: &Load) -> Vec<Check> {
     failed.into_iter().chain(paused).collect()
 }
 
-/// Placement never gives away more than a host offers, so a host that now
-/// offers less is what is looked for.
+/// The scheduler never oversubscribes a host, so this finds hosts whose capacity has shrunk.
 fn capacity(load: &Load) -> Option<Check> {
     let over = |node: &&Node| {
         let vcpus = u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent) / 100;
@@ -127,7 +125,7 @@ fn capacity(load: &Load) -> Option<Check> {
         let todo = "drain these hosts and delete guests: they promise more than they have";
         return Some(Check::fail(AREA, "room", found, todo));
     }
-    let found = format!("{percent} % of the memory is given away");
+    let found = format!("{percent} % of the memory is allocated");
     Some(match percent > 90 {
         true => Check::warn(
             AREA,
@@ -147,7 +145,7 @@ fn unknown(load: &Load) -> Option<Check> {
     let lines: Vec<String> = with
         .map(|node| format!("{}: {}", node.name, node.unknown_resources.join("; ")))
         .collect();
-    let todo = "nothing touches them: look at the host, and remove what nobody needs";
+    let todo = "the agent leaves them alone: inspect the host and remove what is not needed";
     let found = named(lines.iter().map(String::as_str));
     (!lines.is_empty()).then(|| Check::warn(AREA, "unknown things", found, todo))
 }
@@ -157,7 +155,7 @@ fn isolation(load: &Load) -> Check {
     let open = |node: &&Node| node.isolation() == IsolationClassOffered::None;
     let open: Vec<&Node> = load.nodes.iter().filter(open).collect();
     let Some(first) = open.first() else {
-        return Check::ok(AREA, name, "guests are kept apart by hardware");
+        return Check::ok(AREA, name, "guests are isolated by hardware");
     };
     let names = named(open.iter().map(|node| node.name.as_str()));
     let found = format!("none on {names}: {}", first.accelerator_reason);
@@ -174,7 +172,7 @@ fn deadline_ms(instance: &Instance) -> Option<u64> {
 
 fn stuck(load: &Load) -> Check {
     let name = "instances";
-    // The tick that ends a deadline may be one behind.
+    // Deadlines are enforced on ticks, so allow for a late one.
     let late = |instance: &&Instance| {
         let since = load.now_ms.saturating_sub(instance.state_changed_at_ms);
         deadline_ms(instance).is_some_and(|limit| since > limit + 2 * TICK_MS)
@@ -198,6 +196,6 @@ fn stuck(load: &Load) -> Check {
         stuck.len(),
         named(stuck.iter().map(String::as_str))
     );
-    let todo = "bring their hosts back, or delete them: a delete always ends";
+    let todo = "bring their hosts back, or delete them: deletion always completes";
     Check::warn(AREA, name, found, todo)
 }

@@ -1,6 +1,5 @@
-//! A map of networks as a picture: the internet on top, networks below it as
-//! boxes, in them subnets with their ports, and load balancers. Laid out by hand:
-//! one column for each network.
+//! Renders a network map as SVG: the internet on top, and below it one column per network with its
+//! subnets, ports and load balancers.
 
 use nube_proto::v1::{MappedNetwork, NetworkMap};
 use svg::Document;
@@ -13,8 +12,7 @@ const MARGIN: usize = 20;
 const LINE: usize = 20;
 const TOP: usize = 110;
 
-/// The picture as text. Other people's texts are text nodes, which are escaped,
-/// and never attributes.
+/// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
 pub fn svg(map: &NetworkMap) -> String {
     let columns = map.networks.len().max(1);
     let rows = map.networks.iter().map(|one| lines(one).len()).max();
@@ -49,7 +47,7 @@ fn label(x: usize, y: usize, text: &str) -> Text {
     Text::new(escape(text)).set("x", x).set("y", y)
 }
 
-/// How far a line is indented, and what it says.
+/// The indentation level and text of each line.
 fn lines(mapped: &MappedNetwork) -> Vec<(usize, String)> {
     let network = mapped.network.clone().unwrap_or_default();
     let mut lines = Vec::new();

@@ -1,4 +1,4 @@
-//! A map of networks as a tree of lines.
+//! Renders a network map as a text tree.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap};
 
 use crate::text::escape;
 
-/// The tree, each line ended.
+/// Every line ends with a newline.
 pub fn text(map: &NetworkMap) -> String {
     let mut out = String::from("internet\n");
     for network in &map.networks {

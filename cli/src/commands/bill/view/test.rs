@@ -1,4 +1,4 @@
-//! Bills as people and spreadsheets see them.
+//! Tests of the table and CSV output of bills.
 
 use nube_proto::v1::BillLinePart;
 
@@ -24,7 +24,7 @@ fn line(instance: u32, day: u32, seconds: u64, open: bool) -> BillLine {
     }
 }
 
-/// What network things and storage add to a bill.
+/// Lines for traffic, an address and a snapshot.
 fn network_lines() -> Vec<BillLine> {
     let traffic = BillLine {
         id: "i-0000000000000001/2026-11-22/internet-out/v1".into(),

@@ -10,7 +10,7 @@ use crate::args::image::{self as args, ImportOptions};
 use crate::files;
 
 impl ImportOptions {
-    /// Refuses before any work what the cloud would refuse at the end.
+    /// Rejects invalid values up front, instead of after the upload.
     pub(super) fn check(&self) -> Result<()> {
         let checked = [
             self.name
@@ -35,7 +35,7 @@ impl ImportOptions {
         ];
         match given.iter().find(|(_, is_given)| *is_given) {
             Some((option, _)) => Err(Error::usage(format!(
-                "{option} is for single files; a directory says it in image.json"
+                "{option} is for single files; a directory sets it in image.json"
             ))),
             None => Ok(()),
         }
