@@ -162,10 +162,13 @@ mod test {
     fn dashboards_name_only_what_agents_export() {
         use nube_telemetry::names;
         events().verb("start", "done", Duration::from_millis(1));
+        events().network_changes("routes", 0);
         drop(events().session(0));
         let (_sender, view) = watch::channel(View::default());
         let source = source("/nonexistent".into(), view);
-        let exported = names::exported(&source.page().expect("a page"));
+        let page = source.page().expect("a page");
+        names::check_reference("Agent", &page);
+        let exported = names::exported(&page);
         let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dashboards");
         for file in ["nube.json", "alerts.yml"] {
             let text = std::fs::read_to_string(dir.join(file)).expect("readable");

@@ -1,6 +1,4 @@
-//! The command line's grammar: every flag, its unit, limit and example.
-//! Only clap lives here. The commands are listed in `commands/mod.rs`, beside who does
-//! them; what one does is in `commands/<noun>.rs`.
+//! The global options, and one module of arguments for each resource.
 
 pub mod address;
 pub mod bill;
@@ -38,23 +36,23 @@ use crate::complete;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0    done
-  1    refused or failed; the text says why
-  2    the command line is wrong
+  0    success
+  1    the request was refused or failed
+  2    the command line is invalid
   3    not found
-  4    no controller answered in time; repeating is safe
-  5    the name exists already, or somebody changed it at the same time
-  6    no host has room, or a quota is used up
-  7    not allowed: no valid certificate or access key, or the role is too small
-  255  of `ssh` and `scp`: ssh itself failed (otherwise the remote command's code)
+  4    no controller answered, or a wait timed out; it is safe to repeat
+  5    the name is taken, or the resource was changed concurrently
+  6    no host has capacity, or a quota is exhausted
+  7    no valid certificate or access key, or permission denied
+  255  `ssh` and `scp`: ssh itself failed (otherwise the remote command's code)
 
-`exec` ends with the code of its command; 127: there is none of that name.
+`exec` exits with the code of its command, or 127 if that was not found.
 
 First steps:
   cloudctl init                    a cluster on this host, from the package
   cloudctl up                      or a trial cluster with emulated hosts
   cloudctl ssh-key generate me     a key to log in with
-  cloudctl image build micro       something to boot
+  cloudctl image build micro       an image to boot
   cloudctl launch micro --name web
   cloudctl ssh web
   cloudctl bill";
@@ -70,18 +68,16 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Flags that every command takes.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Which cloud, by its name in ~/.config/nube/config.toml. Default: the one
-    /// in use (`cloudctl context list`), else the client.toml in --dir.
+    /// Name of a context in ~/.config/nube/config.toml. Default: the current
+    /// one (`cloudctl context list`), else the client.toml in --dir.
     #[arg(long, global = true, env = "NUBE_CONTEXT", hide_env_values = true)]
     #[arg(value_name = "NAME", add = complete::contexts())]
     pub context: Option<String>,
 
-    /// Project that the call goes to, name or id. Default: the context's, else
-    /// the caller's own.
+    /// Name or id of the project. Default: the context's, else your own.
     #[arg(long, global = true, env = "NUBE_PROJECT", hide_env_values = true)]
     #[arg(value_name = "NAME", add = complete::names("project"))]
     pub project: Option<String>,
@@ -92,14 +88,14 @@ pub struct Global {
     #[arg(value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// The directory of this machine's cloud. Default: /var/lib/nube for root,
+    /// Directory of the local cluster. Default: /var/lib/nube for root,
     /// otherwise $XDG_DATA_HOME/nube (~/.local/share/nube).
     #[arg(long, global = true, env = "NUBE_DIR", hide_env_values = true)]
     #[arg(value_name = "DIR")]
     pub dir: Option<PathBuf>,
 
-    /// How answers are printed: table, wide, json, yaml; bills also csv. json
-    /// and yaml are proto3 JSON with the contract's own field names. Default:
+    /// Output format: table, wide, json, yaml, or csv for bills. json and yaml
+    /// use the proto3 JSON mapping with the API's field names. Default:
     /// the context's, else table.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
     #[arg(hide_possible_values = true)]
@@ -109,24 +105,23 @@ pub struct Global {
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<Duration>,
 
-    /// Name of this mutation (UUID): the same id again returns the first
-    /// outcome instead of doing it twice. Default: drawn.
+    /// Idempotency key: a repeated request with the same id returns the first
+    /// result and changes nothing. Default: a random id.
     #[arg(long, global = true, value_name = "UUID", value_parser = parse_request_id)]
     pub request_id: Option<String>,
 }
 
-/// How answers are printed.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// For people, 80 columns.
+    /// Fits 80 columns.
     #[default]
     Table,
-    /// For people, every column.
+    /// A table with every column.
     Wide,
-    /// For programs.
+    /// For scripts.
     Json,
     /// The same content as json.
     Yaml,
@@ -134,10 +129,10 @@ pub enum Format {
     Csv,
 }
 
-/// For what cannot be undone.
+/// For actions that cannot be undone.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Confirm {
-    /// Do not ask. Needed where nobody can be asked: in scripts.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -181,7 +176,7 @@ mod test {
 
     #[test]
     fn help_pages_are_golden() {
-        let mut root = Cli::command().term_width(80);
+        let mut root = crate::help::by_topic(Cli::command().term_width(80));
         root.build();
         crate::golden::check("help", &root.render_long_help().to_string());
         for command in root.get_subcommands_mut() {
@@ -251,12 +246,13 @@ mod test {
             "cloudctl project isolation web --min hardware --binding",
             "cloudctl access-key create --role member --ttl 90d --save x",
             "cloudctl principal role alice none --cell",
+            "cloudctl principal role alice none --cluster",
             "cloudctl node label node-1 disk=ssd old-",
             "cloudctl watch instance ssh_key --after 7 -o json",
             "cloudctl events web -n 5 -f",
             "cloudctl cluster transfer-leader 2",
-            "cloudctl cluster backup cell.nube --force",
-            "cloudctl cluster restore cell.nube --secret cluster.secret --replace",
+            "cloudctl cluster backup cluster.nube --force",
+            "cloudctl cluster restore cluster.nube --secret cluster.secret --replace",
             "cloudctl doctor --host -o json",
             "cloudctl doctor --launch --probe mirror.example.org:443",
             "cloudctl init --address 192.0.2.11 --port 7101 --name h1 --zone a",

@@ -1,4 +1,4 @@
-//! One file per noun; this one lists the commands and hands out the work.
+//! The list of commands and their dispatch. Each resource has its own module.
 
 /// One call of a generated client, with its retries.
 macro_rules! call {
@@ -84,13 +84,13 @@ use crate::config::Locations;
 use crate::names;
 use crate::output::Output;
 
-/// The verbs of every day first, then the groups.
+// A new command also needs a topic in `help::TOPICS`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Init(args::init::Init),
     Up(args::cloud::Up),
     Down(args::cloud::Down),
-    /// Controllers, nodes, instances and the bill so far, on one screen.
+    /// Show controllers, nodes, instances and the bill so far.
     Status,
     Launch(args::instance::Launch),
     Clone(args::instance::Clone),
@@ -98,19 +98,19 @@ pub enum Command {
     List(args::instance::List),
     Show(args::instance::Show),
     Identity(args::instance::Identity),
-    /// Start stopped or failed instances; harmless when they run.
+    /// Start stopped or failed instances.
     Start(args::instance::Change),
-    /// Stop instances; disk and address stay.
+    /// Stop instances, keeping their disks and addresses.
     ///
-    /// Presses the power button and cuts the power after 30 s. Billing ends
+    /// Requests a shutdown, and forces the instance off after 30 s. Billing ends
     /// when the request is committed.
     Stop(args::instance::ForceChange),
-    /// Power button and a new boot on the same host.
+    /// Shut instances down and boot them again on the same host.
     Reboot(args::instance::ForceChange),
     Resize(args::instance::Resize),
-    /// Delete instances; the disks are lost.
+    /// Delete instances and their disks.
     ///
-    /// Accepted in every state and wins over every other wish. Billing ends
+    /// Accepted in every state, and overrides any other request. Billing ends
     /// when the request is committed.
     #[command(visible_alias = "rm")]
     Delete(args::instance::Change),
@@ -125,57 +125,53 @@ pub enum Command {
     Events(args::event::Events),
     Watch(args::event::Watch),
     Bill(args::bill::Bill),
-    /// What instances boot: build, import, create, list, show, share, delete.
+    /// Build, import, share and export images.
     #[command(subcommand, arg_required_else_help = true)]
     Image(args::image::Image),
-    /// What disks held at one moment: create, restore, list, show, delete.
+    /// Create and restore snapshots of instances' disks.
     #[command(subcommand, arg_required_else_help = true)]
     Snapshot(args::snapshot::Snapshot),
-    /// Sizes on offer and what they cost.
+    /// List instance types and their prices.
     #[command(subcommand, arg_required_else_help = true)]
     Type(args::instance::Type),
-    /// Keys that may log in: import, generate, list, show, delete.
+    /// Manage the SSH keys that are installed in instances.
     #[command(subcommand, arg_required_else_help = true)]
     SshKey(args::ssh_key::SshKey),
-    /// Private networks: create, list, show, attach-gateway, detach-gateway, map,
-    /// delete.
+    /// Manage private networks.
     #[command(subcommand, arg_required_else_help = true)]
     Network(args::network::Network),
-    /// Ranges of networks: create, list, show, delete.
+    /// Manage the address ranges of a network.
     #[command(subcommand, arg_required_else_help = true)]
     Subnet(args::network::Subnet),
-    /// What may pass to and from instances: create, list, show, add-rule,
-    /// remove-rule, attach, detach, delete.
+    /// Manage firewall rules.
     #[command(subcommand, arg_required_else_help = true)]
     SecurityGroup(args::security_group::SecurityGroup),
-    /// Public addresses: allocate, list, show, associate, disassociate, release,
-    /// pool.
+    /// Manage elastic (public) addresses.
     #[command(subcommand, arg_required_else_help = true)]
     Address(args::address::Address),
-    /// Load balancers: create, list, show, drain, undrain, delete.
+    /// Manage load balancers.
     #[command(subcommand, arg_required_else_help = true)]
     LoadBalancer(args::load_balancer::LoadBalancer),
     ExplainPath(args::network::ExplainPath),
-    /// Who owns what, and how much: create, list, show, quota, delete.
+    /// Manage projects and their quotas.
     #[command(subcommand, arg_required_else_help = true)]
     Project(args::project::Project),
-    /// People and programs: create, list, show, role, delete.
+    /// Manage users, service accounts and their roles.
     #[command(subcommand, arg_required_else_help = true)]
     Principal(args::principal::Principal),
-    /// Secrets to act with: create, list, delete.
+    /// Manage API access keys.
     #[command(subcommand, arg_required_else_help = true)]
     AccessKey(args::principal::AccessKey),
-    /// Who you are to the cloud, and what you may do.
+    /// Show your identity and roles.
     #[command(name = "whoami")]
     WhoAmI,
-    /// Hosts: list, show, add, drain, uncordon, label.
+    /// Add, inspect, drain and remove hosts.
     #[command(subcommand, arg_required_else_help = true)]
     Node(args::node::Node),
-    /// The controllers: members, add, remove, promote, status, transfer-leader,
-    /// renew-certificate, revoke-certificates, backup, restore.
+    /// Manage controllers, certificates and backups.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(args::cluster::Cluster),
-    /// Clouds that you use: list, use, show, add, remove.
+    /// Manage the clusters that this client knows.
     #[command(subcommand, arg_required_else_help = true)]
     Context(args::context::Context),
     Completion(args::shell::Completion),
@@ -186,30 +182,25 @@ pub enum Command {
     Tunnel(args::ssh::Tunnel),
 }
 
-/// What every command has at hand.
 pub struct App {
     pub global: Global,
     pub output: Output,
 }
 
 impl App {
-    /// The cloud that flags and environment name.
     pub fn client(&self) -> Result<Client> {
         crate::client::open(&self.global)
     }
 
-    /// The file that says which cloud that is.
     pub fn locations(&self) -> Result<Locations> {
         Locations::of(&self.global)
     }
 
-    /// The directory of this machine's own cloud.
     pub fn cloud_dir(&self) -> Result<std::path::PathBuf> {
         crate::config::cloud_dir(&self.global)
     }
 
-    /// How answers are printed: as the flag says, else as the context says. A
-    /// broken file is told by whoever needs more of it.
+    /// The flag, else the context. A broken context is reported by the command that needs it.
     fn format(global: &Global) -> crate::args::Format {
         let configured = || Locations::of(global).and_then(|l| l.read()).ok()?.output;
         global.output.or_else(configured).unwrap_or_default()
@@ -228,7 +219,7 @@ pub async fn run(cli: Cli) -> Result<u8> {
     }
 }
 
-/// Names the thing that was probably meant.
+/// Adds the closest existing name as a hint.
 async fn suggest(app: &App, error: Error) -> Error {
     let Some(subject) = error.subject().cloned() else {
         return error;

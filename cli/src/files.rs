@@ -100,10 +100,12 @@ impl Reserved {
 
     /// Writes and syncs the file.
     pub fn fill(mut self, content: &[u8]) -> Result<PathBuf> {
-        if let Some(mut file) = self.file.take() {
+        if let Some(file) = &mut self.file {
             let written = file.write_all(content).and_then(|()| file.sync_all());
             written.context(format!("`{}`", self.path.display()))?;
         }
+        // Only now: after a failed write, the partial file would block the next attempt.
+        self.file = None;
         Ok(self.path.clone())
     }
 }

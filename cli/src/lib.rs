@@ -1,12 +1,12 @@
-//! The command line of Nube. One way through it:
+//! `cloudctl`, the command-line client.
 //!
 //! ```text
-//! args (what was typed) ─► commands/<noun> ─► client (one request id, retries) ─► controllers
-//!                               └─► output (table | wide | json | yaml | csv) ─► terminal
+//! args ─► commands/<resource> ─► nube_client (request id, retries) ─► controllers
+//!               └─► nube_present, output (table | wide | json | yaml | csv) ─► terminal
 //! ```
 //!
-//! No business rule lives here: prices, placements and refusals come from the
-//! controllers; this crate asks, waits and shows.
+//! Prices, placement and refusals come from the controllers. Logic that another client would
+//! need belongs in `nube_client` or `nube_present`.
 
 mod args;
 mod client;
@@ -16,6 +16,7 @@ mod config;
 mod confirm;
 mod descriptors;
 mod files;
+mod help;
 mod names;
 mod output;
 #[doc(hidden)]
@@ -23,6 +24,8 @@ pub mod probe;
 
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod test;
 
 use clap::{CommandFactory, FromArgMatches};
 
@@ -31,14 +34,17 @@ use crate::args::Cli;
 /// Runs the command line of this process and returns its exit code.
 #[must_use]
 pub fn run() -> u8 {
-    // Before there are threads: it takes rights away from this process.
+    // Before there are threads: it drops privileges of this process.
     if let Some(code) = nube_image::sandbox::enter() {
         return code;
     }
     if let Some(code) = complete_line() {
         return code;
     }
-    let matches = ignoring_case(Cli::command()).get_matches();
+    // Rendering the topics takes time, so it is left to the second parse, which only prints.
+    let parsed = ignoring_case(Cli::command()).try_get_matches();
+    let matches =
+        parsed.unwrap_or_else(|_| help::by_topic(ignoring_case(Cli::command())).get_matches());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

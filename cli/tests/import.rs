@@ -163,12 +163,12 @@ fn what_a_file_cannot_tell_is_asked_for() {
     fs::write(&file, craft::bootable(1 << 20)).expect("written");
     let other = "0".repeat(64);
     let cases: [(&[&str], &str); 5] = [
-        (&[], "say --user NAME"),
+        (&[], "pass --user NAME"),
         (&["--user", "root", "--sha256", "00"], "--sha256 `00`"),
         (&["--user", "root", "--sha256", &other], "another digest"),
         (
             &["--user", "root", "--format", "vdi"],
-            "this is no VDI file",
+            "this is not a VDI file",
         ),
         (&["--user", "root"], "some-disk"),
     ];
@@ -182,7 +182,7 @@ fn what_a_file_cannot_tell_is_asked_for() {
         &file,
         &["--format", "raw", "--user", "root"],
     ));
-    assert!(said.contains("say --firmware bios"), "{said}");
+    assert!(said.contains("pass --firmware bios"), "{said}");
 }
 
 /// A file with another format's header is rejected even with `--format raw`.
@@ -245,7 +245,7 @@ fn a_download_is_cached_only_if_a_retry_can_use_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let (address, asked) = web::serve(craft::bootable(1 << 20), Fault::None);
     let said = text(&import(dir.path(), Path::new(&address), &[]));
-    assert!(said.contains("say --user NAME"), "{said}");
+    assert!(said.contains("pass --user NAME"), "{said}");
     let output = import(dir.path(), Path::new(&address), &["--user", "root"]);
     assert!(output.status.success(), "{}", text(&output));
     let all = "bytes=1048576-".to_owned();
@@ -354,9 +354,9 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");
     for (fault, code, expected) in [
         (Fault::OtherBytes, 1, "sends something else than `sha256:"),
-        (Fault::Endless, 1, "more than 302592 bytes come"),
+        (Fault::Endless, 1, "received more than 302592 bytes"),
         (Fault::LayerGone, 3, "the registry has no `"),
-        (Fault::OtherSize, 1, "more than 1000 bytes come"),
+        (Fault::OtherSize, 1, "received more than 1000 bytes"),
         (Fault::OtherMachines, 1, "linux on s390x"),
         (Fault::HugeManifest, 1, "has more than 4194304 bytes"),
         (Fault::NoToken, 7, "to anybody without a login"),

@@ -298,7 +298,7 @@ fn vhd() -> Vec<File> {
         file(
             "no header",
             header(|header| header.put(0, b"cxsparsE")),
-            "is not one",
+            "second header is invalid",
         ),
         file(
             "odd blocks",
@@ -458,8 +458,8 @@ fn archives(canary: &str) -> Vec<File> {
         ),
         ("no disk", craft::tar(&[("a.ovf", text)]), NOT_BESIDE),
         ("too many members", craft::tar(&many), "too many members"),
-        ("entities", told(entities), "is no XML that is read"),
-        ("no XML", told("nothing"), "is no XML that is read"),
+        ("entities", told(entities), "is not supported XML"),
+        ("no XML", told("nothing"), "is not supported XML"),
         ("no disk named", told("<Envelope/>"), "names no disk"),
         ("a host file", told(&craft::ovf(canary)), NOT_BESIDE),
         ("a cut compressed disk", gzip, "cut off"),
@@ -487,7 +487,7 @@ fn others() -> Vec<File> {
         file("LUKS", at(0, b"LUKS\xba\xbe"), "a LUKS container"),
         file("QED", at(0, b"QED\0"), "a QED disk"),
         file("COWD", at(0, b"COWD"), "a VMDK of an ESX host"),
-        file("noise", at(0, b"hello"), "the format is not known"),
-        file("nothing", Craft(Vec::new()), "the format is not known"),
+        file("noise", at(0, b"hello"), "unknown format"),
+        file("nothing", Craft(Vec::new()), "unknown format"),
     ]
 }

@@ -7,7 +7,8 @@
 use nube_proto::v1;
 use nube_state::command::RegisterImage;
 use nube_state::{
-    Accelerator, Command, DiskFormat, HostFailurePolicy, Image, Instance, Kind, Refusal, State,
+    Accelerator, Command, DiskFormat, HostFailurePolicy, HostNeeds, Image, Instance, Kind, Refusal,
+    State,
 };
 use tonic::Status;
 
@@ -102,19 +103,43 @@ fn request(
         user_data: user_data.ok_or_else(unreadable)?.into(),
         labels: source.labels.clone(),
         on_host_failure: on_host_failure.into(),
-        zone: source.needs.zone.clone().unwrap_or_default(),
-        isolation: convert::isolation(source.needs.isolation).into(),
-        accelerator: match source.needs.accelerator {
-            None => String::new(),
-            Some(Accelerator::Kvm) => "kvm".to_owned(),
-            Some(Accelerator::Tcg) => "tcg".to_owned(),
-        },
         network: source.network.to_string(),
         security_groups: source
             .security_groups
             .iter()
             .map(ToString::to_string)
             .collect(),
-        ..v1::LaunchInstancesRequest::default()
+        ..constraints(&source.needs)
     })
+}
+
+/// Without these, the clone of a VM that requires KVM could be emulated.
+fn constraints(needs: &HostNeeds) -> v1::LaunchInstancesRequest {
+    v1::LaunchInstancesRequest {
+        zone: needs.zone.clone().unwrap_or_default(),
+        isolation: convert::isolation(needs.isolation).into(),
+        accelerator: match needs.accelerator {
+            None => String::new(),
+            Some(Accelerator::Kvm) => "kvm".to_owned(),
+            Some(Accelerator::Tcg) => "tcg".to_owned(),
+        },
+        ..v1::LaunchInstancesRequest::default()
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_clone_inherits_zone_accelerator_and_isolation() {
+        let request = constraints(&HostNeeds {
+            zone: Some("a".to_owned()),
+            accelerator: Some(Accelerator::Kvm),
+            isolation: Some(nube_state::Isolation::Hardware),
+            ..HostNeeds::default()
+        });
+        assert_eq!((&*request.zone, &*request.accelerator), ("a", "kvm"));
+        assert_eq!(request.isolation(), v1::IsolationClass::Hardware);
+    }
 }

@@ -29,7 +29,7 @@ impl Permit {
     /// A permit for a caller that passed a project or cluster rule. Other rules give none, and the
     /// handler must use [`KeyPermissions`].
     pub(super) fn by_rule(caller: &Caller, rule: Rule) -> Option<Self> {
-        matches!(rule, Rule::Project(_) | Rule::Context(_)).then(|| Self(caller.clone()))
+        matches!(rule, Rule::Project(_) | Rule::Cluster(_)).then(|| Self(caller.clone()))
     }
 
     /// The caller, for streams that check its permission again.

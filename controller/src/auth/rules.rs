@@ -19,7 +19,7 @@ pub enum Rule {
     /// This role in the call's project, or a greater one.
     Project(AccessRole),
     /// This role in the cluster, or a greater one.
-    Context(AccessRole),
+    Cluster(AccessRole),
 }
 
 impl Rule {
@@ -32,7 +32,7 @@ impl Rule {
                 return Err(Denied::Forbidden(text));
             }
             Self::Project(needed) => (caller.project_role, needed, "the project"),
-            Self::Context(needed) => (caller.cell_role, needed, "the cluster"),
+            Self::Cluster(needed) => (caller.cell_role, needed, "the cluster"),
         };
         if has.is_some_and(|has| has >= needed) {
             return Ok(());
@@ -60,7 +60,7 @@ const LIBRARY: &[(&str, Rule)] = &[
     ("/grpc.health.v1.Health/Watch", Rule::Anyone),
     (
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-        Rule::Context(AccessRole::Operator),
+        Rule::Cluster(AccessRole::Operator),
     ),
 ];
 
@@ -74,8 +74,8 @@ impl From<v1::Caller> for Rule {
             v1::Caller::ProjectViewer => Self::Project(AccessRole::Viewer),
             v1::Caller::ProjectMember => Self::Project(AccessRole::Member),
             v1::Caller::ProjectAdmin => Self::Project(AccessRole::Admin),
-            v1::Caller::CellOperator => Self::Context(AccessRole::Operator),
-            v1::Caller::CellAdmin => Self::Context(AccessRole::Admin),
+            v1::Caller::CellOperator => Self::Cluster(AccessRole::Operator),
+            v1::Caller::CellAdmin => Self::Cluster(AccessRole::Admin),
             v1::Caller::Agent => Self::Process(&[Role::Agent]),
             v1::Caller::Controller => Self::Process(&[Role::Controller]),
             v1::Caller::AgentOrController => Self::Process(&[Role::Agent, Role::Controller]),

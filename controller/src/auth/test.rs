@@ -106,8 +106,8 @@ fn each_role_may_do_exactly_what_its_row_says() {
         Rule::Project(Viewer),
         Rule::Project(Member),
         Rule::Project(Admin),
-        Rule::Context(Operator),
-        Rule::Context(Admin),
+        Rule::Cluster(Operator),
+        Rule::Cluster(Admin),
     ];
     let table = [
         (certificate(Role::Operator), "yyyyyy"),

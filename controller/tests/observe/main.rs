@@ -46,6 +46,7 @@ async fn a_launch_is_seen_in_measurements_lines_and_spans() {
 
 async fn collect(cloud: &Cloud) {
     let page = get(cloud.metrics, "/metrics").await;
+    names::check_reference("Controller", &page);
     let exported = names::exported(&page);
     for file in ["nube.json", "alerts.yml"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dashboards");

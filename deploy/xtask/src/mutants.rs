@@ -1,7 +1,6 @@
-//! `cargo xtask museum`: puts known bugs into the code, to prove that the tests notice
-//! them.
+//! `cargo xtask mutants`: mutation tests. Plants known bugs to show that the tests find them.
 //!
-//! Each patch in `tests/sim/museum` breaks one law. It is applied to a separate
+//! Each patch in `tests/sim/mutants` breaks one invariant. It is applied to a separate
 //! checkout of the newest commit; the simulator is built there and runs seeds until one
 //! fails. If no seed fails, the command fails, because the simulator could not find
 //! such a bug in the product either. The first patch, the canary, is so obvious that
@@ -30,10 +29,10 @@ pub struct Args {
     /// Only those from this one on, as `12` (the canary always)
     #[arg(long)]
     from: Option<String>,
-    /// Seeds that are played against each bug
+    /// Seeds to run against each bug
     #[arg(long, default_value_t = 500)]
     count: u64,
-    /// Lists the bugs and ends
+    /// Only list the bugs
     #[arg(long)]
     list: bool,
 }
@@ -56,14 +55,14 @@ pub fn run(args: &Args) -> Result<()> {
     }
     ensure!(
         mutants.first().is_some_and(Mutant::is_canary),
-        "the museum has no canary"
+        "there is no canary"
     );
     let target = env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
-    let tree = root.join("target/museum/tree");
+    let tree = root.join("target/mutants/tree");
     check_out(&root, &tree)?;
     println!(
         "{:<32} {:<4} {:>6} {:>6} {:>7}  found by",
-        "bug", "law", "seed", "after", "seconds"
+        "bug", "inv.", "seed", "after", "seconds"
     );
     let mut escaped = Vec::new();
     for mutant in &mutants {
@@ -81,7 +80,7 @@ pub fn run(args: &Args) -> Result<()> {
             line(mutant, catch.as_ref(), begun.elapsed().as_secs())
         );
         if catch.is_none() && mutant.is_canary() {
-            bail!("the canary lives: the judges are asleep");
+            bail!("the canary was not detected: the checkers do not work");
         }
         if catch.is_none() {
             escaped.push(mutant.name.as_str());
@@ -143,7 +142,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn every_patch_applies_and_names_a_invariant() -> Result<()> {
+    fn every_patch_applies_and_names_an_invariant() -> Result<()> {
         let root = workspace::root()?;
         let mutants = mutant::all(&root)?;
         assert!(mutants[0].is_canary());

@@ -38,6 +38,42 @@ pub fn exported(page: &str) -> BTreeSet<String> {
     names
 }
 
+/// For tests: compares one section of the metrics reference with a `/metrics` page.
+/// `UPDATE_EXPECT=1` rewrites the section.
+///
+/// # Panics
+/// If they differ.
+pub fn check_reference(heading: &str, page: &str) {
+    let lines = |prefix| {
+        page.lines()
+            .filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '))
+    };
+    let row = |((name, help), (_, kind)): ((&str, &str), (&str, &str))| {
+        let ending = if kind == "counter" { "_total" } else { "" };
+        format!("| `{name}{ending}` | {kind} | {help} |\n")
+    };
+    let rows: BTreeSet<String> = lines("# HELP ").zip(lines("# TYPE ")).map(row).collect();
+    let table = format!(
+        "\n| Metric | Type | Description |\n|---|---|---|\n{}",
+        String::from_iter(rows)
+    );
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/metrics.md"
+    );
+    let text = std::fs::read_to_string(path).expect("the metrics reference");
+    let (before, rest) = text
+        .split_once(&format!("## {heading}\n"))
+        .expect("its heading");
+    let (recorded, after) = rest.split_at(rest.find("\n## ").unwrap_or(rest.len()));
+    match std::env::var_os("UPDATE_EXPECT") {
+        Some(_) => {
+            std::fs::write(path, format!("{before}## {heading}\n{table}{after}")).expect("written")
+        }
+        None => assert_eq!(recorded, table, "run with UPDATE_EXPECT=1"),
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

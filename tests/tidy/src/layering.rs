@@ -1,6 +1,5 @@
-//! Layering: which room may know which, and which crates must not reach it, not
-//! even through others. The table is the design's (design.md, Rooms); a new
-//! member of the workspace needs a row.
+//! Which workspace crates may depend on which, and which other crates must not be reachable
+//! from them, even indirectly. A new workspace member needs a row.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +8,7 @@ use anyhow::Result;
 use crate::finding::Finding;
 use crate::packages::{Package, Packages, reachable};
 
-/// One room's rules.
 pub struct Crate {
-    /// Package name.
     pub package: &'static str,
     /// Members of the workspace it may depend on, tests included.
     pub may_know: &'static [&'static str],
@@ -20,7 +17,7 @@ pub struct Crate {
     pub must_not_reach: &'static [&'static str],
 }
 
-/// Everything that would let a pure room wait, listen, store, or draw lots.
+/// Everything that would let a pure crate do I/O, read a clock or use randomness.
 const IMPURE: &[&str] = &[
     "tokio",
     "mio",
@@ -49,7 +46,6 @@ const IMPURE: &[&str] = &[
 /// The store and the log belong to the controller alone.
 const NO_REPLICA: &[&str] = &["raft", "sled", "nube-state", "nube-consensus"];
 
-/// The rooms.
 pub const CRATES: &[Crate] = &[
     Crate {
         package: "nube-types",
@@ -93,18 +89,34 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
-        // Reads what strangers wrote: from bytes to a verdict.
+        // Parses untrusted files.
         package: "nube-disk",
         may_know: &[],
         must_not_reach: IMPURE,
     },
     Crate {
-        package: "nube-image",
-        may_know: &["nube-types", "nube-proto", "nube-os", "nube-disk"],
+        package: "nube-present",
+        may_know: &["nube-types", "nube-proto", "nube-os"],
         must_not_reach: NO_REPLICA,
     },
     Crate {
-        // Asks the machine, and knows nothing of clouds.
+        package: "nube-client",
+        may_know: &["nube-proto", "nube-present"],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
+        package: "nube-image",
+        may_know: &[
+            "nube-client",
+            "nube-types",
+            "nube-proto",
+            "nube-os",
+            "nube-disk",
+        ],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
+        // Inspects the host, and knows nothing about clusters.
         package: "nube-os",
         may_know: &[],
         must_not_reach: IMPURE,
@@ -146,6 +158,8 @@ pub const CRATES: &[Crate] = &[
     Crate {
         package: "nube-cli",
         may_know: &[
+            "nube-client",
+            "nube-present",
             "nube-types",
             "nube-proto",
             "nube-tls",
@@ -172,7 +186,7 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
-        // Measures clouds from outside, and the pure rooms in its own process.
+        // Measures clouds from outside, and the pure crates in its own process.
         package: "nube-bench",
         may_know: &[
             "nube-types",
@@ -205,7 +219,7 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
-        // Drives the cores of every room directly, without their shells.
+        // Drives the cores of every crate directly, without their shells.
         package: "nube-sim",
         may_know: &[
             "nube-types",
@@ -221,13 +235,13 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: &[],
     },
     Crate {
-        // The judges: no I/O, and nothing of what they judge.
+        // The checkers: no I/O, and no dependency on what they check.
         package: "nube-history",
         may_know: &[],
         must_not_reach: IMPURE,
     },
     Crate {
-        // Feeds hostile bytes to every room that reads any.
+        // Feeds hostile bytes to every crate that reads any.
         package: "nube-fuzz",
         may_know: &[
             "nube-types",
@@ -293,12 +307,12 @@ pub fn check(
                 findings.extend(reaches(packages, id, krate, &built)?);
             }
             None => {
-                let advice = "give it a row in `ROOMS` of tests/tidy/src/layering.rs";
+                let advice = "give it a row in `CRATES` of tests/tidy/src/layering.rs";
                 findings.push(Finding::new(
                     &package.name,
                     0,
                     "layering",
-                    "unknown room",
+                    "unknown crate",
                     advice,
                 ));
             }
@@ -396,7 +410,7 @@ mod test {
     }
 
     #[test]
-    fn a_room_that_knows_too_much_is_found() {
+    fn a_crate_that_knows_too_much_is_found() {
         let mut packages = graph(&[
             ("nube-agent", &["nube-types", "nube-proto"]),
             ("nube-proto", &["nube-types"]),
@@ -445,7 +459,7 @@ mod test {
     fn a_member_without_a_row_and_a_banned_feature_are_found() {
         assert_eq!(
             whats(&graph(&[("nube-new", &[])])),
-            ["nube-new: unknown room"]
+            ["nube-new: unknown crate"]
         );
         let mut packages = graph(&[("ssh-key", &[])]);
         assert!(whats(&packages).is_empty());

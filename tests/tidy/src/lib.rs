@@ -1,10 +1,12 @@
-//! Tidy: the tree's own rules as tests. What a reviewer would have to remember
-//! is checked here, and each finding says the file, the rule and what to do.
+//! The repository's rules, as tests. Each finding names the file, the rule and the fix.
 //!
 //! | file | rule |
 //! |---|---|
-//! | `layering` | which room may know which, and which crates |
-//! | `words` | clocks, randomness, hash maps, files and floats in pure rooms |
+//! | `layering` | which crates may depend on which |
+//! | `layout` | top-level directories, module files, imports between modules |
+//! | `glossary` | words that have a standard term |
+//! | `links` | links in Markdown files |
+//! | `words` | clocks, randomness, hash maps, files and floats in pure crates |
 //! | `shape` | sizes, headers, file names |
 //! | `text` | notes without an issue, shells, paths of a build machine |
 //! | `skips` | tests that pass or are left out without running |
@@ -19,8 +21,11 @@
 #![forbid(unsafe_code)]
 
 pub mod finding;
+pub mod glossary;
 pub mod layering;
+pub mod layout;
 pub mod licence;
+pub mod links;
 pub mod lock;
 pub mod packages;
 pub mod rust_text;

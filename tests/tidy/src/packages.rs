@@ -54,7 +54,7 @@ pub fn load() -> Result<Packages> {
 
 /// Names and versions of what is compiled when a member is built alone, from
 /// `cargo tree`. The graph of `load` turns on every feature that any member asks
-/// for; a pure room must not be blamed for a feature that another room wants.
+/// for; a pure crate must not be blamed for a feature that another crate wants.
 pub fn built(member: &str) -> Result<BTreeSet<(String, String)>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)

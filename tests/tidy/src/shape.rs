@@ -1,5 +1,4 @@
 //! Shape: sizes of files and functions, the header of each file, file names.
-//! Numbers follow style.md; a rule without a number drifts.
 
 use crate::finding::Finding;
 use crate::rust_text::{RustText, is_test_file, production_lines};
@@ -46,7 +45,7 @@ fn header(file: &TextFile) -> Option<Finding> {
 fn name(file: &TextFile) -> Option<Finding> {
     let name = file.path.rsplit('/').next().unwrap_or(&file.path);
     FILE_NAMES_BANNED.contains(&name).then(|| {
-        let advice = "name the file after the noun it is about";
+        let advice = "name the file after its subject";
         Finding::new(
             &file.path,
             0,
@@ -61,7 +60,7 @@ fn file_size(file: &TextFile) -> Option<Finding> {
     let lines = production_lines(&file.text);
     (lines > FILE_LINES_MAX).then(|| {
         let what = format!("{lines} lines before the tests, at most {FILE_LINES_MAX}");
-        Finding::new(&file.path, 0, "file-size", what, "split it by noun")
+        Finding::new(&file.path, 0, "file-size", what, "split it by subject")
     })
 }
 

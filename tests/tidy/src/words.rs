@@ -1,18 +1,18 @@
-//! Words that pure rooms must not use, each with what to use instead. Scans
+//! Words that pure crates must not use, each with what to use instead. Scans
 //! production code only: tests may read golden files and draw numbers.
 
 use crate::finding::Finding;
 use crate::rust_text::{RustText, is_test_file, production_lines};
 use crate::tree::TextFile;
 
-/// Rooms whose result depends on their arguments alone.
+/// Crates whose result depends on their arguments alone.
 pub const PURE_CRATES: &[&str] = &[
     "proto/types/src/",
     "scheduler/src/",
     "controller/billing/src/",
     "controller/state/src/",
 ];
-/// The same of single files in rooms that are not pure: a simulator runs them.
+/// The same of single files in crates that are not pure: a simulator runs them.
 pub const PURE_FILES: &[&str] = &["controller/src/clock/cluster.rs"];
 /// Consensus writes files and owns a task; what it must not do is ask the world
 /// for time of day or luck: a seed has to replay.
@@ -24,9 +24,9 @@ const ORDER: &str =
     "its order differs between replicas: use `BTreeMap`, `BTreeSet` or a sorted `Vec`";
 const FLOAT: &str = "rounding differs between machines: use integers (`Nanos`, `Mib`, permille)";
 const WORLD: &str =
-    "pure rooms do no I/O and start nothing: pass the value in, or move it to a shell";
+    "pure crates do no I/O and start nothing: pass the value in, or move it to a shell";
 
-/// Words banned in pure rooms, and what to do instead.
+/// Words banned in pure crates, and what to do instead.
 const PURE_BANNED: &[(&str, &str)] = &[
     ("SystemTime", CLOCK),
     ("Instant", CLOCK),
@@ -52,7 +52,7 @@ const PURE_BANNED: &[(&str, &str)] = &[
     ("println", WORLD),
     ("eprintln", WORLD),
 ];
-/// Words banned in seeded rooms.
+/// Words banned in seeded crates.
 const SEEDED_BANNED: &[(&str, &str)] = &[
     (
         "SystemTime",
@@ -68,7 +68,7 @@ const SEEDED_BANNED: &[(&str, &str)] = &[
     ("getrandom", LUCK),
 ];
 
-/// Checks one Rust file against the list of its room.
+/// Checks one Rust file against the list of its crate.
 #[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let within = |crates: &[&str]| crates.iter().any(|krate| file.path.starts_with(krate));
@@ -87,7 +87,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (at, line) in code.lines().take(production_lines(&file.text)).enumerate() {
         for (word, advice) in banned.iter().filter(|(word, _)| has_word(line, word)) {
-            let what = format!("`{word}` in a pure room");
+            let what = format!("`{word}` in a pure crate");
             findings.push(Finding::new(&file.path, at + 1, "word", what, *advice));
         }
     }
@@ -153,7 +153,7 @@ mod test {
     }
 
     #[test]
-    fn comments_literals_tests_longer_words_and_other_rooms_are_free() {
+    fn comments_literals_tests_longer_words_and_other_crates_are_free() {
         for text in [
             "// HashMap\nlet x = \"HashMap\";\n",
             "let operand = FxHashMapLike;\n",

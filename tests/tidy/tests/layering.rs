@@ -1,10 +1,10 @@
-//! Rooms know what they may know.
+//! Crates depend only on what the layering allows.
 
 use anyhow::Result;
 use nube_tidy::{assert_clean, layering, packages};
 
 #[test]
-fn rooms_know_only_what_the_design_allows() -> Result<()> {
+fn crates_follow_the_layering() -> Result<()> {
     assert_clean(layering::check(&packages::load()?, packages::built)?);
     Ok(())
 }

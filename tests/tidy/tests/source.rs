@@ -1,7 +1,7 @@
-//! The tree's files keep the rules of shape, words, text and skips.
+//! Applies the rules about files to the whole repository.
 
 use anyhow::Result;
-use nube_tidy::{assert_clean, shape, skips, text, tree, words};
+use nube_tidy::{assert_clean, glossary, layout, links, shape, skips, text, tree, words};
 
 #[test]
 fn files_and_functions_keep_their_shape() -> Result<()> {
@@ -10,12 +10,12 @@ fn files_and_functions_keep_their_shape() -> Result<()> {
 }
 
 #[test]
-fn pure_rooms_use_no_banned_word() -> Result<()> {
+fn pure_crates_use_no_banned_word() -> Result<()> {
     let files = tree::rust_files()?;
     let crates = words::PURE_CRATES.iter().chain(words::SEEDED_CRATES);
     for krate in crates.chain(words::PURE_FILES) {
         let found = files.iter().any(|file| file.path.starts_with(krate));
-        assert!(found, "no Rust file in {krate}: has the room moved?");
+        assert!(found, "no Rust file in {krate}: has the crate moved?");
     }
     assert_clean(files.iter().flat_map(words::check).collect());
     Ok(())
@@ -28,7 +28,7 @@ fn no_stray_notes_shells_or_machine_paths() -> Result<()> {
 }
 
 #[test]
-fn pure_rooms_have_their_own_clippy_file() -> Result<()> {
+fn pure_crates_have_their_own_clippy_file() -> Result<()> {
     let files = tree::text_files()?;
     for krate in words::PURE_CRATES.iter().chain(words::SEEDED_CRATES) {
         let path = krate.replace("src/", ".clippy.toml");
@@ -46,5 +46,28 @@ fn no_test_is_skipped_silently() -> Result<()> {
     let mut findings = skips::undeclared(&files);
     findings.extend(files.iter().flat_map(skips::check));
     assert_clean(findings);
+    Ok(())
+}
+
+#[test]
+fn directories_and_imports_follow_the_layout() -> Result<()> {
+    assert_clean(tree::text_files()?.iter().flat_map(layout::check).collect());
+    Ok(())
+}
+
+#[test]
+fn text_follows_the_glossary() -> Result<()> {
+    assert_clean(
+        tree::text_files()?
+            .iter()
+            .flat_map(glossary::check)
+            .collect(),
+    );
+    Ok(())
+}
+
+#[test]
+fn links_lead_somewhere() -> Result<()> {
+    assert_clean(links::check(&tree::text_files()?));
     Ok(())
 }

@@ -46,7 +46,7 @@ impl Other {
     }
 }
 
-pub(super) struct Judgement {
+pub(super) struct Verdict {
     pub passes: bool,
     pub detail: String,
 }
@@ -57,7 +57,7 @@ pub(super) fn check(
     direction: Direction,
     packet: Packet,
     other: &Other,
-) -> Judgement {
+) -> Verdict {
     let mut refusals = Vec::new();
     let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
     for group in groups {
@@ -70,7 +70,7 @@ pub(super) fn check(
             match mismatch(rule, packet, other) {
                 None => {
                     let detail = format!("{id} of group {} allows {words}", group.name);
-                    return Judgement {
+                    return Verdict {
                         passes: true,
                         detail,
                     };
@@ -92,7 +92,7 @@ pub(super) fn check(
     if untold > 0 {
         detail.push_str(&format!("; and {untold} more do not match"));
     }
-    Judgement {
+    Verdict {
         passes: false,
         detail,
     }

@@ -26,6 +26,7 @@ pub struct Part {
     /// Milliseconds to append and sync 512 bytes: the lower bound for any durable write.
     pub floor_before: Spread,
     pub floor_after: Spread,
+    #[serde(rename = "figures")]
     pub measurements: Vec<Measurement>,
 }
 

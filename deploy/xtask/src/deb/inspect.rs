@@ -13,9 +13,9 @@ const WANTED: [&str; 7] = [
     "./usr/lib/systemd/system/cloud-agent.service",
     "./usr/share/doc/nube/copyright",
     "./usr/share/doc/nube/changelog.gz",
-    "./usr/share/doc/nube/install.md",
-    "./usr/share/doc/nube/upgrade.md",
-    "./usr/share/doc/nube/lost-quorum.md",
+    "./usr/share/doc/nube/docs/operations/install.md",
+    "./usr/share/doc/nube/docs/operations/upgrade.md",
+    "./usr/share/doc/nube/docs/operations/backup-restore.md",
 ];
 
 /// Returns the list of files and the versions of the programs. Fails if anything is

@@ -38,18 +38,7 @@ const FILES: &[(&str, &str)] = &[
         "deploy/systemd/sysctl.conf",
         "usr/lib/sysctl.d/60-nube.conf",
     ),
-    (
-        "docs/operations/install.md",
-        "usr/share/doc/nube/install.md",
-    ),
-    (
-        "docs/operations/upgrade.md",
-        "usr/share/doc/nube/upgrade.md",
-    ),
-    (
-        "docs/operations/lost-quorum.md",
-        "usr/share/doc/nube/lost-quorum.md",
-    ),
+    ("SECURITY.md", "usr/share/doc/nube/SECURITY.md"),
     ("deploy/debian/copyright", "usr/share/doc/nube/copyright"),
 ];
 
@@ -85,11 +74,27 @@ pub fn stage(sources: &Sources, stage: &Path, changelog: &str) -> Result<()> {
             place(&from, &stage.join(to), 0o644)?;
         }
     }
+    place_all(
+        &sources.root.join("docs"),
+        &stage.join("usr/share/doc/nube/docs"),
+    )?;
     manual_pages(&sources.target.join("man"), stage)?;
     let path = stage.join("usr/share/doc/nube/changelog");
     fs::write(&path, changelog).with_context(|| format!("write `{}`", path.display()))?;
     compress(&path)?;
     directories(stage)
+}
+
+fn place_all(from: &Path, to: &Path) -> Result<()> {
+    for entry in fs::read_dir(from).with_context(|| format!("read `{}`", from.display()))? {
+        let entry = entry?;
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        match from.is_dir() {
+            true => place_all(&from, &to)?,
+            false => place(&from, &to, 0o644)?,
+        }
+    }
+    Ok(())
 }
 
 fn manual_pages(from: &Path, stage: &Path) -> Result<()> {

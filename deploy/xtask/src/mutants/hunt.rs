@@ -16,7 +16,7 @@ pub struct Catch {
     pub seed: Option<u64>,
     /// How many seeds had been run by then.
     pub after: Option<u64>,
-    /// The law that was reported as broken, and the message.
+    /// The invariant that was reported as broken, and the message.
     pub by: String,
 }
 
@@ -82,7 +82,7 @@ fn simulated(line: &str) -> Option<u64> {
     seeds.parse().ok()
 }
 
-/// Runs tests that pass as long as the law holds. A failing test has noticed the bug.
+/// Runs tests that pass as long as the invariant holds. A failing test has noticed the bug.
 fn test(tree: &Path, build: &Path, [package, name]: [&str; 2]) -> Result<Option<Catch>> {
     let arguments = ["test", "--package", package, name];
     let mut compile = cargo(tree, build);

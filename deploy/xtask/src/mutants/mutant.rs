@@ -1,4 +1,4 @@
-//! A known bug: a patch whose first line is `LAW: what is wrong`. An optional second
+//! A known bug: a patch whose first line is `INVARIANT: what is wrong`. An optional second
 //! line, `checker: model` or `checker: consensus`, says which tests should notice it, if
 //! not the simulator.
 
@@ -14,7 +14,7 @@ pub enum Checker {
     Simulator,
     /// The models in `tests/model`.
     Model,
-    /// The tests of `controller/consensus` that are named after the law.
+    /// The tests of `controller/consensus` that are named after the invariant.
     Consensus,
 }
 
@@ -22,7 +22,7 @@ pub struct Mutant {
     /// Name of the patch file, without its ending.
     pub name: String,
     pub path: PathBuf,
-    /// Number of the broken law in tests/invariants.md.
+    /// Number of the broken invariant in docs/development/invariants.md.
     pub invariant: String,
     /// Describes what is wrong.
     pub bug: String,
@@ -59,11 +59,11 @@ fn read(path: PathBuf) -> Result<Mutant> {
     let (invariant, bug) = lines
         .next()
         .and_then(|line| line.split_once(": "))
-        .with_context(|| format!("{name}: the first line is not `LAW: what is wrong`"))?;
+        .with_context(|| format!("{name}: the first line is not `INVARIANT: what is wrong`"))?;
     let number = invariant.strip_prefix(['A', 'B', 'C', 'D', 'E', 'F']);
     ensure!(
         number.is_some_and(|number| number.parse::<u8>().is_ok()),
-        "{name}: `{invariant}` is no law"
+        "{name}: `{invariant}` is not an invariant"
     );
     let checker = match lines.next() {
         Some("") => Checker::Simulator,

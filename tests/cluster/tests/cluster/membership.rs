@@ -322,7 +322,7 @@ fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
     let (prefix, rest) = token.split_once('.').context("three parts")?;
     let other = format!("{prefix}.{}{}", "00".repeat(32), &rest[64..]);
     let text = cluster.join(&other, 4)?.refused(1)?;
-    anyhow::ensure!(text.contains("not of the cloud"), "{text}");
+    anyhow::ensure!(text.contains("does not belong to the cluster"), "{text}");
 
     cluster.join(&token, 4)?.ok()?;
     // A retry with the same key succeeds, as after a lost response. Another key is rejected.

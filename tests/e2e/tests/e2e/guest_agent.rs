@@ -177,7 +177,7 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     let copy = cloud.json(&["snapshot", "create", "still", "--from", "web"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_AT_REST", "{copy}");
     let log = fs::read_to_string(cloud.dir().join("node-1/log"))?;
-    for line in log.lines().filter(|line| line.contains("held still")) {
+    for line in log.lines().filter(|line| line.contains("was frozen")) {
         println!("{line}");
     }
     writes(&cloud)?;

@@ -40,7 +40,7 @@ fn parse(command: &str, page: &str) -> (Facts, Vec<String>) {
     for (section, entry) in entries(page) {
         let first = entry.split(' ').next().unwrap_or_default();
         let mut add = |fact: String| facts.insert(format!("cli {command} {fact}"));
-        if section == "Commands:" && first != "help" {
+        if section.ends_with("ommands:") && first != "help" {
             subcommands.push(format!("{command} {first}"));
             for name in aliases(&entry).into_iter().chain([first]) {
                 add(name.to_owned());

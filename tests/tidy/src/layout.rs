@@ -1,0 +1,204 @@
+//! Layout: the top-level directories, the names of module files, and which modules of the agent
+//! and the controller may import which.
+
+use crate::finding::Finding;
+use crate::rust_text::{RustText, is_test_file, production_lines};
+use crate::tree::TextFile;
+
+const TOP_LEVEL: [&str; 8] = [
+    "agent",
+    "cli",
+    "controller",
+    "deploy",
+    "docs",
+    "proto",
+    "scheduler",
+    "tests",
+];
+
+/// The agent's modules from the top down. None imports from a line above its own.
+const AGENT_LAYERS: &[&[&str]] = &[
+    &["lib", "main", "args", "run", "halt", "health", "exporter"],
+    &["session", "reconciler", "stream", "image"],
+    &["driver"],
+    &["runtime"],
+    &["sandbox"],
+    &["network"],
+    &["guest"],
+    &["host"],
+    &["config", "error", "log", "metrics"],
+];
+
+#[must_use]
+pub fn check(file: &TextFile) -> Vec<Finding> {
+    let path = file.path.as_str();
+    let mut findings = Vec::new();
+    let mut add = |line, what: String, advice| {
+        findings.push(Finding::new(path, line, "layout", what, advice))
+    };
+    if let Some((top, _)) = path.split_once('/')
+        && !top.starts_with('.')
+        && !TOP_LEVEL.contains(&top)
+    {
+        add(
+            0,
+            format!("`{top}` at the top level"),
+            "see ARCHITECTURE.md",
+        );
+    }
+    // Cargo would build `tests/foo.rs` as a test of its own.
+    if path.ends_with("/mod.rs") && path.rsplit('/').nth(2) != Some("tests") {
+        add(0, "`mod.rs`".to_owned(), "use `foo.rs` beside `foo/`");
+    }
+    if !path.ends_with(".rs") || is_test_file(path) || path.contains("/lab") {
+        return findings;
+    }
+    let code = RustText::of(&file.text).code;
+    let code: Vec<&str> = code.lines().take(production_lines(&file.text)).collect();
+    for (line, target) in imports(path, &code.join("\n")) {
+        if let Some(advice) = forbidden(path, &target) {
+            add(line, format!("imports `{}`", target.join("::")), advice);
+        }
+    }
+    findings
+}
+
+fn forbidden(path: &str, target: &[String]) -> Option<&'static str> {
+    let (own, target) = (
+        module(path),
+        target.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    if path.starts_with("controller/src/") {
+        let may = matches!(own.first(), Some(&("api" | "server")));
+        return (target.first() == Some(&"api") && !may).then_some("only `server` imports `api`");
+    }
+    if !path.starts_with("agent/src/") {
+        return None;
+    }
+    if let (
+        ["runtime", a @ ("qemu" | "container"), ..],
+        ["runtime", b @ ("qemu" | "container"), ..],
+    ) = (&own[..], &target[..])
+    {
+        return (a != b).then_some("the runtimes do not import each other");
+    }
+    let layer = |module: &[&str]| {
+        AGENT_LAYERS
+            .iter()
+            .position(|layer| module.first().is_some_and(|name| layer.contains(name)))
+    };
+    match (layer(&own), layer(&target)) {
+        (Some(own), Some(target)) => (target < own).then_some("that is a higher layer"),
+        _ => Some("add the module to `AGENT_LAYERS` in tests/tidy/src/layout.rs"),
+    }
+}
+
+fn module(path: &str) -> Vec<&str> {
+    let below = path.split_once("/src/").map_or(path, |(_, below)| below);
+    below.trim_end_matches(".rs").split('/').collect()
+}
+
+/// Each path that starts with `crate` or `super`, from the crate's root, with its line.
+fn imports(path: &str, code: &str) -> Vec<(usize, Vec<String>)> {
+    let mut found = Vec::new();
+    for (at, start) in code
+        .match_indices("crate::")
+        .chain(code.match_indices("super::"))
+    {
+        if code[..at].ends_with(|c: char| c == ':' || c == '_' || c.is_alphanumeric()) {
+            continue;
+        }
+        let own = if start == "super::" {
+            module(path)
+        } else {
+            Vec::new()
+        };
+        let line = code[..at].matches('\n').count() + 1;
+        let own = own.into_iter().map(str::to_owned).collect();
+        found.extend(
+            expand(own, &code[at..])
+                .into_iter()
+                .map(|path| (line, path)),
+        );
+    }
+    found
+}
+
+/// The paths of the use tree at the start of `text`.
+fn expand(mut prefix: Vec<String>, mut text: &str) -> Vec<Vec<String>> {
+    loop {
+        text = text.trim_start();
+        if let Some(group) = text.strip_prefix('{') {
+            let (mut depth, mut starts) = (0, vec![0]);
+            for (at, c) in group.char_indices() {
+                match c {
+                    '{' => depth += 1,
+                    '}' if depth == 0 => break,
+                    '}' => depth -= 1,
+                    ',' if depth == 0 => starts.push(at + 1),
+                    _ => {}
+                }
+            }
+            let items = starts.into_iter().map(|at| group[at..].trim_start());
+            let items = items.filter(|item| !item.starts_with('}'));
+            return items
+                .flat_map(|item| expand(prefix.clone(), item))
+                .collect();
+        }
+        let end = text
+            .find(|c: char| !c.is_alphanumeric() && c != '_')
+            .unwrap_or(text.len());
+        match &text[..end] {
+            "crate" | "self" | "" => {}
+            "super" => drop(prefix.pop()),
+            name => prefix.push(name.to_owned()),
+        }
+        match text[end..].strip_prefix("::") {
+            Some(rest) => text = rest,
+            None => return vec![prefix],
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn each_rule_finds_its_violation() {
+        for (path, text, count) in [
+            ("tools/x", "", 1),
+            (".ci/run", "", 0),
+            ("cli/src/a/mod.rs", "", 1),
+            ("cli/tests/a/mod.rs", "", 0),
+            (
+                "agent/src/host/a.rs",
+                "use crate::{error::E,\n network::{A, B},\n};",
+                2,
+            ),
+            ("agent/src/host.rs", "fn f() { super::guest::g() }", 1),
+            (
+                "agent/src/driver/a.rs",
+                "use crate::host::A; // crate::run",
+                0,
+            ),
+            (
+                "agent/src/runtime/qemu/a.rs",
+                "use super::super::container::A;",
+                1,
+            ),
+            (
+                "agent/src/runtime/qemu/a.rs",
+                "use crate::runtime::exec::A;",
+                0,
+            ),
+            ("agent/src/new.rs", "use crate::host;", 1),
+            ("controller/src/wire.rs", "use crate::api::A;", 1),
+            ("controller/src/server/a.rs", "use crate::api::A;", 0),
+        ] {
+            let (path, text) = (path.to_owned(), text.to_owned());
+            let file = TextFile { path, text };
+            assert_eq!(check(&file).len(), count, "{file:?}");
+        }
+    }
+}
