@@ -45,7 +45,8 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
 
 /// The `cloudctl` commands in a line of shell, each up to its pipe or redirection.
 fn examples(line: &str) -> Vec<Vec<String>> {
-    let words = shlex::split(line).unwrap_or_default();
+    let is_usage = line.contains("<COMMAND>");
+    let words = shlex::split(line).filter(|_| !is_usage).unwrap_or_default();
     let is_operator =
         |word: &String| ["|", "&&", "||", "<", ">", ">>", "2>"].contains(&word.as_str());
     let is_prefix = |word: &&String| ["$", "sudo"].contains(&word.as_str()) || word.contains('=');

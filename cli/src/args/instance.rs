@@ -348,7 +348,7 @@ pub struct ForceChange {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl logs web
-  cloudctl logs web -f                 recent output, then each new line
+  cloudctl logs web -f
   cloudctl logs web -f --raw > web.log
 
 --follow continues across reboots and controller failures until Ctrl-C, or until

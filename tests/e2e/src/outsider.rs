@@ -18,7 +18,7 @@ impl Outsider {
     pub fn beside(host: &str) -> anyhow::Result<Self> {
         let pid = std::process::id();
         let outsider = Self {
-            name: format!("nube-stranger-{pid}"),
+            name: format!("nube-outsider-{pid}"),
             link: format!("nst{pid}"),
         };
         let (name, link) = (outsider.name.as_str(), outsider.link.as_str());

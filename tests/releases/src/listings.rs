@@ -124,9 +124,9 @@ fn rows(table: &str) -> Value {
     let mut lines = table.lines();
     let header: Vec<&str> = lines.next().unwrap_or_default().split(',').collect();
     let row = |line: &str| -> Map<String, Value> {
-        let cells = header.iter().zip(line.split(','));
-        cells
-            .map(|(name, cell)| ((*name).to_owned(), cell.into()))
+        let values = header.iter().zip(line.split(','));
+        values
+            .map(|(name, value)| ((*name).to_owned(), value.into()))
             .collect()
     };
     serde_json::json!({ "rows": lines.map(row).collect::<Vec<_>>() })

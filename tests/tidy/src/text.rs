@@ -24,10 +24,10 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "ssh hands a ProxyCommand to a shell: the test asks a real one what it reads",
     ),
     (
-        "agent/src/driver/qemu/guest_agent/command.rs",
+        "agent/src/runtime/qemu/guest_agent/command.rs",
         "a guest's own shell, with constant text; what a user names is an argument of it",
     ),
-    ("agent/src/driver/qemu/guest_agent/files.rs", "as above"),
+    ("agent/src/runtime/qemu/guest_agent/files.rs", "as above"),
     (
         "cli/src/commands/identity.rs",
         "as above, with nothing that a user names",

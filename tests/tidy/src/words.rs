@@ -13,7 +13,7 @@ pub const PURE_CRATES: &[&str] = &[
     "controller/state/src/",
 ];
 /// The same of single files in crates that are not pure: a simulator runs them.
-pub const PURE_FILES: &[&str] = &["controller/src/clock/cluster.rs"];
+pub const PURE_FILES: &[&str] = &["controller/src/replica/clock/cluster.rs"];
 /// Consensus writes files and owns a task; what it must not do is ask the world
 /// for time of day or luck: a seed has to replay.
 pub const SEEDED_CRATES: &[&str] = &["controller/consensus/src/"];

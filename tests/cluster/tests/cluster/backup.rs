@@ -75,7 +75,7 @@ fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
         import(&old, &format!("before-{number}"))?;
     }
     let keys = make_keys(&old)?;
-    let file = old.scratch().join("cell.nube");
+    let file = old.scratch().join("backup.nube");
     let name = file.to_str().context("a UTF-8 path")?;
     // Keep writing while the backup is taken.
     let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));

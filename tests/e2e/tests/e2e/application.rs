@@ -35,7 +35,7 @@ fn image(cloud: &Cloud) -> anyhow::Result<PathBuf> {
         "config": {
             "Entrypoint": ["/bin/busybox"],
             "Cmd": ["httpd", "-f", "-v", "-p", "8080", "-h", "/srv"],
-            "Env": ["GREETING=of the image", "COLOUR=blue"],
+            "Env": ["MESSAGE=of the image", "COLOUR=blue"],
             "User": "1000:1000", "WorkingDir": "/srv", "StopSignal": "SIGINT",
         },
         "rootfs": { "type": "layers", "diff_ids": [digest(&below), digest(&above)] },
@@ -96,11 +96,11 @@ fn an_application_serves_its_neighbours_and_tells_how_it_ends() -> anyhow::Resul
     behind_a_load_balancer(&cloud, &internet, "page")?;
 
     // Override the command and environment. The exit code must be reported.
-    let script = "echo \"$GREETING, $COLOUR, $(id -u) in $(pwd)\"; ls /etc/shells; \
+    let script = "echo \"$MESSAGE, $COLOUR, $(id -u) in $(pwd)\"; ls /etc/shells; \
         cat /etc/machine-id; exit 7";
     let words = ["--command=ash", "--command=-c", "--command", script];
     let launch = ["launch", "page", "--name", "job", "--wait", "none"];
-    let env = ["--env", "GREETING=of the owner"];
+    let env = ["--env", "MESSAGE=of the owner"];
     cloud.ctl(&[&launch[..], &env, &words].concat())?;
     // A clone has the same settings and its own identity.
     for name in ["job", "heir"] {
