@@ -24,7 +24,7 @@ const DIRECTORY: &str = "NUBE_TEST_FENCER_DIRECTORY";
 
 /// Arguments that make the test binary a fencer.
 pub(crate) fn arguments() -> Vec<OsString> {
-    let path = "fencer::test::act_as_fencer";
+    let path = "sandbox::fencer::test::act_as_fencer";
     ["--ignored", "--exact", "--nocapture", path]
         .map(Into::into)
         .to_vec()
@@ -141,7 +141,7 @@ struct Agent {
 impl Agent {
     fn begin() -> Self {
         let dir = tempfile::tempdir().expect("dir");
-        let path = "fencer::test::act_as_agent";
+        let path = "sandbox::fencer::test::act_as_agent";
         let process = Command::new(std::env::current_exe().expect("this program"))
             .args(["--ignored", "--exact", "--nocapture", path])
             .env(DIRECTORY, dir.path())
