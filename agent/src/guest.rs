@@ -47,22 +47,6 @@ pub struct GuestSpec {
     pub requires_kvm: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    Vm,
-    Container,
-}
-
-impl GuestSpec {
-    #[must_use]
-    pub fn kind(&self) -> Kind {
-        match self.image.disk_format {
-            DiskFormat::Rootfs => Kind::Container,
-            DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => Kind::Vm,
-        }
-    }
-}
-
 /// Files of an image, by SHA-256 in lower-case hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ImageSpec {

@@ -8,6 +8,7 @@ pub mod qemu;
 use std::fs::File;
 
 use futures::future::BoxFuture;
+use nube_os::problem::Effect;
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
 
 use self::exec::{Failed, Running};
@@ -44,8 +45,13 @@ pub struct DiskCopy {
     pub disk_use: DiskUse,
 }
 
+/// The name of the health check that fails when starts keep failing, and its effect.
+pub type StartCheck = (&'static str, Effect);
+
 #[tonic::async_trait]
 pub trait Runtime: Send + Sync {
+    fn start_check(&self) -> StartCheck;
+
     fn limits(&self, spec: &GuestSpec) -> Limits;
 
     /// See `Driver::await_turn`.
@@ -82,14 +88,14 @@ pub trait Runtime: Send + Sync {
     async fn exec(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         command: &ExecCommand,
     ) -> Result<Running, Failed>;
 
     async fn copy_files(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         files: &CopyFiles,
     ) -> Result<Running, Failed>;
 

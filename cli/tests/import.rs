@@ -35,7 +35,7 @@ use std::process::{Command, Output};
 use sha2::{Digest, Sha256};
 
 use craft::Craft;
-use registry::Access;
+use registry::Gate;
 use web::Fault;
 
 const CANARY: &str = "canary-5d1f0c77-must-not-leave";
@@ -283,7 +283,7 @@ fn an_image_comes_from_a_registry_by_one_command() {
         let image: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
         image
     };
-    let there = registry::serve(Access::Token, registry::Fault::Cut);
+    let there = registry::serve(Gate::Token, registry::Fault::Cut);
     let image = from(&format!("docker://{}/team/web:1", there.host), &[]);
     assert_eq!(image["name"], "web");
     assert_eq!(image["version"], "1");
@@ -306,7 +306,7 @@ fn an_image_comes_from_a_registry_by_one_command() {
 
 #[test]
 fn a_token_is_taken_under_either_name_or_both() {
-    for access in [Access::AccessToken, Access::BothTokens] {
+    for access in [Gate::AccessToken, Gate::BothTokens] {
         let dir = tempfile::tempdir().expect("a directory");
         let there = registry::serve(access, registry::Fault::None);
         let source = format!("docker://{}/team/web:1", there.host);
@@ -318,7 +318,7 @@ fn a_token_is_taken_under_either_name_or_both() {
 #[test]
 fn a_registry_is_told_who_asks() {
     let dir = tempfile::tempdir().expect("a directory");
-    let there = registry::serve(Access::Password, registry::Fault::None);
+    let there = registry::serve(Gate::Password, registry::Fault::None);
     let source = format!("docker://{}/team/web:1", there.host);
     let source = Path::new(&source);
     let refused = import(dir.path(), source, &[]);
@@ -361,7 +361,7 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
         (Fault::HugeManifest, 1, "has more than 4194304 bytes"),
         (Fault::NoToken, 7, "to anybody without a login"),
     ] {
-        let there = registry::serve(Access::Token, fault);
+        let there = registry::serve(Gate::Token, fault);
         let source = format!("docker://{}/team/web:1", there.host);
         let output = import(dir.path(), Path::new(&source), &[]);
         let said = text(&output);
@@ -371,7 +371,7 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
         assert_eq!(left.count(), 0, "{expected} leaves something");
     }
     // A name that no image of that registry has.
-    let there = registry::serve(Access::Token, Fault::None);
+    let there = registry::serve(Gate::Token, Fault::None);
     let source = format!("docker://{}/team/web:2", there.host);
     let output = import(dir.path(), Path::new(&source), &[]);
     assert_eq!(output.status.code(), Some(3), "{}", text(&output));

@@ -34,7 +34,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::starts::Starts;
 use super::{Driver, Recovered};
 use crate::error::DriverError;
-use crate::guest::{GuestSpec, ImageFiles, Kind};
+use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{self, Run};
 use crate::host::tcp_probe::probe;
@@ -88,6 +88,13 @@ struct Slot {
 impl Slot {
     fn running(&self) -> Option<&Live> {
         self.live.as_ref().filter(|live| live.is_running())
+    }
+}
+
+fn locked(slot: OwnedMutexGuard<Slot>) -> Locked {
+    Locked {
+        live: slot.running().cloned(),
+        lock: Arc::new(slot),
     }
 }
 
@@ -179,9 +186,9 @@ impl LocalDriver {
     }
 
     fn runtime(&self, spec: &GuestSpec) -> &dyn Runtime {
-        match spec.kind() {
-            Kind::Vm => &self.qemu,
-            Kind::Container => &self.containers,
+        match spec.image.disk_format {
+            DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => &self.qemu,
+            DiskFormat::Rootfs => &self.containers,
         }
     }
 
@@ -194,15 +201,13 @@ impl LocalDriver {
         let slot = self.slot(instance).await;
         let record = self.record(instance)?;
         if record.spec.epoch != epoch {
-            let cause = "its disk is created at its next start: start it first";
+            let cause = "its current disk is not on this host yet: start it, and try again";
             return Err(DriverError::host("copy disk", cause));
         }
         if self.host.directory(instance).is_removing() {
             return Err(DriverError::Absent(instance));
         }
-        let live = slot.running().cloned();
-        let lock = Arc::new(slot);
-        Ok((record, Locked { lock, live }))
+        Ok((record, locked(slot)))
     }
 
     fn port(&self, instance: InstanceId) -> Arc<Port> {
@@ -269,15 +274,16 @@ impl Driver for LocalDriver {
         // Not a failure of the host to start guests, so it is not counted as one.
         qemu::check_isolation(spec, self.host.config.accelerator())?;
         let prepared = self.prepare_guest(spec, files).await;
-        prepared.inspect_err(|error| self.starts.failed(spec, error))
+        let check = self.runtime(spec).start_check();
+        prepared.inspect_err(|error| self.starts.failed(check, spec.instance, error))
     }
 
     async fn start(&self, instance: InstanceId) -> Result<Run, DriverError> {
-        let spec = self.record(instance)?.spec;
+        let check = self.runtime(&self.record(instance)?.spec).start_check();
         let started = self.start_guest(instance).await;
         started
-            .inspect(|_| self.starts.succeeded(&spec))
-            .inspect_err(|error| self.starts.failed(&spec, error))
+            .inspect(|_| self.starts.succeeded(check))
+            .inspect_err(|error| self.starts.failed(check, instance, error))
     }
 
     async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
@@ -340,17 +346,17 @@ impl Driver for LocalDriver {
 
     async fn exec(&self, instance: InstanceId, command: &ExecCommand) -> Result<Running, Failed> {
         let record = self.record(instance)?;
-        let live = self.slot(instance).await.running().cloned();
+        let locked = locked(self.slot(instance).await);
         self.runtime(&record.spec)
-            .exec(&record, live, command)
+            .exec(&record, locked, command)
             .await
     }
 
     async fn copy_files(&self, instance: InstanceId, files: &CopyFiles) -> Result<Running, Failed> {
         let record = self.record(instance)?;
-        let live = self.slot(instance).await.running().cloned();
+        let locked = locked(self.slot(instance).await);
         self.runtime(&record.spec)
-            .copy_files(&record, live, files)
+            .copy_files(&record, locked, files)
             .await
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::DriverError;
-use crate::guest::{GuestSpec, Kind};
+use crate::runtime::StartCheck;
 
 /// Instances that must fail in a row. A single one may have a broken image.
 const INSTANCES_MIN: usize = 2;
@@ -18,56 +18,53 @@ const INSTANCES_MIN: usize = 2;
 /// again, which either clear the problem or renew it.
 const AVOIDED: Duration = Duration::from_secs(600);
 
-/// The failures since the last successful start, for each kind of instance.
+/// The failures since the last successful start, by the name of their health check.
 #[derive(Debug, Clone, Default)]
-pub struct Starts(watch::Sender<BTreeMap<Kind, Failures>>);
+pub struct Starts(watch::Sender<BTreeMap<&'static str, Failures>>);
 
 #[derive(Debug)]
 pub struct Failures {
     instances: BTreeSet<InstanceId>,
     last: Instant,
     cause: String,
+    effect: Effect,
 }
 
 impl Starts {
-    pub fn failed(&self, spec: &GuestSpec, error: &DriverError) {
+    pub fn failed(&self, (check, effect): StartCheck, instance: InstanceId, error: &DriverError) {
         self.0.send_modify(|all| {
-            let before = all.remove(&spec.kind());
+            let before = all.remove(check);
             let mut instances = before.map(|before| before.instances).unwrap_or_default();
             if instances.len() < INSTANCES_MIN {
-                instances.insert(spec.instance);
+                instances.insert(instance);
             }
             let failures = Failures {
                 instances,
                 last: Instant::now(),
                 cause: error.to_string(),
+                effect,
             };
-            all.insert(spec.kind(), failures);
+            all.insert(check, failures);
         });
     }
 
-    pub fn succeeded(&self, spec: &GuestSpec) {
-        self.0
-            .send_if_modified(|all| all.remove(&spec.kind()).is_some());
+    pub fn succeeded(&self, (check, _): StartCheck) {
+        self.0.send_if_modified(|all| all.remove(check).is_some());
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<Kind, Failures>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<&'static str, Failures>> {
         self.0.subscribe()
     }
 
     #[must_use]
     pub fn problems(&self) -> Vec<HostProblem> {
-        let problem = |(kind, failures): (&Kind, &Failures)| {
-            let (check, effect) = match kind {
-                Kind::Container => ("container starts", Effect::NoContainers),
-                Kind::Vm => ("VM starts", Effect::NoVms),
-            };
+        let problem = |(check, failures): (&&str, &Failures)| {
             let cause = format!("starts keep failing: {}", failures.cause);
             let advice = "fix the cause; the next successful start clears this";
             let commands = ["cloudctl doctor --launch".to_owned()];
             HostProblem {
                 avoided: failures.last.elapsed() < AVOIDED,
-                ..Problem::new(check, effect, cause)
+                ..Problem::new(check, failures.effect, cause)
                     .advise(advice, commands)
                     .into()
             }
@@ -83,7 +80,8 @@ impl Starts {
 #[cfg(test)]
 mod test {
     use super::*;
-    use crate::reconciler::plan::test::spec;
+
+    const VMS: StartCheck = ("VM starts", Effect::NoVms);
 
     #[tokio::test(start_paused = true)]
     async fn two_instances_must_fail_and_a_success_clears_it() {
@@ -92,10 +90,10 @@ mod test {
             DriverError::host("create cgroup", "denied"),
         );
         for _ in 0..5 {
-            starts.failed(&spec(InstanceId(1), 0), &error);
+            starts.failed(VMS, InstanceId(1), &error);
         }
         assert_eq!(starts.problems(), []);
-        starts.failed(&spec(InstanceId(2), 0), &error);
+        starts.failed(VMS, InstanceId(2), &error);
         let [problem] = &starts.problems()[..] else {
             panic!("one problem");
         };
@@ -103,7 +101,7 @@ mod test {
         assert!(problem.cause.ends_with("create cgroup: denied"));
         tokio::time::advance(AVOIDED).await;
         assert!(!starts.problems()[0].avoided);
-        starts.succeeded(&spec(InstanceId(3), 0));
+        starts.succeeded(VMS);
         assert_eq!(starts.problems(), []);
     }
 }

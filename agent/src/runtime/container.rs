@@ -47,12 +47,13 @@ pub mod view;
 use std::io;
 use std::sync::Arc;
 
+use nube_os::problem::Effect;
 use nube_proto::v1::{CopyFiles, ExecCommand};
 
 pub use self::order::{Descriptors, Order};
 pub use self::shim::{receive, run};
 use super::exec::{Failed, Running};
-use super::{Allocate, DiskCopy, Locked, Relock, Runtime};
+use super::{Allocate, DiskCopy, Locked, Relock, Runtime, StartCheck};
 use crate::error::{DriverError, fault};
 use crate::guest::GuestSpec;
 use crate::host::cgroup::{Cgroups, Limits};
@@ -93,6 +94,10 @@ pub struct Containers {
 
 #[tonic::async_trait]
 impl Runtime for Containers {
+    fn start_check(&self) -> StartCheck {
+        ("container starts", Effect::NoContainers)
+    }
+
     fn limits(&self, spec: &GuestSpec) -> Limits {
         Limits {
             memory_bytes: (spec.memory_mib + OVERHEAD_MIB) << 20,
@@ -143,19 +148,12 @@ impl Runtime for Containers {
         lock: Lock,
     ) -> Result<Live, DriverError> {
         let (launch, unconnected) = start::assemble(&self.host, record).await?;
-        let spawning = Spawned::start(
-            launch,
-            fork_server::start,
-            &context,
+        let (port, boot_id) = (
+            unconnected.connect(&self.host, &record.spec),
             &self.host.boot_id,
-            lock,
         );
-        let connecting = unconnected.connect(&self.host, &record.spec);
-        match tokio::join!(spawning, connecting) {
-            (spawned, Ok(())) => Ok(spawned?.watch(context)),
-            // A shim without a port exits by itself, and this error is the cause.
-            (_, Err(error)) => Err(error),
-        }
+        let spawning = Spawned::start(launch, fork_server::start, &context, boot_id, lock, port);
+        Ok(spawning.await?.watch(context))
     }
 
     async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError> {
@@ -174,19 +172,20 @@ impl Runtime for Containers {
     async fn exec(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         command: &ExecCommand,
     ) -> Result<Running, Failed> {
-        exec::run(&self.host, record, live, command).await
+        drop(locked.lock);
+        exec::run(&self.host, record, locked.live, command).await
     }
 
     async fn copy_files(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         files: &CopyFiles,
     ) -> Result<Running, Failed> {
-        files::copy(&self.host, record, live, files)
+        files::copy(&self.host, record, locked.live, files)
     }
 
     async fn copy_disk(

@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use nube_os::problem::Effect;
 use nube_proto::v1::{CopyFiles, ExecCommand};
 use nube_types::InstanceId;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +28,7 @@ pub use self::command_line::MACHINE_TYPE;
 use self::guest_agent::GuestAgent;
 pub use self::start::check_isolation;
 use super::exec::{Failed, Running};
-use super::{Allocate, DiskCopy, Locked, Relock, Runtime};
+use super::{Allocate, DiskCopy, Locked, Relock, Runtime, StartCheck};
 use crate::error::{DriverError, fault};
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::accelerator::Accelerator;
@@ -83,20 +84,27 @@ impl Qemu {
     async fn guest_agent(
         &self,
         instance: InstanceId,
-        live: Option<&Live>,
+        Locked { lock: held, live }: Locked,
         wait: Duration,
     ) -> Result<Arc<GuestAgent>, guest_agent::Error> {
         let live = live.ok_or(guest_agent::Error::Absent)?;
-        guest_agent::is_there(&*live.control().await?, wait).await?;
+        // Under the lock: after a restart, this would take the next run's only control socket.
+        let control = live.control().await?;
         let agent = lock(&self.guest_agents)
             .get(&instance)
             .and_then(Weak::upgrade);
+        drop(held);
+        guest_agent::is_there(&control, wait).await?;
         agent.ok_or(guest_agent::Error::Absent)
     }
 }
 
 #[tonic::async_trait]
 impl Runtime for Qemu {
+    fn start_check(&self) -> StartCheck {
+        ("VM starts", Effect::NoVms)
+    }
+
     fn limits(&self, spec: &GuestSpec) -> Limits {
         let translation_mib = match self.host.config.accelerator() {
             Accelerator::Kvm => 0,
@@ -179,11 +187,11 @@ impl Runtime for Qemu {
     async fn exec(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         command: &ExecCommand,
     ) -> Result<Running, Failed> {
         let agent = self
-            .guest_agent(record.spec.instance, live.as_ref(), GUEST_AGENT_WAIT)
+            .guest_agent(record.spec.instance, locked, GUEST_AGENT_WAIT)
             .await;
         let agent = agent.map_err(|error| DriverError::host("run command", error))?;
         guest_agent::command::run(agent, command)
@@ -192,11 +200,11 @@ impl Runtime for Qemu {
     async fn copy_files(
         &self,
         record: &Record,
-        live: Option<Live>,
+        locked: Locked,
         files: &CopyFiles,
     ) -> Result<Running, Failed> {
         let agent = self
-            .guest_agent(record.spec.instance, live.as_ref(), GUEST_AGENT_WAIT)
+            .guest_agent(record.spec.instance, locked, GUEST_AGENT_WAIT)
             .await;
         let agent = agent.map_err(|error| DriverError::host("copy files", error))?;
         Ok(guest_agent::files::copy(agent, files).map_err(fault("copy files"))?)

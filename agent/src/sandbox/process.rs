@@ -29,22 +29,26 @@ pub struct Process {
 }
 
 impl Spawned {
-    /// A start that fails leaves no process, and reports no exit.
+    /// A start that fails leaves no process, and reports no exit. `prerequisite` runs beside the
+    /// spawn, and the deadline for the handshake starts after it.
     pub async fn start(
         (launch, buffer): (Launch, Buffer),
         spawner: Spawner,
         context: &Context,
         boot_id: &str,
         lock: Lock,
+        prerequisite: impl Future<Output = Result<(), DriverError>>,
     ) -> Result<Self, DriverError> {
         let instance = context.instance;
         // No other task may start the instance before the process is in its cgroup, where the
         // driver would find it.
         let spawning = tokio::task::spawn_blocking(move || (lock, spawn::launch(launch, spawner)));
-        let (_lock, launched) = spawning
-            .await
-            .map_err(|error| DriverError::host("start process", error))?;
+        let (spawned, prerequisite) = tokio::join!(spawning, prerequisite);
+        let (_lock, launched) =
+            spawned.map_err(|error| DriverError::host("start process", error))?;
         let Launched { pid, stderr } = launched.map_err(fault("start process"))?;
+        // Without it the process exits by itself.
+        prerequisite?;
         let Some(process) = Process::open(pid, boot_id)? else {
             return Err(died(stderr, None).await);
         };

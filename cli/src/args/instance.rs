@@ -104,7 +104,7 @@ pub struct Launch {
     #[arg(long, value_enum, default_value_t)]
     pub isolation: Isolation,
 
-    /// Use only hosts with this accelerator. tcg is software emulation, which is slower.
+    /// Minimum accelerator of the host. tcg is software emulation, so any host has it.
     #[arg(long, value_enum)]
     pub accelerator: Option<Accelerator>,
 

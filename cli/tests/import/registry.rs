@@ -33,7 +33,7 @@ pub enum Fault {
 
 /// The registry's authentication scheme.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum Gate {
     /// Anonymous access with a bearer token.
     Token,
     /// The same, under the name that OAuth 2.0 uses.
@@ -66,7 +66,7 @@ struct Site {
     files: BTreeMap<String, Vec<u8>>,
     layer: String,
     host: String,
-    access: Access,
+    access: Gate,
     fault: Fault,
 }
 
@@ -77,7 +77,7 @@ fn digest_of(bytes: &[u8]) -> String {
 }
 
 /// Serves `team/web:1` on a port of its own.
-pub fn serve(access: Access, fault: Fault) -> Registry {
+pub fn serve(access: Gate, fault: Fault) -> Registry {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let host = listener.local_addr().expect("an address").to_string();
     let mut files = BTreeMap::new();
@@ -161,8 +161,8 @@ impl Site {
         if let Some(question) = request.path.strip_prefix("/token?") {
             let good = "service=us%20%26%20them&scope=repository%3Ateam%2Fweb%3Apull";
             let body = match self.access {
-                Access::AccessToken => json!({ "access_token": TOKEN }),
-                Access::BothTokens => json!({ "token": TOKEN, "access_token": TOKEN }),
+                Gate::AccessToken => json!({ "access_token": TOKEN }),
+                Gate::BothTokens => json!({ "token": TOKEN, "access_token": TOKEN }),
                 _ => json!({ "token": TOKEN, "expires_in": 300 }),
             };
             let body = body.to_string();
@@ -172,14 +172,14 @@ impl Site {
             };
         }
         let (is_open, question) = match self.access {
-            Access::Token | Access::AccessToken | Access::BothTokens => (
+            Gate::Token | Gate::AccessToken | Gate::BothTokens => (
                 proof == Some(&format!("Bearer {TOKEN}")),
                 format!(
                     "Bearer realm=\"http://{}/token\",service=\"us & them\"",
                     self.host
                 ),
             ),
-            Access::Password => (proof == Some(PROOF), "Basic realm=\"us\"".to_owned()),
+            Gate::Password => (proof == Some(PROOF), "Basic realm=\"us\"".to_owned()),
         };
         if !is_open {
             let question = format!("WWW-Authenticate: {question}\r\n");

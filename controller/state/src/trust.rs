@@ -248,10 +248,7 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     usage::close(state, instance.id, proven, EndReason::HostLost);
     instance.state = InstanceState::Failed;
     instance.stage = InstanceStage::None;
-    instance.reason = Reason::HostRemoved {
-        host: &host.to_string(),
-    }
-    .to_string();
+    instance.reason = Reason::HostRemoved { host }.to_string();
     instance::store(state, instance);
 }
 

@@ -79,8 +79,7 @@ impl Qemu {
                     .saturating_sub(live.run.age())
                     .min(AGENT_WAIT_MAX);
                 // The guest may be stopped or removed meanwhile: that ends the job.
-                drop(locked.lock);
-                let agent = self.guest_agent(instance, Some(live), wait).await.ok();
+                let agent = self.guest_agent(instance, locked, wait).await.ok();
                 let guest = agent.map(|agent| (agent, freeze::mark_of(directory.path())));
                 copy(&control, &file, guest).await?
             }

@@ -89,7 +89,10 @@ impl Qemu {
         let directory = host.directory(spec.instance);
         let place = (&directory, spec.instance.hex());
         let launch = machine(&host.config, &host.cgroups, record, place, tap, mode)?;
-        Spawned::start(launch, spawn::exec, context, &host.boot_id, lock).await
+        Spawned::start(launch, spawn::exec, context, &host.boot_id, lock, async {
+            Ok(())
+        })
+        .await
     }
 }
 

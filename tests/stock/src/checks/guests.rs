@@ -124,6 +124,8 @@ pub fn snapshot_and_clone_keep_the_session(host: &Host) -> Result<()> {
 }
 
 pub fn debian_builds_and_boots(host: &Host) -> Result<()> {
+    // An idle nested VM takes a quarter of the emulated CPU.
+    host.run(&format!("cloudctl stop {VM} --force"))?;
     let script = "cloudctl image build debian-12
                   cloudctl launch debian-12 --name deb --wait running
                   until cloudctl ssh deb -- true; do sleep 20; done";
