@@ -27,7 +27,7 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long: installs packages and builds Debian under emulation"]
+#[ignore = "long: installs packages under emulation"]
 fn debian_13_follows_the_install_guide() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
@@ -35,6 +35,15 @@ fn debian_13_follows_the_install_guide() -> Result<()> {
     first_instances(&mut test, host)?;
     test.check("Docker", host, firewall::works_beside_docker);
     test.check("ufw", host, firewall::works_beside_ufw);
+    test.finish()
+}
+
+#[test]
+#[ignore = "long: builds Debian under emulation, for more than an hour"]
+fn debian_13_builds_and_boots_the_debian_image() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
+    test.require("guide: the first host", host, guide::first_host)?;
     test.check("debian-12", host, guests::debian_builds_and_boots);
     test.finish()
 }

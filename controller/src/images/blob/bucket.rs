@@ -144,8 +144,6 @@ impl Bucket {
 #[cfg(test)]
 mod test {
     use std::os::unix::fs::OpenOptionsExt;
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
 
     use bytes::Bytes;
     use futures::TryStreamExt;
@@ -159,27 +157,28 @@ mod test {
     use super::*;
 
     /// An S3 server whose buckets are the directories in `dir`. Like some services, it has no
-    /// `DeleteObjects`. The first part of an upload arrives as late as over a slow link.
+    /// `DeleteObjects`. The first part of an upload takes as long as over a slow link.
     async fn serve(dir: &Path) -> String {
         let files = s3s_fs::FileSystem::new(dir).expect("a directory");
         let mut service = S3ServiceBuilder::new(files);
         service.set_auth(SimpleAuth::from_single("nube", "a secret"));
-        let (s3, is_first) = (service.build(), Arc::new(AtomicBool::new(true)));
+        let s3 = service.build();
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
             let query = request.uri().query().unwrap_or_default();
             let is_bulk_delete = query.starts_with("delete");
-            let is_slow = query.contains("partNumber") && is_first.swap(false, Ordering::Relaxed);
+            let is_slow = query.contains("partNumber=1&");
             let s3 = s3.clone();
             async move {
-                if is_slow {
-                    tokio::time::sleep(SILENCE + Duration::from_secs(2)).await;
-                }
                 if is_bulk_delete {
                     let mut refusal = hyper::Response::new(s3s::Body::empty());
                     *refusal.status_mut() = hyper::StatusCode::METHOD_NOT_ALLOWED;
                     return Ok(refusal);
                 }
-                Service::call(&s3, request).await
+                let answer = Service::call(&s3, request).await;
+                if is_slow {
+                    tokio::time::sleep(SILENCE + Duration::from_secs(2)).await;
+                }
+                answer
             }
         });
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;

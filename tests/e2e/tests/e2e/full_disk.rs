@@ -52,7 +52,7 @@ fn a_full_disk_gives_clear_errors_and_no_leftovers() -> anyhow::Result<()> {
         let refused = cloud.try_ctl(command)?;
         println!("{command:?}: {}", refused.err);
         assert!(matches!(refused.code, Some(1 | 6)), "{refused:?}");
-        assert!(refused.err.contains("room"), "{refused:?}");
+        assert!(refused.err.contains("no space"), "{refused:?}");
     }
     eventually("all space is freed", Duration::from_secs(30), || {
         let now = scratch.free_bytes()?;

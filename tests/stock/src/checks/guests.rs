@@ -12,7 +12,7 @@ use crate::process::eventually;
 const CLOCK_TOLERANCE_S: i64 = 2;
 const CORRECTION_LIMIT: Duration = Duration::from_secs(150);
 /// mmdebstrap and a full Debian boot, both under emulation.
-const DEBIAN_LIMIT: Duration = Duration::from_secs(3600);
+const DEBIAN_LIMIT: Duration = Duration::from_secs(3 * 3600);
 
 pub fn vm_runs_under_kvm(host: &Host) -> Result<()> {
     cluster::wait_for_nodes(host, 1, "kvm")?;
@@ -124,9 +124,8 @@ pub fn snapshot_and_clone_keep_the_session(host: &Host) -> Result<()> {
 }
 
 pub fn debian_builds_and_boots(host: &Host) -> Result<()> {
-    // An idle nested VM takes a quarter of the emulated CPU.
-    host.run(&format!("cloudctl stop {VM} --force"))?;
-    let script = "cloudctl image build debian-12
+    let script = "cloudctl ssh-key generate me
+                  cloudctl image build debian-12
                   cloudctl launch debian-12 --name deb --wait running
                   until cloudctl ssh deb -- true; do sleep 20; done";
     host.try_run_for(script, DEBIAN_LIMIT)?.success()?;
