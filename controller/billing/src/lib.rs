@@ -13,24 +13,31 @@
 //! and the `bill verify` command.
 //!
 //! Reading order: `day`, `price`, `interval`, `round`, `line`, `rate`,
-//! `explain`, `verify`.
+//! `explain`, `verify`. For months: `terms`, `statement`, `party`, `invoice`.
 
 #![forbid(unsafe_code)]
 
+pub mod code;
 pub mod day;
 pub mod explain;
 pub mod interval;
+pub mod invoice;
 pub mod line;
+pub mod month;
+pub mod party;
 pub mod price;
 pub mod rate;
 pub mod round;
+pub mod statement;
 pub mod subject;
+pub mod terms;
 pub mod verify;
 
 pub use day::UtcDay;
 pub use explain::{ExplainError, Explanation, Step, explain};
 pub use interval::{EndReason, UsageInterval};
 pub use line::{LineId, LinePart, RatedLine, SubjectTotal, TrafficRow, total, totals_by_subject};
+pub use month::UtcMonth;
 pub use price::{PriceBook, PriceError, PriceVersion};
 pub use rate::{rate, rate_traffic};
 pub use round::{Rounded, Rounding, Unit};

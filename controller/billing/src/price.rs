@@ -4,9 +4,12 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use nube_types::{Nanos, TimestampMs};
+use nube_types::{Nanos, ProjectId, TimestampMs};
 
+use crate::month::UtcMonth;
+use crate::round::Unit;
 use crate::subject::{ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT};
+use crate::terms::{BASIS_POINTS, Rules, Terms};
 
 /// Hours in a billing month for price displays (365 × 24 ÷ 12). Bills use
 /// seconds; only the "per month" column of price lists uses this.
@@ -45,6 +48,31 @@ pub struct PriceVersion {
     /// hour; `image`, `snapshot`, `disk` → per GiB and hour; `internet-out` → per GiB.
     #[n(3)]
     pub entries: BTreeMap<String, u64>,
+    #[n(4)]
+    pub rules: Option<Rules>,
+}
+
+impl PriceVersion {
+    #[must_use]
+    pub fn terms(&self, resource: &str) -> &Terms {
+        static NONE: Terms = Terms {
+            monthly_cap: 0,
+            free: 0,
+            tiers: Vec::new(),
+        };
+        let terms = self.rules.as_ref().and_then(|it| it.terms.get(resource));
+        terms.unwrap_or(&NONE)
+    }
+
+    /// In basis points.
+    #[must_use]
+    pub fn discount(&self, project: ProjectId) -> u32 {
+        let points = self
+            .rules
+            .as_ref()
+            .and_then(|it| it.discounts.get(&project));
+        points.copied().unwrap_or_default()
+    }
 }
 
 /// Why a new price version is refused. Users see these texts, and every replica must reach the same
@@ -52,7 +80,11 @@ pub struct PriceVersion {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PriceError {
     /// The version would change prices of usage that is already rated.
-    #[error("prices cannot start in the past: {effective_from} ms is not after {now} ms")]
+    #[error(
+        "prices cannot start in the past: {} is not after {}; choose a later time, or now",
+        instant(*effective_from),
+        instant(*now)
+    )]
     InThePast {
         /// The start that was asked for, in milliseconds since the epoch.
         effective_from: u64,
@@ -60,7 +92,10 @@ pub enum PriceError {
         now: u64,
     },
     /// The version does not start after the newest one in the book.
-    #[error("prices must start after version {last}, which starts at {last_from} ms")]
+    #[error(
+        "version {last} is scheduled for {}; start after it, or run `cloudctl price cancel`",
+        instant(*last_from)
+    )]
     NotLater {
         /// Number of the newest version.
         last: u32,
@@ -69,7 +104,7 @@ pub enum PriceError {
     },
     /// A resource that has a price today has none in the new version: running instances
     /// would become free of charge.
-    #[error("resource `{resource}` has a price and the new version leaves it out")]
+    #[error("`{resource}` has a price, and the new version leaves it out; 0 makes it free")]
     ResourceDropped { resource: String },
     /// The name is not 1 to 63 characters out of a-z, 0-9, '.' and '-'.
     #[error("`{resource}` is not a resource: 1 to {RESOURCE_BYTES_MAX} of a-z, 0-9, '.' and '-'")]
@@ -78,12 +113,22 @@ pub enum PriceError {
         resource: String,
     },
     /// At such a price totals could overflow.
-    #[error("price {price} of `{resource}` is above {PRICE_NANOS_PER_HOUR_MAX} nano-units an hour")]
+    #[error(
+        "the price {} of `{resource}` is above the limit of 10000",
+        price / Nanos::PER_UNIT.unsigned_abs()
+    )]
     PriceTooHigh {
         resource: String,
         /// Nano-units per hour.
         price: u64,
     },
+    #[error("`{resource}`: {rule}")]
+    BadTerms {
+        resource: String,
+        rule: &'static str,
+    },
+    #[error("a discount is 0.01% to 100%")]
+    BadDiscount,
     /// The minimum charge exceeds `MINIMUM_SECONDS_MAX`.
     #[error("a minimum charge of {minimum_seconds} s is above {MINIMUM_SECONDS_MAX} s")]
     MinimumTooLong { minimum_seconds: u32 },
@@ -93,13 +138,19 @@ pub enum PriceError {
     Size,
 }
 
+fn instant(ms: u64) -> String {
+    let (day, second) = (crate::UtcDay::from(TimestampMs(ms)), ms / 1000 % 86_400);
+    let (hour, minute) = (second / 3600, second / 60 % 60);
+    format!("{day} {hour:02}:{minute:02}:{:02}Z", second % 60)
+}
+
 /// All past, current and announced prices, in one currency.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PriceBook {
-    /// ISO 4217 code. The currency of a book never changes.
+    /// ISO 4217 code. It never changes once something was metered.
     #[n(0)]
     pub currency: String,
-    /// Ordered by number and by start; only `add_version` changes them.
+    /// Ordered by number and by start.
     #[n(1)]
     pub versions: Vec<PriceVersion>,
 }
@@ -127,6 +178,7 @@ impl PriceBook {
                 effective_from,
                 minimum_seconds: MINIMUM_SECONDS_DEFAULT,
                 entries: BTreeMap::from(entries),
+                rules: None,
             }],
         }
     }
@@ -158,6 +210,7 @@ impl PriceBook {
         effective_from: TimestampMs,
         minimum_seconds: u32,
         entries: BTreeMap<String, u64>,
+        rules: Option<Rules>,
     ) -> Result<u32, PriceError> {
         if effective_from <= now {
             return Err(PriceError::InThePast {
@@ -169,12 +222,14 @@ impl PriceBook {
             return Err(PriceError::MinimumTooLong { minimum_seconds });
         }
         check_entries(&entries)?;
+        rules.as_ref().map_or(Ok(()), check_rules)?;
         let version = self.check_successor(effective_from, &entries)?;
         self.versions.push(PriceVersion {
             version,
             effective_from,
             minimum_seconds,
             entries,
+            rules,
         });
         Ok(version)
     }
@@ -219,6 +274,15 @@ impl PriceBook {
             .and_then(|last| self.versions.get(last))
     }
 
+    /// The versions that are in force at some time in a month.
+    #[must_use]
+    pub fn during(&self, month: UtcMonth) -> &[PriceVersion] {
+        let all = &self.versions;
+        let started = all.partition_point(|version| version.effective_from <= month.start());
+        let end = all.partition_point(|version| version.effective_from < month.end());
+        &all[started.saturating_sub(1).min(end)..end]
+    }
+
     /// Number of the price version, and nano-units per hour of the resource, at an
     /// instant.
     #[must_use]
@@ -255,7 +319,22 @@ pub fn month_price(nanos_per_hour: u64) -> Nanos {
     Nanos(i64::try_from(nanos).unwrap_or(i64::MAX))
 }
 
-fn check_entries(entries: &BTreeMap<String, u64>) -> Result<(), PriceError> {
+fn check_rules(rules: &Rules) -> Result<(), PriceError> {
+    for (resource, terms) in &rules.terms {
+        let checked = terms.check(Unit::of(resource));
+        checked.map_err(|rule| PriceError::BadTerms {
+            resource: resource.clone(),
+            rule,
+        })?;
+    }
+    let mut discounts = rules.discounts.values();
+    match discounts.all(|points| (1..=BASIS_POINTS).contains(points)) {
+        true => Ok(()),
+        false => Err(PriceError::BadDiscount),
+    }
+}
+
+pub fn check_entries(entries: &BTreeMap<String, u64>) -> Result<(), PriceError> {
     if entries.is_empty() || entries.len() > ENTRIES_MAX {
         return Err(PriceError::Size);
     }
@@ -296,6 +375,7 @@ mod test {
                 effective_from: TimestampMs(10_000),
                 minimum_seconds: 60,
                 entries: entries(&[("a", 7)]),
+                rules: None,
             }],
         }
     }
@@ -335,6 +415,7 @@ mod test {
             TimestampMs(20_500),
             0,
             entries(&[("a", 9)]),
+            None,
         );
         assert_eq!(added, Ok(2));
         assert_eq!(book.price_at("a", TimestampMs(20_499)), Some((1, 7)));
@@ -349,7 +430,7 @@ mod test {
         let at = TimestampMs;
         let add = |now, from, minimum, prices: &[(&str, u64)]| {
             book()
-                .add_version(at(now), at(from), minimum, entries(prices))
+                .add_version(at(now), at(from), minimum, entries(prices), None)
                 .expect_err("refused")
         };
         assert!(matches!(

@@ -8,6 +8,8 @@
 
 use nube_types::Nanos;
 
+use crate::subject::{DISK, IMAGE, INTERNET_OUT, SNAPSHOT};
+
 /// What a quantity counts, and how much of it one price covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
@@ -20,6 +22,15 @@ pub enum Unit {
 }
 
 impl Unit {
+    #[must_use]
+    pub fn of(resource: &str) -> Self {
+        match resource {
+            INTERNET_OUT => Self::Byte,
+            DISK | IMAGE | SNAPSHOT => Self::MibSecond,
+            _ => Self::Second,
+        }
+    }
+
     /// The quantity that one price covers.
     #[must_use]
     pub fn per_price(self) -> u64 {
@@ -89,8 +100,10 @@ impl std::fmt::Display for Rounded {
 /// amount. What is too large for `Nanos` becomes its largest value.
 #[must_use]
 pub fn price_of(quantity: u64, price: u64, unit: Unit) -> Rounded {
-    let per = unit.per_price();
-    let numerator = u128::from(quantity) * u128::from(price);
+    divide(u128::from(quantity) * u128::from(price), unit.per_price())
+}
+
+pub(crate) fn divide(numerator: u128, per: u64) -> Rounded {
     let denominator = u128::from(per);
     let (quotient, remainder) = (numerator / denominator, numerator % denominator);
     let rounding = match (remainder * 2).cmp(&denominator) {

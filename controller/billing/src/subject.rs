@@ -20,6 +20,9 @@ pub const IMAGE: &str = "image";
 /// The resource of a stored snapshot, per GiB and hour.
 pub const SNAPSHOT: &str = "snapshot";
 
+/// Everything with a price, except the instance types.
+pub const RESOURCES: [&str; 5] = [ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT];
+
 /// The disk of an instance is written as this prefix and the digits of the instance's id.
 const DISK_PREFIX: &str = "disk-";
 
@@ -41,6 +44,9 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// Sorts before all others.
+    pub const FIRST: Self = Self::Instance(InstanceId(0));
+
     #[must_use]
     pub fn unit(self) -> Unit {
         match self {

@@ -40,6 +40,7 @@ fn books() -> impl Strategy<Value = PriceBook> {
                 entries.extend(b.map(|price| ("b".to_owned(), price)));
                 let effective_from = TimestampMs(MIDNIGHT_MS - 4 * SPAN_MS + from);
                 PriceVersion {
+                    rules: None,
                     version,
                     effective_from,
                     minimum_seconds: minimum,

@@ -18,6 +18,7 @@ fn at(second: u64) -> TimestampMs {
 
 fn book(versions: &[(u64, u64)]) -> PriceBook {
     let version = |(ordinal, (from, price)): (usize, &(u64, u64))| PriceVersion {
+        rules: None,
         version: u32::try_from(ordinal).expect("few versions") + 1,
         effective_from: TimestampMs(*from),
         minimum_seconds: 60,

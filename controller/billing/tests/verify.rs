@@ -374,7 +374,7 @@ proptest! {
         let mut book = book();
         let mut entries = book.versions[0].entries.clone();
         entries.insert("n1.micro".to_owned(), 1_234_567);
-        prop_assert_eq!(book.add_version(ms(0), ms(change), 90, entries), Ok(2));
+        prop_assert_eq!(book.add_version(ms(0), ms(change), 90, entries, None), Ok(2));
         let mut now = 0;
         let mut history = Vec::new();
         for (index, (pause, instance, kind)) in steps.into_iter().enumerate() {

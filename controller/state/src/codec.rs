@@ -14,6 +14,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::PriceBook;
 use nube_types::{ProjectId, TimestampMs};
 
+use crate::archive::Contents;
 use crate::command::Envelope;
 use crate::outcome::Outcome;
 use crate::state::{Cluster, Derived, State};
@@ -150,6 +151,15 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, CodecError> {
     whole(unversioned(bytes)?, "outcome")
 }
 
+#[must_use]
+pub fn encode_archive(contents: &Contents) -> Vec<u8> {
+    versioned(contents)
+}
+
+pub fn decode_archive(bytes: &[u8]) -> Result<Contents, CodecError> {
+    whole(unversioned(bytes)?, "archive file")
+}
+
 /// The values of the state that are not in a table ("singletons").
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct Meta {
@@ -178,7 +188,7 @@ impl Meta {
             time: state.time,
             cluster: state.cluster,
             mac_count: state.mac_count,
-            prices: state.prices.clone(),
+            prices: crate::price::singleton(state),
             placement_revision: state.placement_revision,
             network_number_max: state.network_number_max,
             events_forgotten: state.events_forgotten.clone(),
@@ -192,7 +202,7 @@ impl Meta {
             time: self.time,
             cluster: self.cluster,
             mac_count: self.mac_count,
-            prices: self.prices,
+            prices: self.prices.into(),
             placement_revision: self.placement_revision,
             network_number_max: self.network_number_max,
             events_forgotten: self.events_forgotten,
@@ -258,5 +268,6 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
 /// The state that was read is in the store already, so it has no changes to write.
 fn finish(state: &mut State) {
     state.take_changes();
+    crate::price::load(state);
     state.derived = Derived::rebuild(state);
 }

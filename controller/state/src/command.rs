@@ -2,7 +2,10 @@
 //! never reused, and a new field is optional.
 
 use minicbor::{Decode, Encode};
-use nube_types::net::Ipv4Prefix;
+use nube_billing::UtcMonth;
+use nube_billing::invoice::InvoiceNumber;
+use nube_billing::party::{Party, Seller};
+use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
     AccessKeyId, AddressId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId, PrincipalId,
     ProjectId, RequestId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId,
@@ -10,7 +13,11 @@ use nube_types::{
 };
 
 pub use crate::access_key::CreateAccessKey;
+pub use crate::account::AddCredit;
 pub use crate::address::command::{AllocateAddress, AssociateAddress};
+use crate::archive::ArchiveRows;
+use crate::budget::Budget;
+use crate::closing::IssueInvoices;
 use crate::event::Note;
 use crate::eviction::{FenceNode, ReplaceInstance};
 use crate::exec::NoteExec;
@@ -21,6 +28,7 @@ pub use crate::instance::command::{
     ChangeInstance, LaunchInstances, NewInstance, Observed, PowerAction, ReportInstances,
 };
 use crate::instance::resize::ResizeInstance;
+pub use crate::invoice::CreditInvoice;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
 pub use crate::load_balancer::command::{
     CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
@@ -28,7 +36,9 @@ pub use crate::load_balancer::command::{
 use crate::member::{RegisterMembers, RemoveMember};
 pub use crate::network::command::CreateNetwork;
 pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
+use crate::node::overcommit::{self, Overcommit};
 use crate::operator::RevokeOperatorCertificates;
+pub use crate::price::ApplyPrices;
 pub use crate::principal::{CreatePrincipal, SetRole};
 pub use crate::project::command::{CreateProject, SetProjectIsolation};
 pub use crate::security_group::command::{AddSecurityRule, CreateSecurityGroup};
@@ -41,11 +51,13 @@ pub use crate::traffic::{InstanceTraffic, ReportTraffic};
 use crate::trust::RemoveNode;
 use crate::upload::NoteUpload;
 use crate::version::RaiseClusterVersion;
+use crate::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
 use crate::{
-    NodeFacts, Outcome, Quota, Refusal, State, access_key, address, eviction, exec, hash_check,
-    image, instance, join_token, load_balancer, member, network, node, operator, principal,
-    project, security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust, upload,
-    version,
+    InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address, archive,
+    budget, closing, eviction, exec, hash_check, image, instance, instance_type, invoice,
+    join_token, load_balancer, member, network, node, operator, price, principal, project,
+    security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust, upload, version,
+    webhook,
 };
 
 /// One log entry.
@@ -115,6 +127,11 @@ macro_rules! commands {
         pub const COMMAND_MAX: u64 = [$($number),*].len() as u64 - 1;
 
         impl Command {
+            #[must_use]
+            pub fn number(&self) -> u64 {
+                match self {$(Self::$name { .. } => $number,)*}
+            }
+
             pub(crate) fn run(&self, state: &mut State) -> Result<Outcome, Refusal> {
                 match self {$(
                     Self::$name($($command)? $($($field),+)?) => {
@@ -266,4 +283,41 @@ commands! {
     /// All that were issued so far, except the caller's.
     61 RevokeOperatorCertificates(c: RevokeOperatorCertificates)
         => operator::revoke, Before operator::note;
+    62 ApplyPrices(c: ApplyPrices) => price::apply, After price::note_apply;
+    /// Removes the price versions that have not started.
+    63 CancelPrices => price::cancel, After price::note_cancel;
+    64 CreateInstanceType { 0 size: InstanceType, 1 price: u64 }
+        => instance_type::create, After instance_type::note_create;
+    65 SetInstanceTypeRetired { 0 name: String, 1 retired: bool }
+        => instance_type::set_retired, After instance_type::note_retired;
+    66 SetNodeOvercommit { 0 id: NodeId, 1 percent: Overcommit }
+        => overcommit::set, After overcommit::note;
+    67 SetSeller(c: Box<Seller>) => account::set_seller, After account::note_seller;
+    68 SetBuyer { 0 project: ProjectId, 1 buyer: Box<Party> }
+        => account::set_buyer, After account::note_buyer;
+    69 SetVatRate { 0 project: ProjectId, 1 rate: Option<u32> }
+        => account::set_vat_rate, After account::note_vat_rate;
+    70 AddCredit(c: AddCredit) => account::add_credit, After account::note_credit;
+    71 SetPrepaid { 0 project: ProjectId, 1 is_prepaid: bool }
+        => account::set_prepaid, After account::note_prepaid;
+    /// `None` removes it.
+    72 SetBudget { 0 project: ProjectId, 1 budget: Option<Budget> }
+        => budget::set, After budget::note_set;
+    /// Does nothing unless a limit was newly reached.
+    73 EnforceBudget { 0 project: ProjectId } => budget::enforce;
+    /// Lets the months up to this one close without further checks.
+    74 ConfirmMonth { 0 month: UtcMonth } => closing::confirm, After closing::note_confirm;
+    75 SealMonth { 0 month: UtcMonth } => closing::seal;
+    76 IssueInvoices(c: IssueInvoices) => closing::issue;
+    77 CreditInvoice(c: CreditInvoice) => invoice::credit, After invoice::note_credit;
+    78 SetInvoicePaid { 0 number: InvoiceNumber, 1 is_paid: bool }
+        => invoice::set_paid, After invoice::note_paid;
+    79 ArchiveRows(c: ArchiveRows) => archive::apply;
+    80 CreateWebhook(c: CreateWebhook) => webhook::create, After webhook::note_create;
+    81 DeleteWebhook { 0 key: WebhookKey } => webhook::delete, Before webhook::note_delete;
+    82 TestWebhook { 0 key: WebhookKey, 1 project: ProjectId }
+        => webhook::test, After webhook::note_test;
+    83 RecordDelivery(c: RecordDelivery) => webhook::record;
+    84 AllowWebhookNetworks { 0 networks: Vec<IpPrefix> }
+        => webhook::allow, After webhook::note_allow;
 }

@@ -276,6 +276,7 @@ pub fn edition(
 }
 
 pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Outcome, Refusal> {
+    crate::budget::admit(state, command.project)?;
     resource::check_id::<Image>(state, &command.id)?;
     let edition = edition(state, command.project, &command.name, &command.version)?;
     resource::check_room("images", state.images.len(), IMAGES_MAX)?;
@@ -381,6 +382,7 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
 
 fn remove(state: &mut State, id: ImageId) {
     usage::close(state, id, state.time, EndReason::DeleteRequested);
+    crate::ledger::keep_description(state, id);
     state.images.remove(&id);
 }
 

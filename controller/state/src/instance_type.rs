@@ -6,11 +6,14 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::Mib;
+use nube_types::limits::IMAGE_DISK_BYTES_MAX;
 
+use crate::event::Note;
 use crate::image::Image;
-use crate::outcome::Refusal;
+use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
+use crate::{books, price};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InstanceType {
@@ -56,17 +59,25 @@ pub fn default_types() -> Vec<InstanceType> {
     [family("n1", false), family("c1", true)].concat()
 }
 
-/// The types of the image's family. Some may be too small for it.
+#[must_use]
+pub fn is_retired(state: &State, name: &str) -> bool {
+    books::of(state).retired_types.contains(name)
+}
+
+/// The offered types of the image's family. Some may be too small for it.
 pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'a InstanceType> {
     let for_containers = image.is_for_containers();
     let types = state.instance_types.iter();
-    types.filter(move |size| size.for_containers == for_containers)
+    types
+        .filter(move |size| size.for_containers == for_containers && !is_retired(state, &size.name))
 }
 
-/// Refuses a type of the wrong family or with too little memory for the image.
+/// Refuses a type that is retired, of the wrong family, or with too little memory for the image.
 pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Refusal> {
     let (own, name) = (&size.name, image.name());
-    let rule = if size.for_containers != image.is_for_containers() {
+    let rule = if is_retired(state, own) {
+        format!("{own} is retired; choose one from `cloudctl type list`")
+    } else if size.for_containers != image.is_for_containers() {
         let (of, makes) = match size.for_containers {
             true => ("containers", "VMs"),
             false => ("VMs", "containers"),
@@ -86,4 +97,74 @@ pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Re
         field: "instance_type".to_owned(),
         rule,
     })
+}
+
+/// `price` is in nano-units per hour.
+pub(crate) fn create(
+    state: &mut State,
+    size: InstanceType,
+    price: u64,
+) -> Result<Outcome, Refusal> {
+    let shown: String = size.name.chars().take(70).collect();
+    let shown = shown.escape_debug();
+    // The dot keeps types apart from the price book's other resources, also from future ones.
+    let parts = size.name.split_once('.');
+    let (field, rule) = if parts.is_none_or(|(family, size)| family.is_empty() || size.is_empty()) {
+        (
+            "name",
+            format!("`{shown}` must be a family and a size, as in m1.xlarge"),
+        )
+    } else if state.instance_types.get(&size.name).is_some() {
+        (
+            "name",
+            format!("`{shown}` exists, and its sizes cannot change; choose another name"),
+        )
+    } else if !(1..=255).contains(&size.vcpus) {
+        ("vcpus", format!("{} is not 1 to 255", size.vcpus))
+    } else if !(64..=4 << 20).contains(&size.memory.0) {
+        (
+            "memory_mib",
+            format!("{} is not 64 MiB to 4 TiB", size.memory),
+        )
+    } else if !(256..=IMAGE_DISK_BYTES_MAX >> 20).contains(&size.disk.0) {
+        ("disk_mib", format!("{} is not 256 MiB to 2 TiB", size.disk))
+    } else {
+        price::add_resource(state, &size.name, price)?;
+        state.instance_types.put(size);
+        return Ok(Outcome::Done);
+    };
+    Err(Refusal::invalid(field, rule))
+}
+
+/// The record stays, because instances and bills refer to it.
+pub(crate) fn set_retired(
+    state: &mut State,
+    name: String,
+    retired: bool,
+) -> Result<Outcome, Refusal> {
+    if state.instance_types.get(&name).is_none() {
+        let (kind, reference) = (Kind::InstanceType, name);
+        return Err(Refusal::NotFound { kind, reference });
+    }
+    books::update(state, |books| {
+        match retired {
+            true => books.retired_types.insert(name),
+            false => books.retired_types.remove(&name),
+        };
+    });
+    state.placement_revision = state.index;
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_create(_: &State, size: InstanceType, _: u64) -> Note {
+    let detail = format!(
+        "{} vCPUs, {}, {} of disk",
+        size.vcpus, size.memory, size.disk
+    );
+    Note::new("type.create", Kind::InstanceType, &size.name, &size.name).saying(detail)
+}
+
+pub(crate) fn note_retired(_: &State, name: String, retired: bool) -> Note {
+    let action = if retired { "type.retire" } else { "type.offer" };
+    Note::new(action, Kind::InstanceType, &name, &name)
 }

@@ -13,7 +13,7 @@ use crate::instance::{DesiredState, HostFailurePolicy, InstanceState};
 use crate::join_token::{JoinRole, Joined};
 use crate::project::Project;
 use crate::state::{Derived, State};
-use crate::{codec, overlay};
+use crate::{budget, codec, invoice, ledger, overlay};
 
 /// Every broken invariant as a sentence that starts with its number.
 #[must_use]
@@ -33,6 +33,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     uniqueness(state, &mut found);
     life(state, &mut found);
     usage(state, &mut found);
+    money(state, &mut found);
     derived(state, &mut found);
     membership(state, &mut found);
     snapshots(state, &mut found);
@@ -86,8 +87,8 @@ fn membership(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C2: reservations never exceed a node's capacity, unless its agent reconnected with less. Then
-/// nothing is added (see `Node::oversold`).
+/// C2: reservations never exceed a node's capacity, unless that was reduced. Then nothing is
+/// added (see `Node::oversold`).
 fn capacity(state: &State, found: &mut Vec<String>) {
     for node in state.nodes.iter() {
         let used = state.node_use(node.facts.id);
@@ -217,6 +218,30 @@ fn usage(state: &State, found: &mut Vec<String>) {
     }
 }
 
+/// D8: invoices form one chain. D9: nothing is metered while a hard limit is in force.
+fn money(state: &State, found: &mut Vec<String>) {
+    for invoice in invoice::broken_links(state) {
+        found.push(format!("D8: {} breaks the chain", invoice.document.number));
+    }
+    for account in state.accounts.iter() {
+        let project = account.project;
+        if account.credit.paid.0.min(account.credit.granted.0) < 0 {
+            found.push(format!("D8: the credit of {project} is negative"));
+        }
+        let mut instances = state.instances_of(project, None);
+        if budget::in_force(state, project) == Some(budget::Action::Stop)
+            && instances.any(|instance| instance.is_metered(state))
+        {
+            found.push(format!("D9: {project} is metered past its hard limit"));
+        }
+    }
+    for kept in state.descriptions.iter() {
+        if !ledger::is_needed(state, kept.subject) {
+            found.push(format!("D2: the description of {} is left", kept.subject));
+        }
+    }
+}
+
 fn is_billable(state: &State, subject: Subject) -> bool {
     let instance = subject.instance().and_then(|id| state.instances.get(&id));
     match subject {
@@ -250,6 +275,8 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && networks::every_host_hears(state)
         && rebuilt.placed == state.derived.placed
         && rebuilt.owed == state.derived.owed
+        && rebuilt.billed == state.derived.billed
+        && rebuilt.invoiced == state.derived.invoiced
         && rebuilt.owned == state.derived.owned
         && rebuilt.image_use == state.derived.image_use
         && rebuilt.project_names == state.derived.project_names

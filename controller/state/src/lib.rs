@@ -16,8 +16,13 @@
 #![forbid(unsafe_code)]
 
 pub mod access_key;
+pub mod account;
 pub mod address;
 pub mod apply;
+pub mod archive;
+pub mod books;
+pub mod budget;
+pub mod closing;
 pub mod codec;
 pub mod command;
 pub mod event;
@@ -28,8 +33,10 @@ pub mod image;
 pub mod instance;
 pub mod instance_type;
 pub mod invariant;
+pub mod invoice;
 pub mod isolation;
 pub mod join_token;
+pub mod ledger;
 pub mod load_balancer;
 pub mod member;
 pub mod network;
@@ -38,6 +45,7 @@ pub mod operator;
 pub mod outcome;
 pub mod overlay;
 pub mod placement;
+pub mod price;
 pub mod principal;
 pub mod project;
 pub mod reason;
@@ -58,8 +66,10 @@ pub mod upload;
 pub mod usage;
 pub mod version;
 pub mod watched;
+pub mod webhook;
 
 pub use access_key::AccessKey;
+pub use account::Account;
 pub use address::{Address, AddressPool, AddressTarget};
 pub use apply::apply;
 pub use codec::{CodecError, FORMAT};

@@ -2,6 +2,7 @@
 //! and usage is derived from the instances placed there.
 
 pub(crate) mod command;
+pub mod overcommit;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{NODES_MAX, REASON_BYTES_MAX};
@@ -120,8 +121,8 @@ pub struct Node {
     /// When it last became reachable. Deadlines do not run while it is unreachable.
     #[n(6)]
     pub reachable_since: TimestampMs,
-    /// Its agent reconnected with less capacity than is reserved. True exactly while reservations
-    /// exceed the facts.
+    /// Its agent reconnected with less capacity than is reserved, or its overcommit was lowered.
+    /// True exactly while reservations exceed the capacity.
     #[n(7)]
     pub oversold: bool,
     /// Set by operators; they override the agent's labels.
@@ -135,6 +136,8 @@ pub struct Node {
     pub fenced: bool,
     #[n(11)]
     pub trust: Trust,
+    #[n(12)]
+    pub overcommit: Option<overcommit::Overcommit>,
 }
 
 impl Record for Node {
@@ -220,6 +223,7 @@ impl Node {
             fence_epoch: 0,
             fenced: false,
             trust: Trust::default(),
+            overcommit: None,
         }
     }
 
@@ -231,18 +235,12 @@ impl Node {
         labels
     }
 
-    /// Virtual CPUs that may be reserved: cores times the overcommit ratio.
-    #[must_use]
-    pub fn vcpus_promised_max(&self) -> u64 {
-        u64::from(self.facts.vcpus) * u64::from(self.facts.vcpu_overcommit_percent) / 100
-    }
-
     /// More is reserved than the host offers.
     #[must_use]
     pub fn exceeded_by(&self, used: &NodeUse) -> bool {
         u64::from(used.vcpus) > self.vcpus_promised_max()
             || used.memory > self.facts.memory
-            || used.disk > self.facts.disk
+            || used.disk > self.disk_promised_max()
     }
 
     /// Records a heartbeat. It is ignored until a restarted agent's first report, because guests
@@ -289,7 +287,7 @@ impl Node {
             self.vcpus_promised_max(),
         )
         .or_else(|| lack("memory MiB", memory.0, used.memory.0, self.facts.memory.0))
-        .or_else(|| lack("disk MiB", disk.0, used.disk.0, self.facts.disk.0))
+        .or_else(|| lack("disk MiB", disk.0, used.disk.0, self.disk_promised_max().0))
     }
 }
 

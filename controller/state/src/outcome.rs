@@ -271,10 +271,28 @@ pub enum Refusal {
         #[n(2)]
         count: u64,
     },
+    /// A budget or the prepaid balance allows nothing that adds to the bill.
+    #[n(29)]
+    #[error("project `{project}` can start or create nothing: {why}")]
+    SpendingLimit {
+        #[n(0)]
+        project: String,
+        #[n(1)]
+        why: String,
+    },
     /// The remaining voters would have no reachable quorum.
     #[n(21)]
     #[error("{0}")]
     QuorumAtRisk(#[n(0)] String),
+}
+
+impl Refusal {
+    pub(crate) fn invalid(field: &str, rule: impl Into<String>) -> Self {
+        Self::Invalid {
+            field: field.to_owned(),
+            rule: rule.into(),
+        }
+    }
 }
 
 impl From<Refusal> for Outcome {

@@ -375,6 +375,8 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     }
     crate::principal::forget_project(state, id);
     crate::access_key::forget_project(state, id);
+    crate::account::forget_project(state, &project);
+    crate::webhook::forget_project(state, id);
     state.derived.project_names.remove(&project.name);
     state.projects.remove(&id);
     Ok(Outcome::Done)

@@ -53,6 +53,7 @@ reasons! {
          or delete it",
     TimedOut { state, retry } =
         "its host did not finish `{state}` in time; try `cloudctl {retry}` or delete it",
+    SpendingLimit = "its project reached a spending limit; see `cloudctl budget show`",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
     NodeReachable = "reachable",

@@ -158,6 +158,7 @@ pub(crate) fn delete(
 ) -> Result<Outcome, Refusal> {
     let image = resource::owned::<Snapshot>(state, project, &id)?.image();
     usage::close(state, id, state.time, EndReason::DeleteRequested);
+    crate::ledger::keep_description(state, id);
     state.snapshots.remove(&id);
     // The image stays while instances are based on it.
     if !state.derived.image_use.contains_key(&image) {

@@ -3,7 +3,7 @@
 
 use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
-use nube_billing::PriceBook;
+use nube_billing::{PriceBook, Subject};
 use nube_types::{ImageId, InstanceId, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs};
 
 use crate::event::{self, EventId};
@@ -80,6 +80,10 @@ pub struct Derived {
     pub request_rings: Rings<ProjectId, u64, RequestId>,
     /// See [`event::Ring`].
     pub event_rings: Rings<event::Ring, EventId, ()>,
+    /// Subjects with usage or traffic rows in memory.
+    pub billed: OrdSet<(ProjectId, Subject)>,
+    /// Invoice numbers by project.
+    pub invoiced: OrdSet<(ProjectId, u64)>,
 }
 
 impl Derived {
@@ -192,6 +196,12 @@ impl Derived {
         for event in state.events.iter() {
             derived.event_rings.put(&event.ring(), event.key(), (), 1);
         }
+        let usage = state.usage.iter().map(|run| (run.project, run.subject));
+        let traffic = state.traffic_usage.iter();
+        let traffic = traffic.map(|row| (row.project, Subject::from(row.instance)));
+        derived.billed = usage.chain(traffic).collect();
+        let invoices = state.invoices.iter();
+        derived.invoiced = invoices.map(|it| (it.document.project, it.key())).collect();
         derived
     }
 }
@@ -275,9 +285,9 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         revoked_operators: None,
     });
     state.prices = if command.network_prices {
-        PriceBook::complete(state.time)
+        PriceBook::complete(state.time).into()
     } else {
-        PriceBook::default_book(state.time)
+        PriceBook::default_book(state.time).into()
     };
     for instance_type in instance_type::default_types() {
         state.instance_types.put(instance_type);

@@ -139,6 +139,13 @@ impl<R: Record> Table<R> {
         self.records.range(key..).map(|(_, record)| record.as_ref())
     }
 
+    /// The last record whose key is at most `key`.
+    #[must_use]
+    pub fn last_up_to(&self, key: R::Key) -> Option<&R> {
+        let last = self.records.get_prev(&key);
+        last.map(|(_, record)| record.as_ref())
+    }
+
     /// Every record as the store keeps it, in key order.
     pub fn rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         self.records

@@ -3,13 +3,17 @@
 //! available to watches.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
-use nube_billing::{PriceBook, Transition, UsageInterval};
+use nube_billing::{PriceBook, PriceVersion, Transition, UsageInterval};
 use nube_types::{ProjectId, TimestampMs};
 
 use crate::access_key::AccessKey;
+use crate::account::Account;
 use crate::address::{Address, AddressPool};
+use crate::archive::Archive;
+use crate::books::Books;
 use crate::codec::StoredTable;
 use crate::event::{Event, Note};
 use crate::eviction::Eviction;
@@ -17,7 +21,9 @@ use crate::hash_check::Marks;
 use crate::image::Image;
 use crate::instance::Instance;
 use crate::instance_type::InstanceType;
+use crate::invoice::Invoice;
 use crate::join_token::JoinToken;
+use crate::ledger::Description;
 use crate::load_balancer::{LoadBalancer, TargetHealth};
 use crate::member::Member;
 use crate::network::{Network, ReleasedAddress};
@@ -34,6 +40,7 @@ use crate::subnet::Subnet;
 use crate::table::{Listed, Table};
 use crate::traffic::{TrafficCounter, TrafficUsage};
 use crate::watched::watched;
+use crate::webhook::{Delivery, Webhook};
 
 macro_rules! kinds {
     ($($number:tt: $kind:ident $word:literal;)*) => {
@@ -76,6 +83,9 @@ kinds! {
     15: Event "event";
     16: Member "member";
     17: Snapshot "snapshot";
+    18: Price "price";
+    19: Invoice "invoice";
+    20: Webhook "webhook";
 }
 
 /// Watched records report their owner.
@@ -152,8 +162,8 @@ tables! {
         pub network_number_max: u32,
         /// An owner's events below this index were dropped. No entry if none was.
         pub events_forgotten: BTreeMap<Option<ProjectId>, u64>,
-        /// Prices, effective-dated, append-only.
-        pub prices: PriceBook,
+        /// All price versions; see `price.rs` for how they are stored.
+        pub prices: Arc<PriceBook>,
         /// Events of the current entry; empty between entries.
         pub(crate) notes: Vec<Note>,
         /// Never stored, never hashed: rebuilt from the tables.
@@ -188,6 +198,14 @@ tables! {
     25: traffic_counters: TrafficCounter;
     26: traffic_usage: TrafficUsage;
     27: snapshots: Snapshot, watched;
+    28: price_versions: PriceVersion;
+    29: books: Books;
+    30: accounts: Account;
+    31: invoices: Invoice;
+    32: descriptions: Description;
+    33: archives: Archive;
+    34: webhooks: Webhook;
+    35: deliveries: Delivery;
 }
 
 impl State {

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
+use nube_billing::{TrafficRow, UtcDay, UtcMonth};
 use nube_types::{InstanceId, NodeId, PlacementEpoch, ProjectId};
 
 use crate::outcome::{Outcome, Refusal};
@@ -35,6 +36,9 @@ pub struct TrafficCounter {
     /// Over all placements.
     #[n(5)]
     pub bytes_in: u64,
+    /// The part of both totals whose rows are archived.
+    #[n(6)]
+    pub archived: Option<(u64, u64)>,
 }
 
 impl Record for TrafficCounter {
@@ -77,6 +81,28 @@ impl Record for TrafficUsage {
     type Key = (InstanceId, (u32, u32));
     fn key(&self) -> Self::Key {
         (self.instance, (self.day, self.price_version))
+    }
+}
+
+impl TrafficUsage {
+    #[must_use]
+    pub fn month(&self) -> UtcMonth {
+        UtcMonth::of(UtcDay(self.day.into()).start())
+    }
+
+    /// The form that rating reads.
+    #[must_use]
+    pub fn row(&self) -> TrafficRow {
+        TrafficRow {
+            instance: self.instance,
+            project: self.project,
+            day: UtcDay(self.day.into()),
+            price_version: self.price_version,
+            bytes_out: self.bytes_out,
+            bytes_in: self.bytes_in,
+            first_index: self.first_index,
+            last_index: self.last_index,
+        }
     }
 }
 
@@ -124,6 +150,7 @@ fn note(
         reported_in: 0,
         bytes_out: 0,
         bytes_in: 0,
+        archived: None,
     });
     // A later placement has reported, so the rest of this one's traffic is lost.
     if totals.epoch < counter.epoch {
@@ -172,6 +199,7 @@ fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
     row.bytes_in += bytes_in;
     row.last_index = index;
     state.traffic_usage.put(row);
+    state.derived.billed.insert((project, id.into()));
 }
 
 /// Whether the ledger has rows for this instance id.

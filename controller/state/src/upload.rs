@@ -72,10 +72,11 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let projects = state.projects.iter();
     let uploads = projects.flat_map(|project| waiting(project, state.time));
     let files = images.chain(uploads.map(|upload| &upload.file));
+    let files = files.chain(state.archives.iter().map(|archive| &archive.file));
     files.map(|file| file.sha256).collect()
 }
 
-/// The files of images and of finished uploads. Every controller keeps a copy of each.
+/// The files of images, finished uploads and archives. Every controller keeps a copy of each.
 #[must_use]
 pub fn stored(state: &State) -> Vec<Blob> {
     let images = state.images.iter().flat_map(image::Image::blobs);
@@ -83,6 +84,7 @@ pub fn stored(state: &State) -> Vec<Blob> {
     let uploads = projects.flat_map(|project| waiting(project, state.time));
     let uploads = uploads.filter(|upload| upload.stored);
     let files = images.chain(uploads.map(|upload| &upload.file));
+    let files = files.chain(state.archives.iter().map(|archive| &archive.file));
     let sizes: BTreeMap<_, _> = files.map(|file| (file.sha256, file.size_bytes)).collect();
     let file = |(sha256, size_bytes)| Blob { sha256, size_bytes };
     sizes.into_iter().map(file).collect()
@@ -108,6 +110,9 @@ pub(crate) fn note_upload(_: &State, command: &NoteUpload) -> Note {
 
 pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome, Refusal> {
     let mut project = project::find(state, command.project)?.clone();
+    if !command.stored {
+        crate::budget::admit(state, project.id)?;
+    }
     let now = state.time;
     project.uploads.retain(|upload| now < upload.until);
     check_size(state, &project, &command.file)?;

@@ -4,6 +4,7 @@
 use nube_billing::{EndReason, Subject, Transition, TransitionKind, UsageInterval};
 use nube_types::{ProjectId, TimestampMs};
 
+use crate::closing;
 use crate::instance::Instance;
 use crate::state::State;
 use crate::table::Record;
@@ -43,8 +44,8 @@ pub(crate) fn open(state: &mut State, instance: &mut Instance) {
 /// The last run of a subject, open or not.
 #[must_use]
 pub fn newest(state: &State, subject: Subject) -> Option<&UsageInterval> {
-    let runs = state.usage.range_from((subject, 0));
-    runs.take_while(|run| run.subject == subject).last()
+    let last = state.usage.last_up_to((subject, u32::MAX));
+    last.filter(|run| run.subject == subject)
 }
 
 /// Meters `size` from this entry on: MiB of storage, or 1 for an address.
@@ -100,10 +101,10 @@ pub(crate) fn close(
     at: TimestampMs,
     why: EndReason,
 ) {
-    let at = at.min(state.time);
     let Some(mut run) = newest(state, subject.into()).cloned() else {
         return;
     };
+    let at = at.max(closing::earliest_end(state, &run)).min(state.time);
     if !run.close(at, state.index, why) {
         return;
     }
@@ -128,4 +129,5 @@ fn note(state: &mut State, run: &UsageInterval, kind: TransitionKind) {
         size: run.size,
     };
     state.transitions.put(transition);
+    state.derived.billed.insert((run.project, run.subject));
 }

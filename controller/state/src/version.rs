@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1 |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit |
 
 use minicbor::{Decode, Encode};
 
@@ -20,6 +20,9 @@ pub const MAX: u32 = 1;
 pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
 pub const IMAGE_HINTS: u32 = 1;
+
+/// The version that enables commands 62 to 84, and keeps the names of deleted resources for bills.
+pub const BILLING: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RaiseClusterVersion {
@@ -40,6 +43,7 @@ pub fn of(state: &State) -> u32 {
 pub fn needed(command: &Command) -> u32 {
     match command {
         Command::RevokeOperatorCertificates(_) => 1,
+        _ if command.number() >= 62 => BILLING,
         Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);

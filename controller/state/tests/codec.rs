@@ -125,6 +125,7 @@ fn listed() -> Vec<(&'static str, Command)> {
         }),
     ];
     let all = all.into_iter().chain(about_networks());
+    let all = all.chain(fixture::billing::all());
     let named = |command: Command| {
         let name = match &command {
             Command::InitCluster(_) => "init_cluster",
@@ -189,6 +190,7 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::DeleteSnapshot(..) => "delete_snapshot",
             Command::ResizeInstance(_) => "resize_instance",
             Command::NoteExec(_) => "note_exec",
+            other if other.number() >= 62 => "billing",
             other => panic!("{other:?} has no name here"),
         };
         (name, command)
@@ -427,6 +429,49 @@ fn networked_state() -> State {
     state
 }
 
+/// A state with a row in every billing table.
+fn billed_state() -> State {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    let released = [
+        fixture::raise_version(1),
+        Command::AddAddressPool(net::range("198.18.7.0/29")),
+        net::address(50, "www"),
+        net::release(50),
+    ];
+    for command in released.into_iter().chain(fixture::billing::settings()) {
+        cluster.done(command);
+    }
+    cluster.pass(10 * 86_400_000);
+    for command in fixture::billing::closing() {
+        cluster.done(command);
+    }
+    let state = cluster.state;
+    let lengths = [
+        state.price_versions.len(),
+        state.books.len(),
+        state.accounts.len(),
+        state.invoices.len(),
+        state.descriptions.len(),
+        state.archives.len(),
+        state.webhooks.len(),
+        state.deliveries.len(),
+    ];
+    assert_eq!(lengths, [1, 1, 1, 1, 1, 2, 1, 2]);
+    state
+}
+
+fn billing_refusals() -> impl Iterator<Item = Refusal> {
+    let limit = Refusal::SpendingLimit {
+        project: "web".to_owned(),
+        why: "what".to_owned(),
+    };
+    let absent = [Kind::Price, Kind::Invoice, Kind::Webhook].map(|kind| Refusal::NotFound {
+        kind,
+        reference: "what".to_owned(),
+    });
+    [limit].into_iter().chain(absent)
+}
+
 fn outcomes() -> Vec<Outcome> {
     let what = || "what".to_owned();
     let name = || fixture::name("web");
@@ -554,7 +599,7 @@ fn outcomes() -> Vec<Outcome> {
         Outcome::Made(70),
     ];
     kept.into_iter()
-        .chain(refusals.map(Outcome::Refused))
+        .chain(refusals.chain(billing_refusals()).map(Outcome::Refused))
         .collect()
 }
 
@@ -663,6 +708,20 @@ fn a_snapshot_with_networks_has_its_bytes() {
         forget(&mut forgetful);
         assert_ne!(codec::state_hash(&forgetful), whole, "table {number}");
     }
+}
+
+#[test]
+fn a_snapshot_with_invoices_has_its_bytes() {
+    let state = billed_state();
+    let bytes = codec::encode_snapshot(&state);
+    let read = codec::decode_snapshot(&bytes).expect("own bytes");
+    assert_eq!(codec::encode_snapshot(&read), bytes);
+    assert_eq!(read.prices, state.prices);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_billing.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
 }
 
 /// A state has one encoding: tables are never written empty or out of order.
@@ -780,7 +839,12 @@ fn damaged_entries_are_refused_or_are_other_entries_but_never_a_panic() {
 
 #[test]
 fn damaged_snapshots_never_panic() {
-    for state in [full_state(), lost_state(), networked_state()] {
+    for state in [
+        full_state(),
+        lost_state(),
+        networked_state(),
+        billed_state(),
+    ] {
         no_damage_panics(&state);
     }
 }
@@ -793,6 +857,7 @@ fn no_damage_panics(state: &State) {
             let cluster = |state: &State| {
                 (
                     id(state),
+                    state.cluster.map(|it| (it.version, it.restored_at)),
                     state.members.digest(),
                     state.join_tokens.digest(),
                 )
@@ -818,7 +883,12 @@ fn the_state_hash_omits_the_cluster_identity() {
 
 #[test]
 fn rows_are_bound_to_their_keys_and_to_singletons() {
-    for state in [full_state(), lost_state(), networked_state()] {
+    for state in [
+        full_state(),
+        lost_state(),
+        networked_state(),
+        billed_state(),
+    ] {
         rows_are_bound(&state);
     }
 }

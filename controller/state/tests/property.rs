@@ -14,6 +14,7 @@ mod networks;
 use std::collections::BTreeMap;
 
 use nube_billing::{UsageInterval, verify};
+use nube_state::budget::Action;
 use nube_state::command::{Command, Envelope, NewInstance, Observed, PowerAction};
 use nube_state::hash_check::CheckStateHash;
 use nube_state::image::DeleteImageVersions;
@@ -23,14 +24,14 @@ use nube_state::{
 };
 use nube_types::limits::STOPPING_DEADLINE_MS;
 use nube_types::{
-    AccessKeyId, ImageId, InstanceId, Labels, Mib, NodeId, PlacementEpoch, PrincipalId, ProjectId,
-    SshKeyId, TimestampMs,
+    AccessKeyId, ImageId, InstanceId, Labels, Mib, Nanos, NodeId, PlacementEpoch, PrincipalId,
+    ProjectId, SshKeyId, TimestampMs,
 };
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use fixture::{BEGIN_MS, IMAGE, KEY, NETWORK, TestCluster};
+use fixture::{BEGIN_MS, IMAGE, KEY, NETWORK, TestCluster, billing};
 
 // Few of each, so that commands collide.
 const NODES: std::ops::Range<u64> = 1..3;
@@ -226,6 +227,15 @@ fn tenancy() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// Billing events that follow from an entry, and are not its audit record.
+const CONSEQUENCES: [&str; 5] = [
+    "budget.threshold",
+    "credit.exhausted",
+    "invoice.close",
+    "invoice.issue",
+    "webhook.failed",
+];
+
 /// C2 for tenants: nothing is added beyond a quota, and every mutation that
 /// took effect left exactly one audit record.
 fn quota_and_audit_hold(
@@ -254,6 +264,7 @@ fn quota_and_audit_hold(
     let audits = written
         .iter()
         .filter(|event| !event.action.ends_with(".state"))
+        .filter(|event| !CONSEQUENCES.contains(&event.action.as_str()))
         .count();
     let internal = matches!(
         envelope.command,
@@ -269,6 +280,11 @@ fn quota_and_audit_hold(
             | Command::ReplaceInstance(_)
             | Command::ReportTraffic(_)
             | Command::ReportTargetHealth(_)
+            | Command::EnforceBudget(_)
+            | Command::SealMonth(_)
+            | Command::IssueInvoices(_)
+            | Command::ArchiveRows(_)
+            | Command::RecordDelivery(_)
     );
     // A join has no request id, and is audited once.
     let spent = |state: &State| {
@@ -366,6 +382,22 @@ fn images() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// Every billing command, and limits that a few instances reach.
+fn money() -> impl Strategy<Value = Command> {
+    let action = prop::sample::select(vec![Action::Warn, Action::Refuse, Action::Stop]);
+    let percent = || prop::option::of(90..300_u32);
+    prop_oneof![
+        12 => prop::sample::select(billing::all()),
+        2 => (0..200_000_000_i64, action)
+            .prop_map(|(monthly, action)| billing::budget(Nanos(monthly), &[(100, action)])),
+        3 => Just(Command::EnforceBudget(fixture::PROJECT)),
+        1 => (-5..20_i64, any::<bool>())
+            .prop_map(|(amount, granted)| billing::credit(billing::cents(amount), granted)),
+        1 => (node(), percent(), percent())
+            .prop_map(|(node, vcpus, disk)| billing::overcommit(node, vcpus, disk)),
+    ]
+}
+
 /// Rarely picks id 1, so that the image and key that launches need are rarely deleted.
 fn mostly_two() -> impl Strategy<Value = u64> {
     prop_oneof![9 => Just(2_u64), 1 => Just(1)]
@@ -412,6 +444,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (0..4_u32).prop_map(fixture::raise_version),
         1 => prop::option::of(any::<u64>()).prop_map(fixture::revoke_operators),
         20 => networks::command(),
+        8 => money(),
     ]
 }
 
@@ -422,13 +455,17 @@ fn step() -> impl Strategy<Value = i64> {
         3 => 0..100_000_i64,
         2 => -200_000..0_i64,
         1 => Just(3_600_000),
-        1 => Just(25 * 3_600_000),
+        1 => prop_oneof![3 => Just(25 * 3_600_000_i64), 1 => Just(240 * 3_600_000_i64)],
     ]
 }
 
 fn history() -> impl Strategy<Value = Vec<Envelope>> {
     let request = prop::option::weighted(0.3, (0..30_u8, 0..2_u8));
-    let commands = prop_oneof![30 => command().prop_map(|one| vec![one]), 1 => lost_host()];
+    let commands = prop_oneof![
+        60 => command().prop_map(|one| vec![one]),
+        2 => lost_host(),
+        1 => Just([billing::closing(), billing::corrections()].concat()),
+    ];
     let entry = (step(), request, commands);
     let each = |(step, request, commands): (i64, Option<(u8, u8)>, Vec<Command>)| {
         let each = commands.into_iter().enumerate();

@@ -170,7 +170,13 @@ fn the_scenario_of_the_next_release_uses_every_command() {
             && state.security_groups.len() == 2
             && state.addresses.len() == 2
             && state.target_health.len() == 1
-            && state.traffic_usage.len() == 2
+            && state.traffic_usage.is_empty()
+            && state
+                .traffic_counters
+                .iter()
+                .any(|it| it.archived.is_some())
+            && state.invoices.len() == 4
+            && state.archives.len() == 1
             && state.snapshots.len() == 1
     );
     if let Ok(version) = std::env::var("NEW_GOLDEN") {

@@ -2,7 +2,9 @@
 
 mod fixture;
 
-use nube_state::{Command, InstanceStage, InstanceState, codec, operator, version};
+use std::collections::BTreeSet;
+
+use nube_state::{Command, InstanceStage, InstanceState, closing, codec, operator, version};
 use nube_types::{InstanceId, NodeId};
 
 use fixture::recorded::record;
@@ -40,6 +42,28 @@ fn only_new_entries_need_version_1() {
     assert_eq!(version::needed(&running(InstanceStage::Paused)), 1);
     assert_eq!(version::needed(&running(InstanceStage::Running)), 0);
     assert_eq!(version::needed(&raise_version(1)), 0);
+}
+
+#[test]
+fn every_billing_command_needs_the_billing_version() {
+    let commands = fixture::billing::all();
+    let numbers: BTreeSet<_> = commands.iter().map(Command::number).collect();
+    assert_eq!(numbers, (62..=84).collect());
+    for command in &commands {
+        assert_eq!(version::needed(command), version::BILLING, "{command:?}");
+    }
+}
+
+#[test]
+fn older_versions_write_no_billing_rows_and_close_no_month() {
+    for (number, rows) in [(version::BILLING - 1, 0), (version::BILLING, 1)] {
+        let mut cluster = TestCluster::with_nodes(&[NODE]);
+        cluster.done(raise_version(number));
+        cluster.done(Command::DeleteImage(fixture::PROJECT, fixture::IMAGE));
+        cluster.pass(10 * 86_400_000);
+        assert_eq!(cluster.state.descriptions.len(), rows);
+        assert_eq!(closing::plan(&cluster.state, 0).len(), rows);
+    }
 }
 
 #[test]

@@ -69,6 +69,49 @@ impl Nanos {
     /// Nano-units in one unit of the currency.
     pub const PER_UNIT: i64 = 1_000_000_000;
 
+    /// Reads a decimal number such as `50`, `0.002` or `1e-5`. The error is the rule.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        if text.starts_with('-') {
+            return Err("it must not be negative".to_owned());
+        }
+        if text.contains(',') {
+            return Err("use a decimal point and no commas, as in 1250.50".to_owned());
+        }
+        let rule = || "a number such as 50 or 0.002, without a currency".to_owned();
+        let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let exponent: i8 = exponent.parse().map_err(|_| rule())?;
+        let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
+        let digits = format!("{whole}{decimals}");
+        if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(rule());
+        }
+        let significant = digits.trim_end_matches('0');
+        if significant.is_empty() {
+            return Ok(Self(0));
+        }
+        let shift = 9 + i64::from(exponent) + whole.len() as i64 - significant.len() as i64;
+        let shift = u32::try_from(shift).map_err(|_| "at most nine decimals".to_owned())?;
+        let nanos = significant.parse::<i64>().ok();
+        let nanos = nanos.and_then(|nanos| nanos.checked_mul(10_i64.checked_pow(shift)?));
+        nanos.map(Self).ok_or_else(|| "it is too large".to_owned())
+    }
+
+    /// With at least `decimals_min` decimals, and with more only if they are not zero.
+    #[must_use]
+    pub fn text(self, decimals_min: usize) -> String {
+        let mut text = self.to_string();
+        let shortest = text.len() - 9 + decimals_min.min(9);
+        text.truncate(text.trim_end_matches('0').len().max(shortest));
+        text
+    }
+
+    /// The difference, or the nearest amount if it would overflow.
+    #[must_use]
+    pub fn saturating_sub(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+
     /// The sum, or the largest amount if the sum would overflow.
     #[must_use]
     pub fn saturating_add(self, other: Self) -> Self {
@@ -92,9 +135,46 @@ impl fmt::Display for Nanos {
     }
 }
 
+/// Reads `19`, `19%` or `5.5 %` as hundredths of a percent. The error is the rule.
+pub fn parse_basis_points(text: &str) -> Result<u32, String> {
+    const PER_POINT: i64 = Nanos::PER_UNIT / 100;
+    let Nanos(nanos) = Nanos::parse(text.trim().trim_end_matches('%'))?;
+    match u32::try_from(nanos / PER_POINT) {
+        Ok(points @ 0..=10_000) if nanos % PER_POINT == 0 => Ok(points),
+        _ => Err("0% to 100%, with at most two decimals".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn money_and_percentages_are_read_exactly() {
+        for (text, nanos) in [
+            ("50", 50_000_000_000),
+            (" 0.002 ", 2_000_000),
+            (".5", 500_000_000),
+            ("7e-5", 70_000),
+            ("0.0000000010", 1),
+            ("0.00", 0),
+        ] {
+            assert_eq!(Nanos::parse(text), Ok(Nanos(nanos)), "{text}");
+        }
+        for (text, rule) in [
+            ("-1", "negative"),
+            ("0,5", "decimal point"),
+            ("", "a number"),
+            ("5 EUR", "currency"),
+            ("0.0000000001", "nine decimals"),
+            ("9999999999", "too large"),
+            ("1e99", "too large"),
+        ] {
+            assert!(Nanos::parse(text).expect_err(text).contains(rule), "{text}");
+        }
+        assert_eq!(parse_basis_points("5.5 %"), Ok(550));
+        assert!(parse_basis_points("100.01").is_err() && parse_basis_points("0.001").is_err());
+    }
 
     #[test]
     fn money_prints_every_decimal() {

@@ -143,6 +143,10 @@ typed_id!(
     /// A principal's access key.
     AccessKeyId, "ak-"
 );
+typed_id!(
+    /// A receiver of billing messages.
+    WebhookId, "wh-"
+);
 
 /// How often an instance has been placed on a host. An agent acts only for its own epoch, so a
 /// fenced host can never affect the instance's new placement.

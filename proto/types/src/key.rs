@@ -37,6 +37,15 @@ impl KeyBytes for crate::RequestId {
     }
 }
 
+impl<T: KeyBytes> KeyBytes for Option<T> {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        bytes.push(self.is_some().into());
+        if let Some(key) = self {
+            key.append_to(bytes);
+        }
+    }
+}
+
 impl<A: KeyBytes, B: KeyBytes> KeyBytes for (A, B) {
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self.0.append_to(bytes);

@@ -38,7 +38,7 @@ pub const ACCESS_KEYS_PER_PRINCIPAL_MAX: usize = 100;
 pub const ACCESS_KEY_TTL_SECONDS_MAX: u64 = 365 * 24 * 3600;
 /// A shorter-lived key would expire before it is used.
 pub const ACCESS_KEY_TTL_SECONDS_MIN: u64 = 60;
-/// Events are in memory. The oldest are removed for new ones.
+/// Events in memory. If they come faster than they may be archived, the oldest are dropped.
 pub const EVENTS_MAX: usize = 100_000;
 /// Hosts in the stored explanation of each instance. Each takes some hundred bytes.
 pub const VERDICTS_KEPT_MAX: usize = 8;
@@ -160,6 +160,17 @@ pub const EXEC_COMMAND_BYTES_MAX: usize = 128 * 1024;
 /// Commands that run in the containers of one host at the same time. Each takes some MiB
 /// of the host's memory that no container is charged for.
 pub const EXECS_MAX: usize = 256;
+
+/// Each threshold sends a message once a month.
+pub const THRESHOLDS_PER_BUDGET_MAX: usize = 10;
+/// A budget or a credit balance, in nano-units. Larger sums could overflow with VAT.
+pub const AMOUNT_NANOS_MAX: i64 = 1_000_000_000_000_000_000;
+/// Webhooks of one project, and those for all projects. Each gets a copy of every message.
+pub const WEBHOOKS_PER_OWNER_MAX: usize = 5;
+/// Undelivered messages about one project to one webhook. The oldest is dropped for a new one.
+pub const DELIVERIES_PENDING_MAX: usize = 20;
+pub const WEBHOOK_URL_BYTES_MAX: usize = 500;
+pub const WEBHOOK_NETWORKS_MAX: usize = 32;
 
 /// Number of log entries between two comparisons of the replicas' states. Larger: a
 /// replica with a wrong state serves it for longer. Smaller: more entries in the log

@@ -284,9 +284,51 @@ pub fn transit_mac(overlay: Ipv4Addr) -> [u8; 6] {
     [0x06, 0x4e, a, b, c, d]
 }
 
+/// Whether the address lies outside this host and its internal networks.
+#[must_use]
+pub fn is_public(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => {
+            let [first, second, ..] = address.octets();
+            let is_of_a_carrier = first == 100 && (64..128).contains(&second);
+            !(first == 0
+                || first >= 240
+                || is_of_a_carrier
+                || address.is_private()
+                || address.is_loopback()
+                || address.is_link_local()
+                || address.is_multicast())
+        }
+        // NAT64 translates these to the IPv4 address at their end.
+        IpAddr::V6(address) if address.segments()[..2] == [0x64, 0xff9b] => {
+            is_public(Ipv4Addr::from_bits(address.to_bits() as u32).into())
+        }
+        IpAddr::V6(address) => {
+            !(address.is_unspecified()
+                || address.is_loopback()
+                || address.is_unique_local()
+                || address.is_unicast_link_local()
+                || address.is_multicast())
+        }
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn internal_addresses_are_known() {
+        let inside = "127.0.0.1 10.1.2.3 172.16.0.1 192.168.1.1 169.254.169.254 100.64.0.1 0.0.0.0 \
+                      255.255.255.255 ::1 :: fe80::1 fd00::1 ::ffff:127.0.0.1 ::ffff:169.254.169.254 \
+                      64:ff9b::a00:1";
+        for address in inside.split_whitespace() {
+            assert!(!is_public(address.parse().expect(address)), "{address}");
+        }
+        for address in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2001:4860::1"] {
+            assert!(is_public(address.parse().expect(address)), "{address}");
+        }
+    }
 
     #[test]
     fn ranges_are_exact_or_refused() {

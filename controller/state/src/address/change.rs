@@ -55,6 +55,7 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
     if taken {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
+    crate::budget::admit(state, project)?;
     let count = of_project(state, project).count() as u64;
     project::check_one_more(state, project, "addresses", count, |quota| {
         quota.addresses_max()
@@ -190,6 +191,7 @@ pub(crate) fn release(
         return Err(in_use(&address, why));
     }
     usage::close(state, id, state.time, EndReason::DeleteRequested);
+    crate::ledger::keep_description(state, id);
     network::release(state, network::PUBLIC, address.address);
     state.derived.network.forget_address(&address);
     state.addresses.remove(&id);

@@ -169,7 +169,7 @@ fn complete(tables: State, mut meta: Fields) -> Result<State, CodecError> {
         for (resource, price) in new_prices.iter().flat_map(|version| &version.entries) {
             // An upgrade must not charge for what was free.
             let was_free = [IMAGE, DISK].contains(&resource.as_str());
-            for version in &mut state.prices.versions {
+            for version in &mut std::sync::Arc::make_mut(&mut state.prices).versions {
                 let entry = version.entries.entry(resource.clone());
                 entry.or_insert(if was_free { 0 } else { *price });
             }

@@ -14,7 +14,7 @@ use crate::isolation::Isolation;
 use crate::node::NodeUse;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{eviction, network, placement, project, resource, security_group, traffic};
+use crate::{budget, eviction, network, placement, project, resource, security_group, traffic};
 
 /// Dry run of a launch.
 pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
@@ -23,6 +23,7 @@ pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
+    budget::admit(state, command.project)?;
     check_revision(state, command)?;
     check_count(state, command)?;
     let (image, size) = check_image_and_type(state, command)?;

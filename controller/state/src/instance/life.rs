@@ -123,6 +123,7 @@ fn purge_deleted(state: &mut State) {
         .cloned()
         .collect();
     for instance in over {
+        crate::ledger::keep_description(state, instance.id);
         state.derived.forget_instance(&instance);
         state.derived.owned.remove(&(instance.project, instance.id));
         state.instances.remove(&instance.id);

@@ -116,7 +116,9 @@ fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
         InstanceState::Stopped | InstanceState::Deleted => {
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
-            instance.reason.clear();
+            if Reason::parse(&instance.reason) != Reason::SpendingLimit {
+                instance.reason.clear();
+            }
         }
         InstanceState::Failed => {
             instance.state = InstanceState::Failed;

@@ -8,8 +8,9 @@ use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
 use crate::outcome::{Outcome, Refusal};
+use crate::reason::Reason;
 use crate::state::State;
-use crate::{address, load_balancer, resource, trust};
+use crate::{address, budget, load_balancer, resource, trust};
 
 pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
     let id = &command.instance;
@@ -31,19 +32,20 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
                 advice: "delete it and launch another".to_owned(),
             });
         }
-        PowerAction::Start => start(state, instance),
-        PowerAction::Stop => stop(state, instance, command.force),
+        PowerAction::Start => start(state, instance)?,
+        PowerAction::Stop => stop(state, instance, command.force, String::new()),
         PowerAction::Reboot => reboot(state, instance, command.force)?,
     }
     // Return the id, so that a retry finds the instance even if its name was reused.
     Ok(Outcome::Instances(vec![command.instance]))
 }
 
-fn start(state: &mut State, mut instance: Instance) {
+fn start(state: &mut State, mut instance: Instance) -> Result<(), Refusal> {
     let fulfilled = instance.desired == DesiredState::Running;
     if fulfilled && instance.state != InstanceState::Failed {
-        return;
+        return Ok(());
     }
+    budget::admit(state, instance.project)?;
     instance.take_next_type();
     instance.desired = DesiredState::Running;
     instance.generation += 1;
@@ -55,9 +57,18 @@ fn start(state: &mut State, mut instance: Instance) {
         instance.state = InstanceState::Pending;
     }
     instance::store(state, instance);
+    Ok(())
 }
 
-fn stop(state: &mut State, mut instance: Instance, force: bool) {
+/// An instance that was lost with its host keeps that reason.
+pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
+    let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
+    if !is_kept || !trust::is_stranded(state, &instance) {
+        stop(state, instance, false, Reason::SpendingLimit.to_string());
+    }
+}
+
+fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) {
     let under_way = instance.desired == DesiredState::Stopped
         && instance.state == InstanceState::Stopping
         && (instance.force || !force);
@@ -71,7 +82,7 @@ fn stop(state: &mut State, mut instance: Instance, force: bool) {
     instance.force = force;
     instance.state = InstanceState::Stopping;
     instance.stage = InstanceStage::None;
-    instance.reason.clear();
+    instance.reason = reason;
     if trust::is_stranded(state, &instance) {
         instance::life::conclude_stop(&mut instance);
     }

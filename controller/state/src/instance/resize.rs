@@ -139,7 +139,10 @@ fn fitting_type(state: &State, instance: &Instance, name: &str) -> Result<Instan
             reference: name.to_owned(),
         });
     };
-    if let Some(image) = state.images.get(&instance.image) {
+    // Naming the current type only cancels a pending change, so it may be retired.
+    if let Some(image) = state.images.get(&instance.image)
+        && (name != instance.instance_type || !instance_type::is_retired(state, name))
+    {
         instance_type::check(state, size, image)?;
     }
     Ok(size.clone())
@@ -162,6 +165,7 @@ pub(crate) fn check_room(
     if (more.vcpus, more.memory.0, more.disk.0) == (0, 0, 0) {
         return Ok(());
     }
+    crate::budget::admit(state, after.project)?;
     // The instance count does not change, and a quota that was lowered below its usage blocks only
     // increases of that resource.
     let rows = project::quota_rows(state, after.project, &more, 1);

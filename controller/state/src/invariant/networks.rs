@@ -192,6 +192,8 @@ fn traffic(state: &State, found: &mut Vec<String>) {
     }
     for counter in state.traffic_counters.iter() {
         let sum = sums.get(&counter.instance).copied().unwrap_or_default();
+        let (sent, received) = counter.archived.unwrap_or_default();
+        let sum = (sum.0.saturating_add(sent), sum.1.saturating_add(received));
         if sum != (counter.bytes_out, counter.bytes_in) {
             found.push(format!(
                 "D2: traffic of {} does not add up",

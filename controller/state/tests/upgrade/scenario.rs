@@ -4,15 +4,15 @@
 use nube_state::command::PowerAction;
 use nube_state::security_group::Protocol;
 use nube_state::{
-    AccessRole, Command, Envelope, InstanceState, Isolation, JoinRole, Quota, Request, State,
-    apply, hash_check,
+    AccessRole, Blob, Command, Envelope, InstanceState, Isolation, JoinRole, Quota, Request, State,
+    apply, archive, closing, hash_check, webhook,
 };
 use nube_types::{
     AccessKeyId, AddressId, ImageId, InstanceId, NetworkId, NodeId, PrincipalId, ProjectId,
     SecurityGroupId, SshKeyId, SubnetId,
 };
 
-use crate::fixture::{self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, networks as net};
+use crate::fixture::{self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, networks as net};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -323,6 +323,30 @@ fn weeks(t: &mut Teller) {
     t.wait(90_000);
 }
 
+/// November is invoiced, corrected and archived.
+fn money(t: &mut Teller) {
+    for command in billing::settings() {
+        t.ask(command);
+    }
+    t.ask(Command::ConfirmMonth(billing::NOVEMBER));
+    // The first round seals, and the second one invoices.
+    for _ in 0..2 {
+        for command in closing::plan(&t.state, 0) {
+            t.tell(command);
+        }
+    }
+    for command in billing::corrections() {
+        t.ask(command);
+    }
+    let due = webhook::due(&t.state)[0].key;
+    t.tell(billing::attempt(due, Some("timed out")));
+    let batch = archive::plan(&t.state).expect("rows of November");
+    t.tell(batch.command(Some(Blob {
+        sha256: [4; 32],
+        size_bytes: 700,
+    })));
+}
+
 /// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
     let mut teller = Teller::default();
@@ -337,6 +361,7 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     for command in fixture::recorded::all() {
         teller.ask(command);
     }
+    money(&mut teller);
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));

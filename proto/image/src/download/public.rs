@@ -1,9 +1,10 @@
 //! SSRF protection: a download from a public address must not be redirected to this machine or its
 //! internal networks.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 
+use nube_types::net::is_public;
 use ureq::config::Config;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
@@ -50,44 +51,9 @@ impl Resolver for StaysPublic {
     }
 }
 
-fn is_public(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(address) => {
-            let [first, second, ..] = address.octets();
-            let is_of_a_carrier = first == 100 && (64..128).contains(&second);
-            !(first == 0
-                || is_of_a_carrier
-                || address.is_private()
-                || address.is_loopback()
-                || address.is_link_local()
-                || address.is_multicast()
-                || address.is_broadcast())
-        }
-        IpAddr::V6(address) => {
-            !(address.is_unspecified()
-                || address.is_loopback()
-                || address.is_unique_local()
-                || address.is_unicast_link_local()
-                || address.is_multicast())
-        }
-    }
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
-
-    #[test]
-    fn internal_addresses_are_known() {
-        let inside = "127.0.0.1 10.1.2.3 172.16.0.1 192.168.1.1 169.254.169.254 100.64.0.1 0.0.0.0 \
-                      255.255.255.255 ::1 :: fe80::1 fd00::1 ::ffff:127.0.0.1 ::ffff:169.254.169.254";
-        for address in inside.split_whitespace() {
-            assert!(!is_public(address.parse().expect(address)), "{address}");
-        }
-        for address in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2001:4860::1"] {
-            assert!(is_public(address.parse().expect(address)), "{address}");
-        }
-    }
 
     /// IP literals need no DNS lookup.
     #[test]

@@ -1,0 +1,220 @@
+//! The invoice as a document, and its rounding and totals (docs/reference/invoice-rules.md).
+
+use std::fmt;
+use std::str::FromStr;
+
+use minicbor::{Decode, Encode};
+use nube_types::{Nanos, ProjectId};
+
+use crate::code;
+use crate::day::UtcDay;
+use crate::month::UtcMonth;
+use crate::party::{Party, Seller, Vat};
+use crate::statement::{Charge, Item};
+use crate::terms::BASIS_POINTS;
+
+/// From 1, without gaps; 0 for a draft. Prints as `INV-000042`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub struct InvoiceNumber(#[n(0)] pub u64);
+
+impl fmt::Display for InvoiceNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "INV-{:06}", self.0)
+    }
+}
+
+impl FromStr for InvoiceNumber {
+    type Err = std::num::ParseIntError;
+
+    /// The prefix and leading zeros are optional.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.trim().to_ascii_uppercase();
+        text.strip_prefix("INV-").unwrap_or(&text).parse().map(Self)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Line {
+    #[n(0)]
+    pub item: Item,
+    /// A multiple of the minor unit.
+    #[n(1)]
+    pub amount: Nanos,
+}
+
+/// Credit that no invoice has used yet, in multiples of the minor unit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Credit {
+    /// Deducted after VAT.
+    #[n(0)]
+    pub paid: Nanos,
+    /// Deducted before VAT.
+    #[n(1)]
+    pub granted: Nanos,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Correction {
+    #[n(0)]
+    pub of: InvoiceNumber,
+    #[n(1)]
+    pub reason: String,
+    /// Otherwise the document replaces that invoice.
+    #[n(2)]
+    pub is_credit_note: bool,
+}
+
+/// Never changes once it has a number.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Document {
+    #[n(0)]
+    pub number: InvoiceNumber,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub project_name: String,
+    #[n(3)]
+    pub month: UtcMonth,
+    #[n(4)]
+    pub issued: UtcDay,
+    #[n(5)]
+    pub currency: String,
+    #[n(6)]
+    pub seller: Option<Box<Seller>>,
+    #[n(7)]
+    pub buyer: Option<Box<Party>>,
+    #[n(8)]
+    pub vat: Vat,
+    #[n(9)]
+    pub lines: Vec<Line>,
+    #[n(10)]
+    pub prepaid: Nanos,
+    #[n(11)]
+    pub corrects: Option<Correction>,
+    #[cbor(n(12), with = "minicbor::bytes")]
+    pub previous_hash: [u8; 32],
+}
+
+impl Document {
+    /// Sets the lines, and uses as much of `credit` as they allow.
+    pub fn fill(&mut self, items: &[Item], credit: Credit) {
+        self.lines = rounded(items, &self.currency);
+        let granted = credit.granted.min(self.net());
+        if granted.0 > 0 {
+            let (charge, exact) = (Charge::GrantedCredit, Nanos(-granted.0));
+            self.lines.push(Line {
+                item: Item { charge, exact },
+                amount: exact,
+            });
+        }
+        self.prepaid = credit.paid.min(self.gross());
+    }
+
+    /// The items that [`Document::fill`] got.
+    #[must_use]
+    pub fn items(&self) -> Vec<Item> {
+        let items = self.lines.iter().map(|line| line.item.clone());
+        items
+            .filter(|item| item.charge != Charge::GrantedCredit)
+            .collect()
+    }
+
+    #[must_use]
+    pub fn credit_used(&self) -> Credit {
+        let last = self.lines.last();
+        let granted = last.filter(|line| line.item.charge == Charge::GrantedCredit);
+        Credit {
+            paid: self.prepaid,
+            granted: Nanos(granted.map_or(0, |line| -line.amount.0)),
+        }
+    }
+
+    #[must_use]
+    pub fn is_credit_note(&self) -> bool {
+        self.corrects.as_ref().is_some_and(|it| it.is_credit_note)
+    }
+
+    #[must_use]
+    pub fn net(&self) -> Nanos {
+        self.lines.iter().map(|line| line.amount).sum()
+    }
+
+    #[must_use]
+    pub fn tax(&self) -> Nanos {
+        let tax = scale(self.net(), self.vat.basis_points(), BASIS_POINTS);
+        round(tax, code::minor_unit(&self.currency))
+    }
+
+    #[must_use]
+    pub fn gross(&self) -> Nanos {
+        self.net().saturating_add(self.tax())
+    }
+
+    #[must_use]
+    pub fn due(&self) -> Nanos {
+        self.gross().saturating_sub(self.prepaid)
+    }
+
+    #[must_use]
+    pub fn due_day(&self) -> UtcDay {
+        let days = self.seller.as_ref().map_or(0, |seller| seller.payment_days);
+        UtcDay(self.issued.0.saturating_add(days.into()))
+    }
+}
+
+impl Credit {
+    /// The most net usage that it pays for, in whole minor units.
+    #[must_use]
+    pub fn covers(self, vat: Vat, currency: &str) -> Nanos {
+        let Nanos(paid) = scale(self.paid, BASIS_POINTS, BASIS_POINTS + vat.basis_points());
+        let paid = Nanos(paid - paid % code::minor_unit(currency).0);
+        self.granted.saturating_add(paid)
+    }
+
+    /// What is left after this net usage.
+    #[must_use]
+    pub fn balance(self, vat: Vat, net: Nanos) -> Nanos {
+        let left = self.granted.saturating_sub(net);
+        let left = match left.0 {
+            0.. => left,
+            _ => scale(left, BASIS_POINTS + vat.basis_points(), BASIS_POINTS),
+        };
+        self.paid.saturating_add(left)
+    }
+}
+
+/// Whether the items make an invoice.
+#[must_use]
+pub fn is_billable(items: &[Item], currency: &str) -> bool {
+    let unit = code::minor_unit(currency);
+    items.iter().any(|item| round(item.exact, unit).0 > 0)
+}
+
+fn rounded(items: &[Item], currency: &str) -> Vec<Line> {
+    let unit = code::minor_unit(currency);
+    let (mut exact, mut sum) = (Nanos(0), Nanos(0));
+    let line = |item: &Item| {
+        exact = exact.saturating_add(item.exact);
+        let amount = match item.exact.0 {
+            0.. => round(item.exact, unit),
+            _ => round(exact, unit).saturating_sub(sum).min(Nanos(0)),
+        };
+        sum = sum.saturating_add(amount);
+        let item = item.clone();
+        Line { item, amount }
+    };
+    items.iter().map(line).collect()
+}
+
+/// Half up, and never below zero.
+fn round(Nanos(amount): Nanos, Nanos(unit): Nanos) -> Nanos {
+    Nanos(amount.max(0).saturating_add(unit / 2) / unit * unit)
+}
+
+/// `amount × numerator ÷ denominator`, rounded towards zero.
+#[must_use]
+pub fn scale(amount: Nanos, numerator: u32, denominator: u32) -> Nanos {
+    let scaled = i128::from(amount.0) * i128::from(numerator) / i128::from(denominator);
+    Nanos(scaled.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
+}

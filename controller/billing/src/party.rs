@@ -1,0 +1,206 @@
+//! The seller and the buyer of an invoice, and the VAT treatment that follows from them.
+
+use minicbor::{Decode, Encode};
+
+use crate::code;
+use crate::terms::BASIS_POINTS;
+
+/// Each invoice keeps a copy of every text.
+pub const TEXT_BYTES_MAX: usize = 200;
+const PAYMENT_DAYS_MAX: u32 = 365;
+
+/// A field and the rule that it breaks.
+pub type Broken = (&'static str, String);
+
+/// Empty texts are absent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Party {
+    #[n(0)]
+    pub name: String,
+    #[n(1)]
+    pub street: String,
+    #[n(2)]
+    pub postal_code: String,
+    #[n(3)]
+    pub city: String,
+    #[n(4)]
+    pub country: String,
+    #[n(5)]
+    pub vat_id: String,
+    #[n(6)]
+    pub registration: String,
+    #[n(7)]
+    pub email: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Seller {
+    #[n(0)]
+    pub party: Party,
+    #[n(1)]
+    pub vat_basis_points: u32,
+    #[n(2)]
+    pub payment_days: u32,
+    #[n(3)]
+    pub payment_terms: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum Vat {
+    /// In basis points, above zero.
+    #[n(0)]
+    Standard(#[n(0)] u32),
+    #[n(1)]
+    ReverseCharge,
+    #[n(2)]
+    NotSubject,
+}
+
+/// Rejects what XML cannot hold, and what would reorder the text around it.
+pub fn check_text(field: &'static str, text: &str) -> Result<(), Broken> {
+    let is_bad = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}')
+    };
+    if text.len() > TEXT_BYTES_MAX || text.contains(is_bad) {
+        let rule =
+            format!("one line of at most {TEXT_BYTES_MAX} bytes, without control characters");
+        return Err((field, rule));
+    }
+    Ok(())
+}
+
+impl Party {
+    pub fn check(&self) -> Result<(), Broken> {
+        let texts = [
+            ("name", &self.name),
+            ("street", &self.street),
+            ("postal_code", &self.postal_code),
+            ("city", &self.city),
+            ("country", &self.country),
+            ("vat_id", &self.vat_id),
+            ("registration", &self.registration),
+            ("email", &self.email),
+        ];
+        for (field, text) in texts {
+            check_text(field, text)?;
+        }
+        let (country, id) = (&self.country, &self.vat_id);
+        if self.name.is_empty() {
+            return Err(("name", "required: the legal name".to_owned()));
+        }
+        if !code::is_country(country) {
+            let rule = format!("`{country}` is not an ISO 3166 code such as PL, GB or US");
+            return Err(("country", rule));
+        }
+        // Greece and Northern Ireland have prefixes of their own.
+        let has_prefix = |prefix| code::is_country(prefix) || ["EL", "XI"].contains(&prefix);
+        let is_id = (4..=20).contains(&id.len())
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && has_prefix(&id[..2]);
+        if !id.is_empty() && !is_id {
+            let rule = format!("`{id}` must be a country prefix and digits, as in DE123456789");
+            return Err(("vat_id", rule));
+        }
+        Ok(())
+    }
+}
+
+impl Seller {
+    pub fn check(&self) -> Result<(), Broken> {
+        self.party.check()?;
+        check_text("payment_terms", &self.payment_terms)?;
+        if self.payment_days > PAYMENT_DAYS_MAX {
+            return Err(("payment_days", format!("0 to {PAYMENT_DAYS_MAX}")));
+        }
+        if self.vat_basis_points > BASIS_POINTS {
+            return Err(("vat_basis_points", format!("0 to {BASIS_POINTS}")));
+        }
+        if self.vat_basis_points > 0 && self.party.vat_id.is_empty() {
+            return Err(("vat_id", "required to charge VAT".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl Vat {
+    /// `rate` is the operator's override for this buyer.
+    #[must_use]
+    pub fn between(seller: Option<&Seller>, buyer: Option<&Party>, rate: Option<u32>) -> Self {
+        let Some(seller) = seller.filter(|seller| !seller.party.vat_id.is_empty()) else {
+            return Self::NotSubject;
+        };
+        let home = &seller.party.country;
+        match (buyer.filter(|buyer| buyer.country != *home), rate) {
+            (Some(buyer), None) if !code::is_in_eu(home) || !code::is_in_eu(&buyer.country) => {
+                Self::NotSubject
+            }
+            (Some(buyer), None) if !buyer.vat_id.is_empty() => Self::ReverseCharge,
+            _ => match rate.unwrap_or(seller.vat_basis_points) {
+                0 => Self::NotSubject,
+                points => Self::Standard(points),
+            },
+        }
+    }
+
+    #[must_use]
+    pub fn basis_points(self) -> u32 {
+        match self {
+            Self::Standard(points) => points,
+            Self::ReverseCharge | Self::NotSubject => 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn party(country: &str, vat_id: &str) -> Party {
+        Party {
+            name: "Łódź Example".to_owned(),
+            country: country.to_owned(),
+            vat_id: vat_id.to_owned(),
+            ..Party::default()
+        }
+    }
+
+    #[test]
+    fn the_countries_decide_the_vat() {
+        let seller = Seller {
+            party: party("DE", "DE123456789"),
+            vat_basis_points: 1_900,
+            ..Seller::default()
+        };
+        for (buyer, rate, vat) in [
+            (None, None, Vat::Standard(1_900)),
+            (Some(party("DE", "DE99")), None, Vat::Standard(1_900)),
+            (Some(party("PL", "PL99")), None, Vat::ReverseCharge),
+            (Some(party("PL", "")), None, Vat::Standard(1_900)),
+            (Some(party("PL", "")), Some(2_300), Vat::Standard(2_300)),
+            (Some(party("CH", "CHE99")), None, Vat::NotSubject),
+            (Some(party("DE", "")), Some(0), Vat::NotSubject),
+        ] {
+            assert_eq!(Vat::between(Some(&seller), buyer.as_ref(), rate), vat);
+        }
+        assert_eq!(Vat::between(None, None, Some(2_300)), Vat::NotSubject);
+    }
+
+    #[test]
+    fn bad_details_name_their_field() {
+        assert_eq!(party("GR", "EL123456789").check(), Ok(()));
+        let two_lines = Party {
+            city: "a\nb".to_owned(),
+            ..party("PL", "")
+        };
+        for (party, field) in [
+            (party("UK", ""), "country"),
+            (party("PL", "1234567890"), "vat_id"),
+            (party("PL", "ŁŁŁŁ"), "vat_id"),
+            (two_lines, "city"),
+            (Party::default(), "name"),
+        ] {
+            assert_eq!(party.check().map_err(|(field, _)| field), Err(field));
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! A project's exact charges for one month, as docs/reference/invoice-rules.md defines them.
+//! Invoices, budgets and forecasts all use it. It does not split usage into days, so it is much
+//! faster than `rate`, and differs from the sum of the bill's lines only by their rounding.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use nube_types::{Nanos, ProjectId, TimestampMs};
+
+use crate::interval::UsageInterval;
+use crate::month::UtcMonth;
+use crate::price::{PriceBook, PriceVersion};
+use crate::round::{Unit, divide, price_of};
+use crate::subject::{ADDRESS, INTERNET_OUT, Subject};
+use crate::terms::{BASIS_POINTS, Terms};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Charge {
+    #[n(0)]
+    Usage {
+        #[n(0)]
+        resource: String,
+        #[n(1)]
+        price: u64,
+        /// In the resource's [`Unit`].
+        #[n(2)]
+        quantity: u64,
+    },
+    /// For a resource.
+    #[n(1)]
+    MonthlyCap(#[n(0)] String),
+    /// In basis points.
+    #[n(2)]
+    Discount(#[n(0)] u32),
+    #[n(3)]
+    SpendingLimit,
+    #[n(4)]
+    GrantedCredit,
+    /// The amount of a partial credit note.
+    #[n(5)]
+    Correction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Item {
+    #[n(0)]
+    pub charge: Charge,
+    /// Negative for reductions.
+    #[n(1)]
+    pub exact: Nanos,
+}
+
+#[must_use]
+pub fn net(items: &[Item]) -> Nanos {
+    items.iter().map(|item| item.exact).sum()
+}
+
+/// The part of [`net`] that is at most due to running instances.
+#[must_use]
+pub fn compute(items: &[Item]) -> Nanos {
+    let is_compute = |item: &&Item| match &item.charge {
+        Charge::Usage { resource, .. } | Charge::MonthlyCap(resource) => {
+            Unit::of(resource) == Unit::Second && resource != ADDRESS
+        }
+        charge => *charge == Charge::SpendingLimit,
+    };
+    let sum: Nanos = items.iter().filter(is_compute).map(|item| item.exact).sum();
+    sum.min(net(items)).max(Nanos(0))
+}
+
+/// The seconds of the month that one price version covers.
+struct Window<'a> {
+    version: &'a PriceVersion,
+    from: u64,
+    to: u64,
+}
+
+/// One resource in one window.
+#[derive(Clone, Copy, Default)]
+struct Sum {
+    /// Of the current subject.
+    own: u64,
+    quantity: u64,
+    excess: i64,
+}
+
+struct Resource<'a> {
+    name: &'a str,
+    has_cap: bool,
+    /// One per window.
+    sums: Vec<Sum>,
+}
+
+/// Adds up one project's usage in one month.
+pub struct Meter<'a> {
+    project: ProjectId,
+    as_of: TimestampMs,
+    windows: Vec<Window<'a>>,
+    resources: Vec<Resource<'a>>,
+    subject: Option<Subject>,
+}
+
+impl<'a> Meter<'a> {
+    /// Open intervals count up to `as_of`, which may lie in the future for a forecast.
+    #[must_use]
+    pub fn new(
+        book: &'a PriceBook,
+        project: ProjectId,
+        month: UtcMonth,
+        as_of: TimestampMs,
+    ) -> Self {
+        let (from, mut to) = (month.start().seconds(), month.end().seconds());
+        let mut windows = Vec::new();
+        for version in book.during(month).iter().rev() {
+            let from = version.effective_from.0.div_ceil(1000).clamp(from, to);
+            windows.insert(0, Window { version, from, to });
+            to = from;
+        }
+        Self {
+            project,
+            as_of,
+            windows,
+            resources: Vec::new(),
+            subject: None,
+        }
+    }
+
+    /// The intervals of a subject must be added one after the other.
+    pub fn add(&mut self, interval: &'a UsageInterval) {
+        if self.subject.replace(interval.subject) != Some(interval.subject) {
+            self.apply_caps();
+        }
+        let (start, end) = (interval.start_second(), interval.end_second(self.as_of));
+        let resource = self.resource(&interval.resource);
+        let Resource { has_cap, sums, .. } = &mut self.resources[resource];
+        for (window, sum) in self.windows.iter().zip(sums) {
+            let mut seconds = end.min(window.to).saturating_sub(start.max(window.from));
+            if (window.from..window.to).contains(&start) && interval.subject.unit() == Unit::Second
+            {
+                seconds += u64::from(window.version.minimum_seconds).saturating_sub(end - start);
+            }
+            let quantity = seconds.saturating_mul(interval.size);
+            sum.quantity = sum.quantity.saturating_add(quantity);
+            if *has_cap {
+                sum.own = sum.own.saturating_add(quantity);
+            }
+        }
+    }
+
+    /// Adds traffic of this month.
+    pub fn add_traffic(&mut self, price_version: u32, bytes_out: u64) {
+        let resource = self.resource(INTERNET_OUT);
+        for (window, sum) in self.windows.iter().zip(&mut self.resources[resource].sums) {
+            if window.version.version == price_version {
+                sum.quantity = sum.quantity.saturating_add(bytes_out);
+            }
+        }
+    }
+
+    fn resource(&mut self, name: &'a str) -> usize {
+        let known = self.resources.iter().position(|known| known.name == name);
+        known.unwrap_or_else(|| {
+            let has_cap = |window: &Window<'_>| window.version.terms(name).monthly_cap > 0;
+            self.resources.push(Resource {
+                name,
+                has_cap: self.windows.iter().any(has_cap),
+                sums: vec![Sum::default(); self.windows.len()],
+            });
+            self.resources.len() - 1
+        })
+    }
+
+    /// Ends the current subject.
+    fn apply_caps(&mut self) {
+        for resource in self.resources.iter_mut().filter(|it| it.has_cap) {
+            let mut charged = 0_i64;
+            for (Window { version, .. }, sum) in self.windows.iter().zip(&mut resource.sums) {
+                let own = std::mem::take(&mut sum.own);
+                let price = version.entries.get(resource.name).copied().unwrap_or(0);
+                let cost = price_of(own, price, Unit::Second).amount.0;
+                let allowed = match i64::try_from(version.terms(resource.name).monthly_cap) {
+                    Ok(cap @ 1..) => cost.min((cap - charged).max(0)),
+                    _ => cost,
+                };
+                charged = charged.saturating_add(allowed);
+                sum.excess = sum.excess.saturating_add(cost - allowed);
+            }
+        }
+    }
+
+    /// Usage, then caps, then discounts.
+    #[must_use]
+    pub fn finish(mut self) -> Vec<Item> {
+        self.apply_caps();
+        self.resources.sort_by_key(|resource| resource.name);
+        let (mut items, mut reductions) = (Vec::new(), Vec::new());
+        let mut bases = BTreeMap::new();
+        for resource in &self.resources {
+            items.extend(self.usage(resource, &mut bases));
+            let excess: Nanos = resource.sums.iter().map(|sum| Nanos(sum.excess)).sum();
+            reductions.push((Charge::MonthlyCap(resource.name.to_owned()), excess));
+        }
+        for (points, Nanos(base)) in bases {
+            let product = u128::from(base.max(0).unsigned_abs()) * u128::from(points);
+            let discount = divide(product, BASIS_POINTS.into()).amount;
+            reductions.push((Charge::Discount(points), discount));
+        }
+        reductions.retain(|(_, amount)| amount.0 > 0);
+        items.extend(reductions.into_iter().map(|(charge, amount)| Item {
+            charge,
+            exact: Nanos(-amount.0),
+        }));
+        items
+    }
+
+    /// One item per price. Adds to the base of each discount.
+    fn usage(&self, resource: &Resource<'_>, bases: &mut BTreeMap<u32, Nanos>) -> Vec<Item> {
+        let unit = Unit::of(resource.name);
+        let mut by_price: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut before = 0;
+        for (Window { version, .. }, sum) in self.windows.iter().zip(&resource.sums) {
+            let Some(price) = version.entries.get(resource.name) else {
+                continue;
+            };
+            let base = bases.entry(version.discount(self.project)).or_default();
+            let terms: &Terms = version.terms(resource.name);
+            for (price, quantity) in terms.split(*price, unit, before, sum.quantity) {
+                let total = by_price.entry(price).or_default();
+                *total = total.saturating_add(quantity);
+                *base = base.saturating_add(price_of(quantity, price, unit).amount);
+            }
+            *base = base.saturating_sub(Nanos(sum.excess));
+            before = before.saturating_add(sum.quantity);
+        }
+        let item = |(price, quantity)| Item {
+            charge: Charge::Usage {
+                resource: resource.name.to_owned(),
+                price,
+                quantity,
+            },
+            exact: price_of(quantity, price, unit).amount,
+        };
+        by_price.into_iter().map(item).collect()
+    }
+}

@@ -1,0 +1,235 @@
+//! A project's billing account: its details as a buyer, its credit and its budget. The record
+//! outlives the project, whose last month is invoiced after it was deleted.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use nube_billing::invoice::Credit;
+use nube_billing::party::{self, Party, Seller, Vat};
+use nube_billing::terms::BASIS_POINTS;
+use nube_billing::{UtcMonth, code};
+use nube_types::limits::AMOUNT_NANOS_MAX;
+use nube_types::{Name, Nanos, ProjectId};
+
+use crate::budget::{self, Budget, BudgetMonth};
+use crate::event::Note;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::project::{self, Project};
+use crate::state::State;
+use crate::table::Record;
+use crate::{books, ledger, version};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Account {
+    #[n(0)]
+    pub project: ProjectId,
+    /// Set once the project is deleted.
+    #[n(1)]
+    pub last_name: Option<Name>,
+    #[n(2)]
+    pub buyer: Option<Box<Party>>,
+    /// The operator's VAT rate for this buyer, in basis points.
+    #[n(3)]
+    pub vat_rate: Option<u32>,
+    #[n(4)]
+    pub credit: Credit,
+    /// Instances stop when the credit is used up.
+    #[n(5)]
+    pub is_prepaid: bool,
+    /// That has happened, and no credit was added since.
+    #[n(6)]
+    pub is_exhausted: bool,
+    #[n(7)]
+    pub budget: Option<Budget>,
+    /// Months that are not invoiced.
+    #[n(8)]
+    pub months: BTreeMap<UtcMonth, BudgetMonth>,
+}
+
+impl Record for Account {
+    type Key = ProjectId;
+    fn key(&self) -> ProjectId {
+        self.project
+    }
+}
+
+impl Account {
+    #[must_use]
+    pub fn vat(&self, state: &State) -> Vat {
+        let seller = books::of(state).seller.as_deref();
+        Vat::between(seller, self.buyer.as_deref(), self.vat_rate)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AddCredit {
+    #[n(0)]
+    pub project: ProjectId,
+    /// Negative to take credit back.
+    #[n(1)]
+    pub amount: Nanos,
+    #[n(2)]
+    pub is_granted: bool,
+    #[n(3)]
+    pub note: String,
+}
+
+/// A copy of the account, with defaults if there is no record.
+#[must_use]
+pub fn of(state: &State, project: ProjectId) -> Account {
+    state.accounts.get(&project).cloned().unwrap_or(Account {
+        project,
+        last_name: None,
+        buyer: None,
+        vat_rate: None,
+        credit: Credit::default(),
+        is_prepaid: false,
+        is_exhausted: false,
+        budget: None,
+        months: BTreeMap::new(),
+    })
+}
+
+/// Also of a deleted project. Its id if the name is unknown.
+#[must_use]
+pub fn project_name(state: &State, project: ProjectId) -> String {
+    let existing = state.projects.get(&project).map(|it| &it.name);
+    let name = existing.or_else(|| state.accounts.get(&project)?.last_name.as_ref());
+    name.map_or_else(|| project.to_string(), ToString::to_string)
+}
+
+pub(crate) fn forget_project(state: &mut State, project: &Project) {
+    let has_history = ledger::subjects(state, project.id).next().is_some()
+        || crate::invoice::of_project(state, project.id)
+            .next()
+            .is_some()
+        || state.accounts.get(&project.id).is_some();
+    if has_history && version::of(state) >= version::BILLING {
+        budget::act_and_waive(state, project.id);
+        state.accounts.put(Account {
+            last_name: Some(project.name.clone()),
+            budget: None,
+            is_prepaid: false,
+            ..of(state, project.id)
+        });
+    }
+}
+
+pub(crate) fn broken((field, rule): party::Broken) -> Refusal {
+    Refusal::invalid(field, rule)
+}
+
+pub(crate) fn set_seller(state: &mut State, seller: &Seller) -> Result<Outcome, Refusal> {
+    seller.check().map_err(broken)?;
+    // Another VAT rate changes what paid credit covers.
+    let prepaid = state.accounts.iter().filter(|account| account.is_prepaid);
+    let prepaid: Vec<_> = prepaid.map(|account| account.project).collect();
+    for project in &prepaid {
+        budget::act_and_waive(state, *project);
+    }
+    books::update(state, |books| books.seller = Some(seller.clone().into()));
+    for project in prepaid {
+        budget::review(state, project);
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_buyer(
+    state: &mut State,
+    project: ProjectId,
+    buyer: Box<Party>,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    buyer.check().map_err(broken)?;
+    budget::change(state, project, |account| account.buyer = Some(buyer));
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_vat_rate(
+    state: &mut State,
+    project: ProjectId,
+    rate: Option<u32>,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    if rate.is_some_and(|rate| rate > BASIS_POINTS) {
+        let rule = format!("0 to {BASIS_POINTS}");
+        return Err(Refusal::invalid("basis_points", rule));
+    }
+    budget::change(state, project, |account| account.vat_rate = rate);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_prepaid(
+    state: &mut State,
+    project: ProjectId,
+    is_prepaid: bool,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    budget::change(state, project, |account| account.is_prepaid = is_prepaid);
+    Ok(Outcome::Done)
+}
+
+/// Refuses an amount that an invoice could not show.
+pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> {
+    let unit = code::minor_unit(&state.prices.currency);
+    if amount.0 == 0 || amount.0 % unit.0 != 0 {
+        let (amount, unit) = (amount.text(2), unit.text(2));
+        let rule = format!("{amount} must be a multiple of {unit}, and not zero");
+        return Err(Refusal::invalid("amount_nanos", rule));
+    }
+    Ok(())
+}
+
+pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal> {
+    project::find(state, command.project)?;
+    check_amount(state, command.amount)?;
+    party::check_text("note", &command.note).map_err(broken)?;
+    let mut credit = of(state, command.project).credit;
+    let part = match command.is_granted {
+        true => &mut credit.granted,
+        false => &mut credit.paid,
+    };
+    let sum = part.saturating_add(command.amount);
+    if !(0..=AMOUNT_NANOS_MAX).contains(&sum.0) {
+        let (has, max) = (part.text(2), Nanos(AMOUNT_NANOS_MAX).text(2));
+        let rule = format!("this kind of credit is {has} now, and must stay from 0 to {max}");
+        return Err(Refusal::invalid("amount_nanos", rule));
+    }
+    *part = sum;
+    budget::change(state, command.project, |account| account.credit = credit);
+    Ok(Outcome::Done)
+}
+
+/// An event about a project's account.
+pub(crate) fn note(action: &'static str, state: &State, project: ProjectId) -> Note {
+    Note::new(action, Kind::Project, project, project_name(state, project)).of(project)
+}
+
+pub(crate) fn note_seller(_: &State, seller: &Seller) -> Note {
+    Note::new("invoice.seller", Kind::Invoice, "", "").saying(&seller.party.name)
+}
+
+pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: Box<Party>) -> Note {
+    let detail = format!("{}, {} {}", buyer.name, buyer.country, buyer.vat_id);
+    note("invoice.buyer", state, project).saying(detail.trim_end())
+}
+
+pub(crate) fn note_vat_rate(state: &State, project: ProjectId, rate: Option<u32>) -> Note {
+    let rate = rate.map(|rate| format!("{}.{:02}%", rate / 100, rate % 100));
+    note("invoice.vat", state, project).saying(rate.unwrap_or_else(|| "automatic".to_owned()))
+}
+
+pub(crate) fn note_prepaid(state: &State, project: ProjectId, is_prepaid: bool) -> Note {
+    note("credit.prepaid", state, project).saying(if is_prepaid { "on" } else { "off" })
+}
+
+pub(crate) fn note_credit(state: &State, command: &AddCredit) -> Note {
+    let kind = if command.is_granted {
+        "granted"
+    } else {
+        "paid"
+    };
+    let (amount, currency) = (command.amount.text(2), &state.prices.currency);
+    let detail = format!("{amount} {currency} {kind} {}", command.note);
+    note("credit.add", state, command.project).saying(detail.trim_end())
+}

@@ -1,0 +1,313 @@
+//! Moves invoiced usage and old events out of memory. The leader writes some rows to a file, and
+//! stores it on a majority of the controllers. An entry then records the file's checksum and drops
+//! those rows. A row is in memory or in one file, never in both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::{Decode, Encode};
+use nube_billing::{Subject, Transition, TransitionKind, UsageInterval};
+use nube_types::limits::EVENTS_MAX;
+use nube_types::{InstanceId, ProjectId, TimestampMs};
+
+use crate::books::{self, Closing};
+use crate::command::Command;
+use crate::event::{Event, EventId};
+use crate::image::Blob;
+use crate::ledger::{self, Rows};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::table::Record;
+use crate::{closing, version};
+
+/// Dropping this many takes about 20 ms, which other writes have to wait.
+const ROWS_PER_FILE: usize = 2_048;
+/// Bounds the search for one file's rows.
+const SUBJECTS_PER_FILE: usize = 100_000;
+/// Bounds the disk space that a flood of events takes. The rest is dropped, as `event` describes.
+const EVENT_FILES_PER_DAY: usize = 128;
+
+/// The record of one file.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Archive {
+    /// From 1.
+    #[n(0)]
+    pub number: u64,
+    #[n(1)]
+    pub file: Blob,
+    /// Its rows are older than this.
+    #[n(2)]
+    pub until: TimestampMs,
+    /// The owners of its rows, in id order.
+    #[n(3)]
+    pub projects: Vec<ProjectId>,
+    /// The log index and ordinal of its first event; `None` for a file of usage.
+    #[n(4)]
+    pub first_event: Option<(u64, u32)>,
+}
+
+impl Record for Archive {
+    type Key = u64;
+    fn key(&self) -> u64 {
+        self.number
+    }
+}
+
+impl Archive {
+    #[must_use]
+    pub fn has(&self, project: ProjectId) -> bool {
+        self.projects.binary_search(&project).is_ok()
+    }
+}
+
+/// What a file holds; see `codec::encode_archive`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Contents {
+    #[n(0)]
+    pub usage: BTreeMap<ProjectId, Rows>,
+    #[n(1)]
+    pub events: Vec<Event>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Dropped {
+    #[n(0)]
+    Usage {
+        #[n(0)]
+        intervals: Vec<(Subject, u32)>,
+        #[n(1)]
+        traffic: Vec<(InstanceId, (u32, u32))>,
+        /// The end of the sealed months.
+        #[n(2)]
+        until: TimestampMs,
+        /// Where to continue; `None` if nothing is left.
+        #[n(3)]
+        next: Option<(ProjectId, Subject)>,
+    },
+    /// The log indexes and ordinals of the first and the last.
+    #[n(1)]
+    Events(#[n(0)] (u64, u32), #[n(1)] (u64, u32)),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ArchiveRows {
+    /// The next number in the leader's view. Another one means that the rows have changed since.
+    #[n(0)]
+    pub number: u64,
+    /// `None` if there were no rows.
+    #[n(1)]
+    pub file: Option<Blob>,
+    #[n(2)]
+    pub projects: Vec<ProjectId>,
+    #[n(3)]
+    pub dropped: Dropped,
+}
+
+/// The next rows to archive.
+pub struct Batch {
+    pub contents: Contents,
+    number: u64,
+    dropped: Dropped,
+}
+
+impl Batch {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.contents == Contents::default()
+    }
+
+    /// `file` holds the encoded contents, unless the batch is empty.
+    #[must_use]
+    pub fn command(self, file: Option<Blob>) -> Command {
+        let owners = self.contents.events.iter().filter_map(|it| it.project);
+        let projects: BTreeSet<_> = self.contents.usage.into_keys().chain(owners).collect();
+        Command::ArchiveRows(ArchiveRows {
+            number: self.number,
+            file,
+            projects: projects.into_iter().collect(),
+            dropped: self.dropped,
+        })
+    }
+}
+
+/// The files that may hold usage from `since` on, newest first.
+pub fn usage_since(state: &State, since: TimestampMs) -> impl Iterator<Item = &Archive> {
+    let usage = state.archives.iter().rev();
+    let usage = usage.filter(|archive| archive.first_event.is_none());
+    usage.take_while(move |archive| archive.until > since)
+}
+
+/// The files of events, newest first.
+pub fn events(state: &State) -> impl Iterator<Item = &Archive> {
+    let all = state.archives.iter().rev();
+    all.filter(|archive| archive.first_event.is_some())
+}
+
+#[must_use]
+pub fn plan(state: &State) -> Option<Batch> {
+    let (contents, dropped) = match books::of(state).closing {
+        Some(Closing::Archiving(first)) => next_usage(state, first),
+        _ => next_events(state)?,
+    };
+    Some(Batch {
+        contents,
+        number: state.archives.len() as u64 + 1,
+        dropped,
+    })
+}
+
+fn next_events(state: &State) -> Option<(Contents, Dropped)> {
+    let sealed_until = books::sealed_until(state);
+    let is_crowded = state.events.len() > EVENTS_MAX / 2;
+    let oldest = state.events.iter().take(ROWS_PER_FILE);
+    let old: Vec<_> = oldest
+        .take_while(|event| is_crowded || event.at < sealed_until)
+        .collect();
+    let id = |event: &&Event| (event.index, event.ordinal);
+    let dropped = Dropped::Events(id(old.first()?), id(old.last()?));
+    let today = events(state).take_while(|it| state.time.since_ms(it.until) < 86_400_000);
+    if version::of(state) < version::BILLING || today.count() >= EVENT_FILES_PER_DAY {
+        return None;
+    }
+    let contents = Contents {
+        usage: BTreeMap::new(),
+        events: old.into_iter().cloned().collect(),
+    };
+    Some((contents, dropped))
+}
+
+/// The transitions that belong to a run. One that also starts the next run belongs to that.
+fn transitions<'a>(state: &'a State, run: &UsageInterval) -> impl Iterator<Item = &'a Transition> {
+    let at = |index| state.transitions.get(&(index, run.subject));
+    let starts = [TransitionKind::Started, TransitionKind::Resized];
+    let end = run.end_index.filter(|end| *end != run.start_index);
+    let end = end.and_then(at).filter(|it| !starts.contains(&it.kind));
+    at(run.start_index).into_iter().chain(end)
+}
+
+fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped) {
+    let until = books::sealed_until(state);
+    let mut contents = Contents::default();
+    let (mut intervals, mut traffic, mut next) = (Vec::new(), Vec::new(), None);
+    for (count, &(project, subject)) in state.derived.billed.range(first..).enumerate() {
+        // The last run of an existing resource stays, because the next run's number follows it.
+        let exists = ledger::existing(state, subject).is_some();
+        let is_done = |run: &&UsageInterval| {
+            run.end.is_some_and(|end| end < until)
+                && (!exists || state.usage.get(&(subject, run.run + 1)).is_some())
+        };
+        let left = ROWS_PER_FILE - intervals.len() - traffic.len();
+        let runs = ledger::runs(state, subject).take_while(is_done);
+        let runs: Vec<_> = runs.take(left).collect();
+        let days = ledger::traffic(state, subject).take_while(|it| it.row().day.start() < until);
+        let days: Vec<_> = days.take(left - runs.len()).collect();
+        if !runs.is_empty() || !days.is_empty() {
+            let rows = contents.usage.entry(project).or_default();
+            intervals.extend(runs.iter().map(|run| run.key()));
+            traffic.extend(days.iter().map(|row| row.key()));
+            let own = runs.iter().flat_map(|run| transitions(state, run));
+            rows.transitions.extend(own.cloned());
+            rows.intervals.extend(runs.into_iter().cloned());
+            rows.traffic.extend(days.into_iter().cloned());
+            rows.descriptions
+                .extend(ledger::description(state, subject));
+        }
+        if intervals.len() + traffic.len() == ROWS_PER_FILE || count == SUBJECTS_PER_FILE {
+            next = Some((project, subject));
+            break;
+        }
+    }
+    for rows in contents.usage.values_mut() {
+        rows.descriptions.sort_by_key(|it| it.subject);
+        rows.descriptions.dedup();
+    }
+    let dropped = Dropped::Usage {
+        intervals,
+        traffic,
+        until,
+        next,
+    };
+    (contents, dropped)
+}
+
+pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome, Refusal> {
+    if command.number != state.archives.len() as u64 + 1 {
+        return Err(closing::stale());
+    }
+    let (until, first_event) = match &command.dropped {
+        Dropped::Usage {
+            intervals,
+            traffic,
+            until,
+            next,
+        } => {
+            let is_archiving = matches!(books::of(state).closing, Some(Closing::Archiving(_)));
+            if !is_archiving || *until != books::sealed_until(state) {
+                return Err(closing::stale());
+            }
+            drop_usage(state, intervals, traffic);
+            books::update(state, |books| books.closing = next.map(Closing::Archiving));
+            (*until, None)
+        }
+        Dropped::Events(first, last) => {
+            drop_events(state, EventId(last.0, last.1));
+            (state.time, Some(*first))
+        }
+    };
+    if let Some(file) = command.file.clone() {
+        state.archives.put(Archive {
+            number: command.number,
+            file,
+            until,
+            projects: command.projects.clone(),
+            first_event,
+        });
+    }
+    Ok(Outcome::Done)
+}
+
+fn drop_usage(
+    state: &mut State,
+    intervals: &[(Subject, u32)],
+    traffic: &[(InstanceId, (u32, u32))],
+) {
+    let mut touched = BTreeSet::new();
+    for key in intervals {
+        let Some(run) = state.usage.get(key) else {
+            continue;
+        };
+        touched.insert((run.project, run.subject));
+        let own: Vec<_> = transitions(state, run).map(Record::key).collect();
+        own.iter().for_each(|key| state.transitions.remove(key));
+        state.usage.remove(key);
+    }
+    for key in traffic {
+        let Some(row) = state.traffic_usage.get(key) else {
+            continue;
+        };
+        touched.insert((row.project, row.instance.into()));
+        state.traffic_counters.update(&row.instance, |counter| {
+            let (sent, received) = counter.archived.unwrap_or_default();
+            counter.archived = Some((sent + row.bytes_out, received + row.bytes_in));
+        });
+        state.traffic_usage.remove(key);
+    }
+    for (project, subject) in touched {
+        if ledger::has_rows(state, subject) {
+            continue;
+        }
+        state.derived.billed.remove(&(project, subject));
+        let key = ledger::described_as(subject);
+        if !ledger::is_needed(state, key) {
+            state.descriptions.remove(&key);
+        }
+    }
+}
+
+fn drop_events(state: &mut State, last: EventId) {
+    let old = state.events.iter().take_while(|event| event.key() <= last);
+    let old: Vec<_> = old.map(|event| (event.ring(), event.key())).collect();
+    for (ring, id) in old {
+        state.derived.event_rings.remove(&ring, &id);
+        state.events.remove(&id);
+    }
+}

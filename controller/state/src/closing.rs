@@ -1,0 +1,217 @@
+//! Closes months in three steps, each in small entries so that no write waits long:
+//!
+//! 1. `SealMonth` fixes the month's usage.
+//! 2. `IssueInvoices` carries the sums of some projects. The leader computes them outside `apply`,
+//!    and any view of a sealed month gives the same sums.
+//! 3. `archive` moves the rows out of memory.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use nube_billing::invoice::is_billable;
+use nube_billing::price::MINIMUM_SECONDS_MAX;
+use nube_billing::statement::{Item, Meter};
+use nube_billing::{Subject, UsageInterval, UtcMonth};
+use nube_types::{ProjectId, TimestampMs};
+
+use crate::books::{self, Closing};
+use crate::command::Command;
+use crate::event::Note;
+use crate::node::Node;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+use crate::{budget, invoice, ledger, usage, version};
+
+/// The minimum charge of a run is not known until this long after its start.
+const GRACE_MS: u64 = MINIMUM_SECONDS_MAX as u64 * 1000;
+/// How long a month waits for hosts that may have been down when it ended.
+const HOST_WAIT_MS: u64 = 72 * 3_600_000;
+/// After a restart of the whole cluster, hosts get this long to report the guests that had stopped.
+const RESTART_WAIT_MS: u64 = 3_600_000;
+/// An older month closes only on request: the clock may be wrong, and invoices cannot be undone.
+const AUTOMATIC_MS: u64 = 62 * 86_400_000;
+/// Invoices and their items in one entry, which takes a few milliseconds to apply.
+const WEIGHT_PER_ENTRY: usize = 1_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct IssueInvoices {
+    #[n(0)]
+    pub month: UtcMonth,
+    /// The last project of the previous entry, so that none is skipped or invoiced twice.
+    #[n(1)]
+    pub after: Option<ProjectId>,
+    #[n(2)]
+    pub statements: BTreeMap<ProjectId, Vec<Item>>,
+    #[n(3)]
+    pub is_last: bool,
+}
+
+/// The hosts with open intervals and no heartbeat since `since`. Those intervals may still be cut
+/// back to the last heartbeat.
+fn unproven(state: &State, since: TimestampMs) -> impl Iterator<Item = &Node> {
+    let is_open = |subject| usage::newest(state, subject).is_some_and(UsageInterval::is_open);
+    let silent = state.nodes.iter().filter(move |it| it.last_seen < since);
+    silent.filter(move |node| {
+        let mut placed = state.instances_on(node.facts.id);
+        placed.any(|instance| instance.is_metered(state) || is_open(Subject::Disk(instance.id)))
+    })
+}
+
+/// The bill's lines before this instant are final.
+#[must_use]
+pub fn settled_until(state: &State) -> TimestampMs {
+    let seen = unproven(state, state.time).map(|node| node.last_seen).min();
+    let settled = TimestampMs(seen.unwrap_or(state.time).0.saturating_sub(GRACE_MS));
+    settled.max(books::sealed_until(state))
+}
+
+/// Why the oldest open month does not close although its time has come. `leading_ms` is how long
+/// the leader has been in office.
+#[must_use]
+pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
+    let month = books::first_open(state);
+    let overdue_ms = state.time.since_ms(month.end());
+    if overdue_ms < GRACE_MS || books::of(state).confirmed >= Some(month) {
+        return None;
+    }
+    if overdue_ms > AUTOMATIC_MS {
+        return Some("it ended more than 62 days ago by the cluster's clock".to_owned());
+    }
+    let has_waited = overdue_ms > HOST_WAIT_MS && leading_ms > RESTART_WAIT_MS;
+    let is_unproven = unproven(state, month.end()).next().is_some();
+    (is_unproven && !has_waited)
+        .then(|| "a host with running instances has not reported since it ended".to_owned())
+}
+
+/// The next commands, to be proposed in order. Invoicing reads the whole ledger.
+#[must_use]
+pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
+    let books = books::of(state);
+    if let (Some(month), Some(Closing::Invoicing(after))) = (books.sealed, books.closing) {
+        return invoices(state, month, after);
+    }
+    let month = books::first_open(state);
+    if version::of(state) < version::BILLING
+        || state.time.since_ms(month.end()) < GRACE_MS
+        || blocked(state, leading_ms).is_some()
+    {
+        return Vec::new();
+    }
+    // A limit can waive charges only while the month is open.
+    let mut commands = budget::plan(state);
+    commands.push(Command::SealMonth(month));
+    commands
+}
+
+/// Every project's charges, from one pass over the ledger.
+#[must_use]
+pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Item>> {
+    let new = |project| Meter::new(&state.prices, project, month, state.time);
+    let mut meters = BTreeMap::new();
+    let mut intervals = state.usage.iter().peekable();
+    while let Some(&&UsageInterval { project, .. }) = intervals.peek() {
+        let meter = meters.entry(project).or_insert_with(|| new(project));
+        while let Some(interval) = intervals.next_if(|it| it.project == project) {
+            meter.add(interval);
+        }
+    }
+    let days = month.first_day().0..=month.last_day().0;
+    let traffic = state.traffic_usage.iter();
+    for row in traffic.filter(|row| days.contains(&row.day.into())) {
+        let meter = meters
+            .entry(row.project)
+            .or_insert_with(|| new(row.project));
+        meter.add_traffic(row.price_version, row.bytes_out);
+    }
+    let finish = |(project, meter)| (project, ledger::finish(state, project, month, meter));
+    meters.into_iter().map(finish).collect()
+}
+
+fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Command> {
+    let empty = |after| IssueInvoices {
+        month,
+        after,
+        statements: BTreeMap::new(),
+        is_last: false,
+    };
+    let (mut commands, mut next, mut weight) = (Vec::new(), empty(after), 0);
+    for (project, items) in statements(state, month) {
+        if Some(project) <= after || !is_billable(&items, &state.prices.currency) {
+            continue;
+        }
+        weight += 5 + items.len();
+        next.statements.insert(project, items);
+        if weight >= WEIGHT_PER_ENTRY {
+            commands.push(std::mem::replace(&mut next, empty(Some(project))));
+            weight = 0;
+        }
+    }
+    next.is_last = true;
+    commands.push(next);
+    commands.into_iter().map(Command::IssueInvoices).collect()
+}
+
+/// The refusal of a step that an earlier leader has already taken.
+pub(crate) fn stale() -> Refusal {
+    Refusal::invalid("month", "this step of closing is not the next one")
+}
+
+pub(crate) fn seal(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusal> {
+    let is_invoicing = matches!(books::of(state).closing, Some(Closing::Invoicing(_)));
+    let is_due = state.time.since_ms(month.end()) >= GRACE_MS;
+    if month != books::first_open(state) || is_invoicing || !is_due {
+        return Err(stale());
+    }
+    books::update(state, |books| {
+        (books.sealed, books.closing) = (Some(month), Some(Closing::Invoicing(None)));
+    });
+    let note = Note::new("invoice.close", Kind::Invoice, month, month);
+    state.notes.push(note);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcome, Refusal> {
+    let (books, month) = (books::of(state), command.month);
+    let is_new = |project: &ProjectId| Some(*project) > command.after;
+    if (books.sealed, books.closing) != (Some(month), Some(Closing::Invoicing(command.after)))
+        || !command.statements.keys().all(is_new)
+    {
+        return Err(stale());
+    }
+    for (project, items) in &command.statements {
+        invoice::issue(state, (*project, month), items, None);
+    }
+    let last = command.statements.keys().next_back().copied();
+    let closing = match command.is_last {
+        true => Closing::Archiving((ProjectId(0), Subject::FIRST)),
+        false => Closing::Invoicing(last.or(command.after)),
+    };
+    books::update(state, |books| books.closing = Some(closing));
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn confirm(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusal> {
+    if state.time.since_ms(month.end()) < GRACE_MS {
+        let rule = format!("{month} can close one hour after its end at the earliest");
+        return Err(Refusal::invalid("month", rule));
+    }
+    books::update(state, |it| it.confirmed = it.confirmed.max(Some(month)));
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_confirm(_: &State, month: UtcMonth) -> Note {
+    Note::new("invoice.confirm", Kind::Invoice, month, month)
+}
+
+/// The earliest end that leaves a run's charges in sealed months as they were invoiced.
+pub(crate) fn earliest_end(state: &State, run: &UsageInterval) -> TimestampMs {
+    let sealed_until = books::sealed_until(state);
+    if run.start >= sealed_until {
+        return TimestampMs(0);
+    }
+    // A shorter run would owe more of the minimum charge.
+    let start = TimestampMs(run.start_second() * 1000);
+    let version = state.prices.version_at(start);
+    let minimum_ms = version.map_or(0, |it| u64::from(it.minimum_seconds) * 1000);
+    sealed_until.max(TimestampMs(start.0 + minimum_ms))
+}

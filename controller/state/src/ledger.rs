@@ -1,0 +1,285 @@
+//! Reads one project's usage, from memory and from rows that were archived.
+
+use std::ops::Range;
+
+use minicbor::{Decode, Encode};
+use nube_billing::statement::{self, Charge, Item, Meter};
+use nube_billing::{PriceBook, RatedLine, Subject, Transition, UsageInterval, UtcMonth};
+use nube_types::{Labels, Name, Nanos, ProjectId, TimestampMs};
+
+use crate::state::State;
+use crate::table::Record;
+use crate::traffic::TrafficUsage;
+use crate::{budget, version};
+
+/// What a bill shows about a resource. It is stored once the resource itself is gone.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Description {
+    /// An instance also stands for its disk.
+    #[n(0)]
+    pub subject: Subject,
+    #[n(1)]
+    pub name: Name,
+    #[n(2)]
+    pub labels: Labels,
+}
+
+impl Record for Description {
+    type Key = Subject;
+    fn key(&self) -> Subject {
+        self.subject
+    }
+}
+
+/// Archived rows of one project.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Rows {
+    #[n(0)]
+    pub intervals: Vec<UsageInterval>,
+    #[n(1)]
+    pub transitions: Vec<Transition>,
+    #[n(2)]
+    pub traffic: Vec<TrafficUsage>,
+    /// Ordered by subject.
+    #[n(3)]
+    pub descriptions: Vec<Description>,
+}
+
+/// The subjects of a project that have rows in memory.
+pub fn subjects(state: &State, project: ProjectId) -> impl Iterator<Item = Subject> {
+    let all = state.derived.billed.range((project, Subject::FIRST)..);
+    all.take_while(move |(owner, _)| *owner == project)
+        .map(|(_, subject)| *subject)
+}
+
+/// The projects that have rows in memory, in id order from `first` on.
+pub fn projects(state: &State, first: ProjectId) -> impl Iterator<Item = ProjectId> {
+    let from = |first| {
+        let mut billed = state.derived.billed.range((first, Subject::FIRST)..);
+        billed.next().map(|(project, _)| *project)
+    };
+    std::iter::successors(from(first), move |last: &ProjectId| {
+        from(ProjectId(last.0.checked_add(1)?))
+    })
+}
+
+pub(crate) fn runs(state: &State, subject: Subject) -> impl Iterator<Item = &UsageInterval> {
+    let runs = state.usage.range_from((subject, 0));
+    runs.take_while(move |run| run.subject == subject)
+}
+
+pub(crate) fn traffic(state: &State, subject: Subject) -> impl Iterator<Item = &TrafficUsage> {
+    let rows = match subject {
+        Subject::Instance(id) => Some(state.traffic_usage.range_from((id, (0, 0)))),
+        _ => None,
+    };
+    let rows = rows.into_iter().flatten();
+    rows.take_while(move |row| Subject::from(row.instance) == subject)
+}
+
+/// The key of a subject's [`Description`].
+pub(crate) fn described_as(subject: Subject) -> Subject {
+    subject.instance().map_or(subject, Subject::Instance)
+}
+
+/// The name and labels of a resource that still exists.
+pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Labels)> {
+    static NONE: Labels = Labels::new();
+    Some(match subject {
+        Subject::Instance(id) | Subject::Disk(id) => {
+            let instance = state.instances.get(&id)?;
+            (&instance.name, &instance.labels)
+        }
+        Subject::Address(id) => (&state.addresses.get(&id)?.name, &NONE),
+        Subject::Image(id) => (state.images.get(&id)?.name(), &NONE),
+        Subject::Snapshot(id) => (&state.snapshots.get(&id)?.name, &NONE),
+    })
+}
+
+/// Whether rows in memory need the description with this key.
+pub(crate) fn is_needed(state: &State, key: Subject) -> bool {
+    let disk = key.instance().map(Subject::Disk);
+    let mut subjects = [key].into_iter().chain(disk);
+    subjects.any(|subject| has_rows(state, subject))
+}
+
+pub(crate) fn has_rows(state: &State, subject: Subject) -> bool {
+    runs(state, subject).next().is_some() || traffic(state, subject).next().is_some()
+}
+
+pub(crate) fn description(state: &State, subject: Subject) -> Option<Description> {
+    let subject = described_as(subject);
+    let existing = existing(state, subject).map(|(name, labels)| Description {
+        subject,
+        name: name.clone(),
+        labels: labels.clone(),
+    });
+    existing.or_else(|| state.descriptions.get(&subject).cloned())
+}
+
+/// Called before a billed resource's record is removed.
+pub(crate) fn keep_description(state: &mut State, subject: impl Into<Subject>) {
+    let subject = subject.into();
+    if version::of(state) >= version::BILLING
+        && is_needed(state, subject)
+        && let Some(description) = description(state, subject)
+    {
+        state.descriptions.put(description);
+    }
+}
+
+/// One project's usage.
+#[derive(Clone, Copy)]
+pub struct Ledger<'a> {
+    pub state: &'a State,
+    pub project: ProjectId,
+    /// From the archive files that the period of interest needs, oldest first.
+    pub archived: &'a [&'a Rows],
+}
+
+impl<'a> Ledger<'a> {
+    /// Complete for the months that are not invoiced.
+    #[must_use]
+    pub fn live(state: &'a State, project: ProjectId) -> Self {
+        Self {
+            state,
+            project,
+            archived: &[],
+        }
+    }
+
+    /// Ordered by subject and run.
+    #[must_use]
+    pub fn intervals(self) -> Vec<&'a UsageInterval> {
+        let live = subjects(self.state, self.project).flat_map(|it| runs(self.state, it));
+        let archived = self.archived.iter().flat_map(|rows| &rows.intervals);
+        let mut all: Vec<_> = archived.chain(live).collect();
+        all.sort_by_key(|interval| interval.key());
+        all
+    }
+
+    pub fn traffic(self) -> impl Iterator<Item = &'a TrafficUsage> {
+        let live = subjects(self.state, self.project).flat_map(move |it| traffic(self.state, it));
+        let archived = self.archived.iter().flat_map(|rows| &rows.traffic);
+        archived.chain(live)
+    }
+
+    /// The subject's name and labels, if they are known.
+    #[must_use]
+    pub fn describe(self, subject: Subject) -> Option<(&'a Name, &'a Labels)> {
+        let key = described_as(subject);
+        let archived = |rows: &&'a Rows| {
+            let at = rows
+                .descriptions
+                .binary_search_by_key(&key, |it| it.subject);
+            rows.descriptions.get(at.ok()?)
+        };
+        existing(self.state, key).or_else(|| {
+            let kept = self.state.descriptions.get(&key);
+            let kept = kept.or_else(|| self.archived.iter().rev().find_map(archived))?;
+            Some((&kept.name, &kept.labels))
+        })
+    }
+
+    /// The bill's lines, in no particular order.
+    #[must_use]
+    pub fn lines(
+        self,
+        is_wanted: impl Fn(Subject) -> bool,
+        range: Range<TimestampMs>,
+    ) -> Vec<RatedLine> {
+        let (book, now) = (&self.state.prices, self.state.time);
+        let intervals = self.intervals().into_iter();
+        let intervals = intervals.filter(|interval| is_wanted(interval.subject));
+        let traffic = self.traffic().filter(|row| is_wanted(row.instance.into()));
+        let mut lines = nube_billing::rate(intervals, book, now, range.clone());
+        let traffic = traffic.map(TrafficUsage::row);
+        lines.extend(nube_billing::rate_traffic(traffic, book, range));
+        lines
+    }
+
+    /// The month's charges so far.
+    #[must_use]
+    pub fn items(self, month: UtcMonth) -> Vec<Item> {
+        let meter = self.meter(&self.state.prices, month, self.state.time, None);
+        finish(self.state, self.project, month, meter)
+    }
+
+    /// The current month's charges if today's resources stay and traffic keeps its average.
+    #[must_use]
+    pub fn forecast(self) -> Nanos {
+        let (state, month) = (self.state, UtcMonth::of(self.state.time));
+        let mut meter = self.meter(&state.prices, month, month.end(), None);
+        let version = state.prices.version_at(state.time);
+        let bytes = self.expected_traffic(month.end().since_ms(state.time));
+        meter.add_traffic(version.map_or(0, |version| version.version), bytes);
+        statement::net(&finish(state, self.project, month, meter))
+    }
+
+    /// The bytes to expect in this time, at the average of the current month.
+    #[must_use]
+    pub fn expected_traffic(self, ms: u64) -> u64 {
+        const DAY_MS: u64 = 86_400_000;
+        let month = UtcMonth::of(self.state.time);
+        let rows = self.traffic().filter(|row| row.month() == month);
+        let sent: u128 = rows.map(|row| u128::from(row.bytes_out)).sum();
+        // The first minutes of a month say little about the rest.
+        let passed_ms = self.state.time.since_ms(month.start()).max(DAY_MS);
+        let expected = sent.saturating_mul(ms.into()) / u128::from(passed_ms);
+        u64::try_from(expected).unwrap_or(u64::MAX)
+    }
+
+    /// What the whole current month would cost under the newest version of `book` alone.
+    #[must_use]
+    pub fn repriced(self, book: &PriceBook) -> Nanos {
+        let month = UtcMonth::of(self.state.time);
+        let Some(mut version) = book.versions.last().cloned() else {
+            return Nanos(0);
+        };
+        version.effective_from = TimestampMs(0);
+        let number = version.version;
+        let book = PriceBook {
+            currency: String::new(),
+            versions: vec![version],
+        };
+        let mut meter = self.meter(&book, month, month.end(), Some(number));
+        let bytes = self.expected_traffic(month.end().since_ms(self.state.time));
+        meter.add_traffic(number, bytes);
+        statement::net(&meter.finish())
+    }
+
+    /// `version` replaces the price version that traffic was recorded under.
+    fn meter(
+        self,
+        book: &'a PriceBook,
+        month: UtcMonth,
+        as_of: TimestampMs,
+        version: Option<u32>,
+    ) -> Meter<'a> {
+        let mut meter = Meter::new(book, self.project, month, as_of);
+        for interval in self.intervals() {
+            meter.add(interval);
+        }
+        for row in self.traffic().filter(|row| row.month() == month) {
+            meter.add_traffic(version.unwrap_or(row.price_version), row.bytes_out);
+        }
+        meter
+    }
+}
+
+/// The metered items, and what a spending limit has waived of them.
+pub(crate) fn finish(
+    state: &State,
+    project: ProjectId,
+    month: UtcMonth,
+    meter: Meter<'_>,
+) -> Vec<Item> {
+    let mut items = meter.finish();
+    // Runs of a lost host may have been cut back since.
+    let Nanos(waived) = budget::waived(state, project, month).min(statement::compute(&items));
+    if waived > 0 {
+        let (charge, exact) = (Charge::SpendingLimit, Nanos(-waived));
+        items.push(Item { charge, exact });
+    }
+    items
+}

@@ -1,0 +1,196 @@
+//! Changes to the price book. Its first version is a singleton, as in earlier releases. The later
+//! ones are rows, so that they are not encoded again with every entry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use minicbor::{Decode, Encode};
+use nube_billing::price::check_entries;
+use nube_billing::subject::RESOURCES;
+use nube_billing::terms::Rules;
+use nube_billing::{PriceBook, PriceError, PriceVersion, code};
+use nube_types::TimestampMs;
+
+use crate::event::Note;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+use crate::table::Record;
+
+/// A later start is a typing error, which would block every earlier change.
+const AHEAD_MS_MAX: u64 = 366 * 86_400_000;
+
+impl Record for PriceVersion {
+    type Key = u32;
+    fn key(&self) -> u32 {
+        self.version
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ApplyPrices {
+    /// `None` keeps it.
+    #[n(0)]
+    pub currency: Option<String>,
+    /// `None` for the next whole second.
+    #[n(1)]
+    pub effective_from: Option<TimestampMs>,
+    #[n(2)]
+    pub minimum_seconds: u32,
+    #[n(3)]
+    pub entries: BTreeMap<String, u64>,
+    #[n(4)]
+    pub rules: Option<Rules>,
+}
+
+/// Everything that can be metered.
+pub fn billable(state: &State) -> impl Iterator<Item = &str> {
+    let types = state.instance_types.iter().map(|size| size.name.as_str());
+    types.chain(RESOURCES)
+}
+
+/// The version in force, followed by the scheduled ones.
+#[must_use]
+pub fn current_and_scheduled(state: &State) -> &[PriceVersion] {
+    &state.prices.versions[started(state).saturating_sub(1)..]
+}
+
+/// The number of versions that have started.
+fn started(state: &State) -> usize {
+    let versions = &state.prices.versions;
+    versions.partition_point(|version| version.effective_from <= state.time)
+}
+
+/// The book after the command.
+pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusal> {
+    let mut book = PriceBook::clone(&state.prices);
+    if let Some(currency) = command.currency.as_ref().filter(|it| **it != book.currency) {
+        check_currency(state, currency)?;
+        book.currency.clone_from(currency);
+    }
+    check_entries(&command.entries).map_err(refused)?;
+    let is_known = |name: &String| {
+        RESOURCES.contains(&name.as_str()) || state.instance_types.get(name).is_some()
+    };
+    if let Some(name) = command.entries.keys().find(|name| !is_known(name)) {
+        let others = RESOURCES.join(", ");
+        let rule = format!(
+            "`{name}` is not an instance type, nor one of {others}; `cloudctl type create` adds a \
+             type"
+        );
+        return Err(Refusal::invalid("prices", rule));
+    }
+    let last = book.versions.last();
+    let next_second = TimestampMs((state.time.seconds() + 1).saturating_mul(1000));
+    // A version that was applied within the current second has not started yet.
+    let imminent = last.map(|last| last.effective_from.0);
+    let imminent = imminent.filter(|from| (next_second.0..next_second.0 + 5_000).contains(from));
+    let soonest = imminent.map_or(next_second, |from| TimestampMs(from + 1000));
+    let from = command.effective_from.unwrap_or(soonest);
+    let is_same = |last: &PriceVersion| {
+        (last.minimum_seconds, &last.entries, &last.rules)
+            == (command.minimum_seconds, &command.entries, &command.rules)
+    };
+    if last.is_some_and(|last| is_same(last) && last.effective_from <= from) {
+        return Ok(book);
+    }
+    if from.since_ms(state.time) > AHEAD_MS_MAX {
+        let rule = "at most a year ahead; check the date, and the clock in `cloudctl status`";
+        return Err(Refusal::invalid("effective_from_ms", rule));
+    }
+    let (entries, rules) = (command.entries.clone(), command.rules.clone());
+    let added = book.add_version(state.time, from, command.minimum_seconds, entries, rules);
+    added.map_err(refused)?;
+    Ok(book)
+}
+
+fn check_currency(state: &State, currency: &str) -> Result<(), Refusal> {
+    let has_money = |account: &crate::Account| {
+        account.budget.is_some() || account.credit != nube_billing::invoice::Credit::default()
+    };
+    let is_used = !state.derived.billed.is_empty()
+        || state.archives.iter().any(|it| it.first_event.is_none())
+        || state.accounts.iter().any(has_money);
+    let shown: String = currency.chars().take(20).collect();
+    let (shown, own) = (shown.escape_debug(), &state.prices.currency);
+    let rule = if !code::is_currency(currency) {
+        format!("`{shown}` is not an ISO 4217 code such as EUR, USD or PLN")
+    } else if is_used {
+        format!(
+            "it cannot change to {shown}, because usage or credit is recorded in {own}; keep {own}"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::invalid("currency", rule))
+}
+
+fn refused(error: PriceError) -> Refusal {
+    let field = match error {
+        PriceError::InThePast { .. } | PriceError::NotLater { .. } => "effective_from_ms",
+        PriceError::MinimumTooLong { .. } => "minimum_seconds",
+        PriceError::BadDiscount => "discounts",
+        _ => "prices",
+    };
+    Refusal::invalid(field, error.to_string())
+}
+
+pub(crate) fn apply(state: &mut State, command: &ApplyPrices) -> Result<Outcome, Refusal> {
+    let book = changed(state, command)?;
+    store(state, book);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn cancel(state: &mut State) -> Result<Outcome, Refusal> {
+    let mut book = PriceBook::clone(&state.prices);
+    book.versions.truncate(started(state).max(1));
+    store(state, book);
+    Ok(Outcome::Done)
+}
+
+/// Prices a new resource from now on. It has no usage yet, so no past amount changes.
+pub(crate) fn add_resource(state: &mut State, name: &str, price: u64) -> Result<(), Refusal> {
+    let mut book = PriceBook::clone(&state.prices);
+    for version in &mut book.versions[started(state).saturating_sub(1)..] {
+        version.entries.insert(name.to_owned(), price);
+        check_entries(&version.entries).map_err(refused)?;
+    }
+    store(state, book);
+    Ok(())
+}
+
+fn store(state: &mut State, book: PriceBook) {
+    for cancelled in state.prices.versions.iter().skip(book.versions.len()) {
+        state.price_versions.remove(&cancelled.version);
+    }
+    for version in book.versions.iter().skip(1) {
+        if state.price_versions.get(&version.version) != Some(version) {
+            state.price_versions.put(version.clone());
+        }
+    }
+    state.prices = Arc::new(book);
+    // Previews of launches show prices.
+    state.placement_revision = state.index;
+}
+
+/// The part of the book that is stored as a singleton.
+pub(crate) fn singleton(state: &State) -> PriceBook {
+    PriceBook {
+        currency: state.prices.currency.clone(),
+        versions: state.prices.versions.iter().take(1).cloned().collect(),
+    }
+}
+
+/// Completes a book that was read from the singleton.
+pub(crate) fn load(state: &mut State) {
+    let later = state.price_versions.iter().cloned();
+    Arc::make_mut(&mut state.prices).versions.extend(later);
+}
+
+pub(crate) fn note_apply(state: &State, _: &ApplyPrices) -> Note {
+    let newest = state.prices.versions.last().map_or(0, |it| it.version);
+    Note::new("price.apply", Kind::Price, format!("v{newest}"), "")
+}
+
+pub(crate) fn note_cancel(_: &State) -> Note {
+    Note::new("price.cancel", Kind::Price, "", "")
+}
