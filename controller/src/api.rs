@@ -6,6 +6,7 @@ pub mod access_key;
 pub mod address;
 pub mod backup;
 pub mod billing;
+pub mod budget;
 pub mod clone;
 pub mod cluster;
 pub mod event;
@@ -13,6 +14,7 @@ pub mod exec;
 pub mod image;
 pub mod instance;
 pub mod instance_type;
+pub mod invoice;
 pub mod join;
 pub mod launch;
 pub mod load_balancer;
@@ -22,6 +24,7 @@ pub mod node;
 mod operator;
 pub mod path;
 pub mod preview;
+pub mod price;
 pub mod principal;
 pub mod project;
 pub mod resize;
@@ -35,6 +38,7 @@ pub mod subnet;
 mod upload;
 mod user_data;
 pub mod watch;
+pub mod webhook;
 
 use std::sync::Arc;
 
@@ -74,6 +78,10 @@ pub fn routes(context: &SharedContext) -> Routes {
         event: event_service_server::EventServiceServer,
         node: node_service_server::NodeServiceServer,
         billing: billing_service_server::BillingServiceServer,
+        price: price_service_server::PriceServiceServer,
+        invoice: invoice_service_server::InvoiceServiceServer,
+        budget: budget_service_server::BudgetServiceServer,
+        webhook: webhook_service_server::WebhookServiceServer,
         cluster: cluster_service_server::ClusterServiceServer,
     }
 }

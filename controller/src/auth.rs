@@ -57,6 +57,15 @@ impl Caller {
         self.cell_role.is_some()
     }
 
+    /// The call's project, or `None` for all of them.
+    pub fn scope(&self, all_projects: bool) -> Result<Option<ProjectId>, Status> {
+        if all_projects && !self.sees_hosts() {
+            let text = "all_projects needs role `operator` in the cluster";
+            return Err(status::forbidden(text));
+        }
+        Ok((!all_projects).then_some(self.project))
+    }
+
     #[must_use]
     pub fn is_cluster_admin(&self) -> bool {
         self.cell_role == Some(AccessRole::Admin)

@@ -16,7 +16,6 @@ use crate::auth::pki::Issuer;
 use crate::auth::secret::Secret;
 use crate::config::Config;
 use crate::images::blob::Blobs;
-use crate::images::replication::Copying;
 use crate::metrics;
 use crate::placement::fleet::Hosts;
 use crate::replica::clock::Clock;
@@ -25,6 +24,7 @@ use crate::replica::propose::Proposer;
 use crate::replica::replay::Proofs;
 use crate::replica::view::{View, Views};
 use crate::replica::watch::History;
+use crate::turns::Turns;
 use crate::wire::status;
 
 pub struct Context {
@@ -44,7 +44,9 @@ pub struct Context {
     /// The local image blobs.
     pub blobs: Blobs,
     /// Blobs being fetched from other controllers.
-    pub copying: Copying,
+    pub copying: Turns<[u8; 32]>,
+    /// Each caller reads the ledger with one thread at a time.
+    pub reading: Turns<String>,
     /// Derives keys from the cluster's secret, and encrypts user-data.
     pub secret: Secret,
     /// Recent changes, for watch streams.

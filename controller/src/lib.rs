@@ -7,6 +7,7 @@
 
 pub mod agents;
 pub mod api;
+pub mod archive;
 pub mod auth;
 pub mod config;
 pub mod context;
@@ -19,4 +20,5 @@ pub mod reconcile;
 pub mod replica;
 pub mod server;
 pub mod setup;
+pub mod turns;
 pub mod wire;

@@ -34,11 +34,11 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
         ready: node.reachable && used.evictions == 0,
         drained: node.drained,
         vcpus_total: facts.vcpus,
-        vcpu_overcommit_percent: facts.vcpu_overcommit_percent,
+        vcpu_overcommit_percent: node.vcpu_overcommit_percent(),
         vcpus_used: used.vcpus,
         memory_total: facts.memory,
         memory_used: used.memory,
-        disk_total: facts.disk,
+        disk_total: node.disk_promised_max(),
         disk_used: used.disk,
         accelerator: match facts.accelerator {
             nube_state::Accelerator::Kvm => Accelerator::Kvm,

@@ -1,10 +1,12 @@
 //! The leader's control loops. Each round reads a view, plans and proposes. The loops keep no
 //! state, so the next round retries after a failed proposal or a change of leader.
 
+pub mod billing;
 pub mod cluster;
 pub mod member;
 pub mod node;
 pub mod replace;
+pub mod webhook;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -164,6 +166,12 @@ fn first_entry(context: &Context) -> InitCluster {
         network: NetworkId(rand::random()),
         network_prices: true,
     }
+}
+
+/// The term, while this controller leads.
+fn leading_term(context: &Context) -> Option<u64> {
+    let status = context.raft.status();
+    status.leader_ready.then_some(status.term)
 }
 
 async fn propose(context: &Context, term: u64, command: Command) -> Result<Outcome, ProposeError> {

@@ -29,7 +29,6 @@ use crate::auth::{Authorise, Rates, renew};
 use crate::config::Config;
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
-use crate::images::replication::Copying;
 use crate::images::{gc, replication};
 use crate::placement::fleet::Hosts;
 use crate::replica::clock::Clock;
@@ -38,6 +37,7 @@ use crate::replica::propose::Proposer;
 use crate::replica::replay::Proofs;
 use crate::replica::state_machine::Machine;
 use crate::replica::{clock, peer, store, view, watch};
+use crate::turns::Turns;
 use crate::{agents, api, metrics, reconcile};
 
 /// A marker file beside `data_dir` that allows creating the log, and is removed afterwards. A
@@ -83,6 +83,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     loops.spawn(gc::run(Arc::clone(&context)));
     loops.spawn(replication::run(Arc::clone(&context)));
     loops.spawn(reconcile::member::run(Arc::clone(&context)));
+    loops.spawn(reconcile::billing::enforce_budgets(Arc::clone(&context)));
+    loops.spawn(reconcile::billing::close_months(Arc::clone(&context)));
+    loops.spawn(reconcile::webhook::run(Arc::clone(&context)));
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
     let server = serve(Arc::clone(&context), &tls, listeners)?;
     metrics::collector::start(&context);
@@ -264,7 +267,8 @@ async fn start(
         rates: Rates::default(),
         agents: Agents::default(),
         blobs: Blobs::open(&config)?,
-        copying: Copying::default(),
+        copying: Turns::default(),
+        reading: Turns::default(),
         secret,
         proofs: Proofs::default(),
         issuer,

@@ -18,7 +18,7 @@ use crate::v1::BackupHeader;
 const MAGIC: &[u8; 8] = b"NUBEBKUP";
 /// Version of the file format. What the data means has a version too, which is in the data.
 pub const VERSION: u32 = 1;
-/// The header has eight short fields, so a longer one is damaged.
+/// The header has a few short fields, so a longer one is damaged.
 const HEADER_BYTES_MAX: usize = 4 * 1024;
 /// The most memory reserved up front. The size in the header is untrusted, so the buffer grows as
 /// data arrives.
@@ -217,6 +217,7 @@ mod test {
             sha256: hex(&Sha256::digest(&data)),
             version: "0.1.0".to_owned(),
             term: 3,
+            missing_archive_files: 0,
         };
         let mut writer = Writer::new(Vec::new(), &header).expect("a short header");
         for chunk in data.chunks(7) {

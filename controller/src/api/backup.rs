@@ -1,15 +1,20 @@
 //! `BackupCluster`: streams a linearizable view as a header followed by chunks.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use nube_proto::v1::{BackupChunk, BackupHeader, backup_chunk};
-use nube_types::limits::CHUNK_BYTES;
+use nube_state::Blob;
+use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
-use crate::context::Context;
+use crate::archive;
+use crate::context::SharedContext;
 use crate::setup::backup;
-use crate::wire::status;
+use crate::wire::stream::BoxStream;
+use crate::wire::{self, status};
 
 /// Each backup keeps the whole encoded state in memory until the client has read it.
 static UNDER_WAY: Semaphore = Semaphore::const_new(2);
@@ -17,41 +22,81 @@ static UNDER_WAY: Semaphore = Semaphore::const_new(2);
 pub type Chunks = futures::stream::BoxStream<'static, Result<BackupChunk, Status>>;
 
 /// The backup includes everything that was acknowledged before the call.
-pub async fn stream(context: &Context) -> Result<Chunks, Status> {
+pub async fn stream(context: &SharedContext) -> Result<Chunks, Status> {
     let permit = UNDER_WAY
         .try_acquire()
         .map_err(|_| Status::unavailable("other backups are being taken here"))?;
     let state = context.read().await?;
+    let files: Vec<_> = state.archives.iter().map(|it| it.file.clone()).collect();
     let (cluster_id, term) = (
         context.config.cluster_id.clone(),
         context.raft.status().term,
     );
     let taken = tokio::task::spawn_blocking(move || backup::take(&state, &cluster_id, term)).await;
-    let (header, data) = taken.map_err(|error| status::fault("taking a backup", &error))?;
-    Ok(chunks(header, data.into(), permit))
+    let (mut header, data) = taken.map_err(|error| status::fault("taking a backup", &error))?;
+    let context = Arc::clone(context);
+    // Inside the stream, because a large archive takes longer than a client waits for a response.
+    let all = async move {
+        let files = add_archive(context, &mut header, &data, files).await;
+        let data = futures::stream::iter([Ok(data.into())]).chain(files);
+        chunks(header, data.boxed(), permit)
+    };
+    Ok(futures::stream::once(all).flatten().boxed())
 }
 
-fn chunks(header: BackupHeader, data: Bytes, permit: SemaphorePermit<'static>) -> Chunks {
-    let message = |message| BackupChunk {
-        message: Some(message),
-    };
-    let first = message(backup_chunk::Message::Header(header));
-    let rest = futures::stream::unfold((data, permit), move |(mut data, permit)| async move {
-        if data.is_empty() {
-            return None;
+/// Reads the files twice instead of keeping them, because the header comes first and covers them.
+async fn add_archive(
+    context: SharedContext,
+    header: &mut BackupHeader,
+    data: &[u8],
+    files: Vec<Blob>,
+) -> BoxStream<Bytes> {
+    let mut hasher = (!files.is_empty()).then(|| Sha256::new_with_prefix(data));
+    let mut readable = Vec::new();
+    for file in files {
+        let bytes = archive::read(&context, &file).await;
+        let is_readable = bytes.is_ok();
+        // `read` has logged the cause.
+        let bytes = bytes.unwrap_or_else(|_| backup::placeholder(&file));
+        hasher.iter_mut().for_each(|hasher| hasher.update(&bytes));
+        header.size_bytes += file.size_bytes;
+        header.missing_archive_files += u32::from(!is_readable);
+        readable.push((file, is_readable));
+    }
+    if let Some(hasher) = hasher {
+        header.sha256 = hex::encode(hasher.finalize());
+    }
+    Box::pin(async_stream::stream! {
+        for (file, is_readable) in readable {
+            yield match is_readable {
+                true => archive::read(&context, &file).await,
+                false => Ok(backup::placeholder(&file)),
+            };
         }
-        let chunk = data.split_to(data.len().min(CHUNK_BYTES));
-        let chunk = message(backup_chunk::Message::Data(chunk));
-        Some((chunk, (data, permit)))
-    });
-    futures::stream::once(async move { first })
-        .chain(rest)
-        .map(Ok)
-        .boxed()
+    })
+}
+
+fn chunks(
+    header: BackupHeader,
+    data: BoxStream<Bytes>,
+    permit: SemaphorePermit<'static>,
+) -> Chunks {
+    let first = futures::stream::iter([Ok(backup_chunk::Message::Header(header))]);
+    let rest = wire::stream::chunks(data).map_ok(backup_chunk::Message::Data);
+    let message = move |message| {
+        // The stream owns the permit.
+        let _permit = &permit;
+        BackupChunk {
+            message: Some(message),
+        }
+    };
+    first.chain(rest).map_ok(message).boxed()
 }
 
 #[cfg(test)]
 mod test {
+    use nube_types::limits::CHUNK_BYTES;
+
     use super::*;
 
     #[tokio::test]
@@ -59,7 +104,8 @@ mod test {
         static ONE: Semaphore = Semaphore::const_new(1);
         let data: Vec<u8> = (0..CHUNK_BYTES * 2 + 5).map(|n| (n % 251) as u8).collect();
         let permit = ONE.try_acquire().expect("free");
-        let stream = chunks(BackupHeader::default(), data.clone().into(), permit);
+        let whole = futures::stream::iter([Ok(data.clone().into())]).boxed();
+        let stream = chunks(BackupHeader::default(), whole, permit);
         let messages: Vec<_> = stream.collect().await;
         let mut read = Vec::new();
         for (at, message) in messages.into_iter().enumerate() {

@@ -1,170 +1,102 @@
-//! The billing service: bills, explanations of their lines, and verification against the committed
-//! history.
+//! The billing service: bills, explanations of their lines, and the usage ledger.
 
-use nube_billing::{LineId, RatedLine, Subject, Unit, UsageInterval, UtcDay};
+mod feed;
+mod report;
+mod verify;
+
+use std::ops::Range;
+
+use nube_billing::{LineId, RatedLine, Subject, UsageInterval, UtcDay, UtcMonth, statement};
 use nube_proto::v1;
 use nube_proto::v1::billing_service_server::BillingService;
-use nube_state::{self as state, State};
-use nube_types::{InstanceId, ProjectId, TimestampMs};
+use nube_state::State;
+use nube_state::ledger::Ledger;
+use nube_types::{InstanceId, Nanos, ProjectId, TimestampMs};
 use tonic::{Request, Response, Status};
 
 use super::resolve;
+use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, page, status};
-
-mod traffic;
-
-use crate::replica::replay::Proof;
+use crate::wire::convert::billing as convert;
+use crate::wire::{field, page, status};
 
 pub struct Service(pub SharedContext);
 
-/// Limit on the findings in one response.
-const FINDINGS_MAX: usize = 100;
-
-fn nanos(amount: u64) -> i64 {
-    i64::try_from(amount).unwrap_or(i64::MAX)
-}
-
-/// The subject's name, or an empty string if it no longer exists.
-fn name(state: &State, subject: Subject) -> String {
-    let name = match subject {
-        Subject::Instance(id) | Subject::Disk(id) => {
-            state.instances.get(&id).map(|instance| &instance.name)
-        }
-        Subject::Address(id) => state.addresses.get(&id).map(|address| &address.name),
-        Subject::Image(id) => state.images.get(&id).map(state::Image::name),
-        Subject::Snapshot(id) => state.snapshots.get(&id).map(|snapshot| &snapshot.name),
-    };
-    name.map(ToString::to_string).unwrap_or_default()
-}
-
-/// The lines of a project's time, storage and traffic, ordered by id.
-fn rated(
-    state: &State,
-    project: ProjectId,
-    is_wanted: impl Fn(Subject) -> bool,
-    range: std::ops::Range<TimestampMs>,
-) -> Vec<RatedLine> {
-    let intervals = state
-        .usage
-        .iter()
-        .filter(|row| row.project == project && is_wanted(row.subject));
-    let traffic = state
-        .traffic_usage
-        .iter()
-        .filter(|row| row.project == project && is_wanted(row.instance.into()));
-    let mut lines = nube_billing::rate(intervals, &state.prices, state.time, range.clone());
-    lines.extend(nube_billing::rate_traffic(
-        traffic.map(traffic::row),
-        &state.prices,
-        range,
-    ));
-    lines.sort_by_cached_key(|line| line.id().to_string());
-    lines
-}
-
-fn line(state: &State, line: &RatedLine) -> v1::BillLine {
-    let subject = line.subject;
-    let resource_name = name(state, subject);
-    let (instance_id, instance_name) = match subject.instance() {
-        Some(id) => (id.to_string(), resource_name.clone()),
-        None => Default::default(),
-    };
-    let is_storage = line.unit() == Unit::MibSecond;
-    let (price_nanos_per_hour, price_nanos_per_gib, bytes_out, bytes_in) = match &line.traffic {
-        Some(row) => (0, nanos(line.price_nanos), row.bytes_out, row.bytes_in),
-        None => (nanos(line.price_nanos), 0, 0, 0),
-    };
-    let ran = state.instance_types.get(&line.resource);
-    v1::BillLine {
-        id: line.id().to_string(),
-        instance_id,
-        instance_name,
-        resource: line.resource.clone(),
-        day: line.day.to_string(),
-        price_version: line.price_version,
-        price_nanos_per_hour,
-        price_nanos_per_gib,
-        bytes_out,
-        bytes_in,
-        seconds: line.seconds,
-        minimum_seconds: line.minimum_seconds_added,
-        amount_nanos: line.amount.0,
-        open: line.parts.iter().any(|part| part.end_index.is_none()),
-        resource_id: subject.to_string(),
-        resource_name,
-        mib_seconds: if is_storage { line.quantity } else { 0 },
-        kind: ran
-            .map_or(v1::InstanceKind::Unspecified, convert::kind_of_type)
-            .into(),
-    }
-}
-
-/// Zero unless the subject is billed by size.
-fn size_mib(subject: Subject, size: u64) -> u64 {
-    match subject.unit() {
-        Unit::MibSecond => size,
-        Unit::Second | Unit::Byte => 0,
-    }
-}
-
-fn end_word(interval: &UsageInterval) -> String {
-    use nube_billing::EndReason;
-    let word = interval.end_reason.map_or("", |reason| match reason {
-        EndReason::Stopped => "stop",
-        EndReason::DeleteRequested => "delete",
-        EndReason::HostLost => "host-lost",
-        EndReason::Failed => "guest",
-        EndReason::Resized => "resize",
-    });
-    word.to_owned()
-}
-
-fn interval(state: &State, interval: &UsageInterval) -> v1::UsageInterval {
-    v1::UsageInterval {
-        instance_id: (interval.subject.instance())
-            .map(|id| id.to_string())
-            .unwrap_or_default(),
-        resource_id: interval.subject.to_string(),
-        project_id: interval.project.to_string(),
-        run: interval.run,
-        resource: interval.resource.clone(),
-        started_at_ms: interval.start.0,
-        start_index: interval.start_index,
-        ended_at_ms: interval.end.map_or(0, |end| end.0),
-        end_index: interval.end_index.unwrap_or_default(),
-        end_reason: end_word(interval),
-        seconds: interval.seconds(state.time),
-        size_mib: size_mib(interval.subject, interval.size),
-    }
-}
-
 /// The requested range of days. The default is the month to date.
-fn range(
-    state: &State,
-    request: &v1::GetBillRequest,
-) -> Result<std::ops::Range<TimestampMs>, Status> {
-    let today = UtcDay(state.time.day());
-    let day = |field: &str, text: &str| {
-        text.parse::<UtcDay>()
-            .map_err(|error| status::invalid(field, error.to_string()))
-    };
-    let first = if request.from_day.is_empty() {
-        let (year, month, _) = today.date();
-        UtcDay::from_date(year, month, 1).unwrap_or(today)
-    } else {
-        day("from_day", &request.from_day)?
-    };
-    let last = if request.to_day.is_empty() {
-        today
-    } else {
-        day("to_day", &request.to_day)?
-    };
-    if last.0 < first.0 {
+fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Status> {
+    let first = field::day("from_day", from)?.unwrap_or(UtcMonth::of(state.time).first_day());
+    let last = field::day("to_day", to)?.unwrap_or(UtcDay::from(state.time));
+    if last < first {
         return Err(status::invalid("to_day", "not before from_day"));
     }
     Ok(first.start()..last.end())
+}
+
+/// What the monthly rules add to all of a project's lines in `range`, if that covers whole months.
+fn adjustment(ledger: Ledger<'_>, range: &Range<TimestampMs>, lines: &[RatedLine]) -> Nanos {
+    let is_boundary = |time| UtcMonth::of(time).start() == time;
+    if !is_boundary(range.start) || !is_boundary(range.end) && range.end <= ledger.state.time {
+        return Nanos(0);
+    }
+    let months = lines.iter().map(|line| UtcMonth::of(line.day.start()));
+    let months: std::collections::BTreeSet<_> = months.collect();
+    let net = |month| statement::net(&ledger.items(month));
+    let net: Nanos = months.into_iter().map(net).sum();
+    let difference = net.saturating_sub(nube_billing::total(lines));
+    // Each line is rounded to a nano-unit.
+    match difference.0.unsigned_abs() > lines.len() as u64 {
+        true => difference,
+        false => Nanos(0),
+    }
+}
+
+fn bill(ledger: Ledger<'_>, range: Range<TimestampMs>, only: Option<InstanceId>) -> v1::Bill {
+    let is_wanted = |subject: Subject| only.is_none() || only == subject.instance();
+    let rated = ledger.lines(is_wanted, range.clone());
+    let mut lines: Vec<_> = rated.iter().map(|it| convert::line(ledger, it)).collect();
+    lines.sort_by(|a, b| a.id.cmp(&b.id));
+    v1::Bill {
+        currency: ledger.state.prices.currency.clone(),
+        as_of_ms: ledger.state.time.0,
+        lines,
+        total_nanos: nube_billing::total(&rated).0,
+        revision: ledger.state.index,
+        adjustment_nanos: only.map_or_else(|| adjustment(ledger, &range, &rated).0, |_| 0),
+    }
+}
+
+fn usage(
+    ledger: Ledger<'_>,
+    asked: &v1::ListUsageRequest,
+) -> Result<v1::ListUsageResponse, Status> {
+    let key = |interval: &UsageInterval| RunKey(interval.subject, interval.run);
+    let (state, all) = (ledger.state, ledger.intervals().into_iter());
+    let (page, next_page_token) = page::cut(all, key, asked.page_size, &asked.page_token)?;
+    let intervals = page.into_iter().map(|row| convert::interval(state, row));
+    Ok(v1::ListUsageResponse {
+        intervals: intervals.collect(),
+        next_page_token,
+        as_of_ms: state.time.0,
+        revision: state.index,
+    })
+}
+
+impl Service {
+    /// Answers a read of the ledger. `work` gets the call's project, or `None` for all.
+    async fn answer<M: Send + 'static, T: Send + 'static>(
+        &self,
+        request: Request<M>,
+        all_projects: fn(&M) -> bool,
+        work: fn(&mut Reader<'_>, Option<ProjectId>, &M) -> Result<T, Status>,
+    ) -> Result<Response<T>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let scope = caller.scope(all_projects(&message))?;
+        let state = self.0.read().await?;
+        let work = move |reader: &mut Reader<'_>| work(reader, scope, &message);
+        let answer = with_reader(&self.0, &caller, state, work).await?;
+        Ok(Response::new(answer))
+    }
 }
 
 #[tonic::async_trait]
@@ -174,19 +106,14 @@ impl BillingService for Service {
         request: Request<v1::GetBillRequest>,
     ) -> Result<Response<v1::Bill>, Status> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
-        let project = caller.project;
-        let range = range(&state, &message)?;
+        let (state, project) = (self.0.read().await?, caller.project);
+        let range = range(&state, &message.from_day, &message.to_day)?;
         let only = wanted_instance(&state, project, &message.instance)?;
-        let is_wanted = |subject: Subject| only.is_none() || only == subject.instance();
-        let rated = rated(&state, project, is_wanted, range);
-        Ok(Response::new(v1::Bill {
-            currency: state.prices.currency.clone(),
-            as_of_ms: state.time.0,
-            lines: rated.iter().map(|rated| line(&state, rated)).collect(),
-            total_nanos: nube_billing::total(&rated).0,
-            revision: state.index,
-        }))
+        let work = move |reader: &mut Reader<'_>| {
+            reader.ledger(project, range.start, |ledger| bill(ledger, range, only))
+        };
+        let bill = with_reader(&self.0, &caller, state, work).await?;
+        Ok(Response::new(bill))
     }
 
     async fn explain_bill_line(
@@ -197,12 +124,16 @@ impl BillingService for Service {
         let text = message.line_id;
         let rule = "a line id as `cloudctl bill -o wide` shows it";
         let id: LineId = text.parse().map_err(|_| status::invalid("line_id", rule))?;
-        let state = self.0.read().await?;
-        let day = id.day.start()..id.day.end();
-        let lines = rated(&state, caller.project, |subject| subject == id.subject, day);
-        let found = lines.iter().find(|line| line.id() == id);
-        let found = found.ok_or_else(|| status::not_found("bill line", &text))?;
-        explanation(&state, found).map(Response::new)
+        let (state, project, day) = (self.0.read().await?, caller.project, id.day);
+        let explain = move |ledger: Ledger<'_>| {
+            let lines = ledger.lines(|subject| subject == id.subject, day.start()..day.end());
+            let found = lines.iter().find(|line| line.id() == id);
+            let found = found.ok_or_else(|| status::not_found("bill line", &text))?;
+            convert::explanation(ledger, found)
+        };
+        let work = move |reader: &mut Reader<'_>| reader.ledger(project, day.start(), explain)?;
+        let explanation = with_reader(&self.0, &caller, state, work).await?;
+        Ok(Response::new(explanation))
     }
 
     async fn verify_bill(
@@ -213,8 +144,9 @@ impl BillingService for Service {
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
         let only = (!caller.sees_hosts()).then_some(caller.project);
         let proof = crate::replica::replay::prove(&self.0).await?;
-        let verified = tokio::task::spawn_blocking(move || verify(&proof, only)).await;
-        let verified = verified.map_err(|e| status::fault("verifying the bill", &e))?;
+        let state = proof.state.clone();
+        let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only);
+        let verified = with_reader(&self.0, &caller, state, work).await?;
         Ok(Response::new(verified))
     }
 
@@ -223,21 +155,27 @@ impl BillingService for Service {
         request: Request<v1::ListUsageRequest>,
     ) -> Result<Response<v1::ListUsageResponse>, Status> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
-        let project = caller.project;
-        let intervals = state
-            .usage
-            .iter()
-            .filter(|interval| interval.project == project);
-        let key = |interval: &UsageInterval| RunKey(interval.subject, interval.run);
-        let (page, next_page_token) =
-            page::cut(intervals, key, message.page_size, &message.page_token)?;
-        Ok(Response::new(v1::ListUsageResponse {
-            intervals: page.into_iter().map(|row| interval(&state, row)).collect(),
-            next_page_token,
-            as_of_ms: state.time.0,
-            revision: state.index,
-        }))
+        let (state, project) = (self.0.read().await?, caller.project);
+        let work = move |reader: &mut Reader<'_>| {
+            reader.ledger(project, TimestampMs(0), |ledger| usage(ledger, &message))?
+        };
+        let page = with_reader(&self.0, &caller, state, work).await?;
+        Ok(Response::new(page))
+    }
+
+    async fn get_report(
+        &self,
+        request: Request<v1::GetReportRequest>,
+    ) -> Result<Response<v1::Report>, Status> {
+        self.answer(request, |it| it.all_projects, report::report)
+            .await
+    }
+
+    async fn read_usage_feed(
+        &self,
+        request: Request<v1::ReadUsageFeedRequest>,
+    ) -> Result<Response<v1::UsageFeed>, Status> {
+        self.answer(request, |it| it.all_projects, feed::read).await
     }
 }
 
@@ -254,85 +192,6 @@ fn wanted_instance(
         return Ok(Some(id));
     }
     resolve::instance(state, project, reference).map(|instance| Some(instance.id))
-}
-
-fn explanation(state: &State, rated: &RatedLine) -> Result<v1::BillLineExplanation, Status> {
-    let explained = nube_billing::explain(rated, &state.prices)
-        .map_err(|error| status::fault("explaining a bill line", &error))?;
-    let parts = rated.parts.iter().map(|part| v1::BillLinePart {
-        run: part.run,
-        from_ms: part.from.0,
-        to_ms: part.to.0,
-        seconds: part.seconds(),
-        minimum_seconds: part.minimum_seconds_added,
-        start_index: part.start_index,
-        end_index: part.end_index.unwrap_or_default(),
-        size_mib: size_mib(rated.subject, part.size),
-    });
-    let rounded = rated.rounded();
-    let version = state.prices.version(rated.price_version);
-    Ok(v1::BillLineExplanation {
-        line: Some(line(state, rated)),
-        parts: parts.collect(),
-        price_effective_from_ms: version.map_or(0, |version| version.effective_from.0),
-        numerator: rounded.numerator.to_string(),
-        denominator: rounded.denominator.to_string(),
-        steps: explained.steps.iter().map(ToString::to_string).collect(),
-    })
-}
-
-/// Compares the live ledger, the ledger rebuilt from the snapshot and log on disk, and the usage
-/// recomputed from the committed transitions.
-fn verify(proof: &Proof, only: Option<ProjectId>) -> v1::BillVerification {
-    let state = &proof.state;
-    // A tenant verifies its own lines. The hash covers the whole state.
-    let mine = |project: ProjectId| only.is_none_or(|only| only == project);
-    let transitions: Vec<_> = state
-        .transitions
-        .iter()
-        .filter(|transition| mine(transition.project))
-        .cloned()
-        .collect();
-    let ledger: Vec<_> = state
-        .usage
-        .iter()
-        .filter(|interval| mine(interval.project))
-        .cloned()
-        .collect();
-    let report = nube_billing::verify(&transitions, &ledger, &state.prices, state.time);
-    let mut findings: Vec<String> = report
-        .findings
-        .iter()
-        .take(FINDINGS_MAX)
-        .map(|finding| format!("{finding:?}"))
-        .collect();
-    if proof.live != proof.replayed {
-        findings.push("the replayed state has another hash".to_owned());
-    }
-    if !proof.same_ledger {
-        findings.push("the replayed ledger differs".to_owned());
-    }
-    let traffic = traffic::verify(state, only);
-    findings.extend(traffic.findings);
-    let seconds_ledger = ledger
-        .iter()
-        .map(|interval| interval.seconds(state.time))
-        .sum();
-    v1::BillVerification {
-        exact: findings.is_empty(),
-        index: state.index,
-        snapshot_index: proof.snapshot_index,
-        entries_replayed: proof.entries_replayed,
-        intervals: ledger.len() as u64,
-        transitions: transitions.len() as u64,
-        seconds_ledger,
-        seconds_recomputed: report.seconds,
-        state_hash: hex::encode(proof.live),
-        replayed_state_hash: hex::encode(proof.replayed),
-        findings,
-        bytes_ledger: traffic.bytes_ledger,
-        bytes_recomputed: traffic.bytes_recomputed,
-    }
 }
 
 /// A ledger row as a page token.

@@ -2,10 +2,11 @@
 
 use nube_proto::v1;
 use nube_proto::v1::event_service_server::EventService;
-use nube_state::{Event, State};
+use nube_state::{Event, State, archive};
 use nube_types::ProjectId;
 use tonic::{Request, Response, Status};
 
+use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::auth::Caller;
 use crate::context::SharedContext;
@@ -14,6 +15,8 @@ use crate::wire::{convert, field, status};
 pub struct Service(pub SharedContext);
 
 const ACTOR_BYTES_MAX: usize = 128;
+/// Archive files that one call searches.
+const FILES_PER_PAGE: usize = 16;
 
 /// Resolves the name of a live instance to its id. Any other reference is matched against the id or
 /// name in the event.
@@ -27,10 +30,6 @@ fn matches(message: &v1::ListEventsRequest, id: &str, event: &Event) -> bool {
         || event.id == id
         || id == message.resource && event.name == message.resource;
     about && (message.actor.is_empty() || event.actor == message.actor)
-}
-
-fn visible(caller: &Caller, all_projects: bool, event: &Event) -> bool {
-    all_projects || event.project == Some(caller.project)
 }
 
 /// The actor names of cluster components identify hosts, so tenants see only the kind.
@@ -50,6 +49,52 @@ fn parse_token(token: &str) -> Result<Option<(u64, u32)>, Status> {
         .ok_or_else(|| status::invalid("page_token", "a token from the previous page"))
 }
 
+/// At most `size` events before a position, newest first, from memory and then from the archive.
+fn page(
+    reader: &Reader<'_>,
+    caller: &Caller,
+    whose: Option<ProjectId>,
+    message: &v1::ListEventsRequest,
+    (size, before): (usize, Option<(u64, u32)>),
+) -> Result<v1::ListEventsResponse, Status> {
+    let state = reader.state;
+    let id = wanted_id(state, caller.project, &message.resource);
+    let is_before = |position| before.is_none_or(|before| position < before);
+    let is_wanted = |event: &&Event| {
+        is_before((event.index, event.ordinal))
+            && whose.is_none_or(|project| event.project == Some(project))
+            && matches(message, &id, event)
+    };
+    // One more than a page shows that another page follows.
+    let live = state.events.iter().rev().filter(is_wanted);
+    let mut found: Vec<Event> = live.take(size + 1).cloned().collect();
+    let files: Vec<_> = archive::events(state)
+        .filter(|file| file.first_event.is_some_and(is_before))
+        .filter(|file| whose.is_none_or(|project| file.has(project)))
+        .take(FILES_PER_PAGE + 1)
+        .collect();
+    let mut next = None;
+    for file in files.iter().take(FILES_PER_PAGE) {
+        if found.len() > size {
+            break;
+        }
+        let archived = reader.contents(file)?.events;
+        found.extend(archived.iter().rev().filter(is_wanted).cloned());
+        next = file.first_event.filter(|_| files.len() > FILES_PER_PAGE);
+    }
+    if found.len() > size {
+        found.truncate(size);
+        next = found.last().map(|event| (event.index, event.ordinal));
+    }
+    let next_page_token = next.map(|(index, ordinal)| format!("{index}.{ordinal}"));
+    Ok(v1::ListEventsResponse {
+        events: found.iter().map(|event| shown(caller, event)).collect(),
+        next_page_token: next_page_token.unwrap_or_default(),
+        revision: state.index,
+        oldest_revision: nube_state::event::oldest(state, whose),
+    })
+}
+
 #[tonic::async_trait]
 impl EventService for Service {
     async fn list_events(
@@ -61,32 +106,13 @@ impl EventService for Service {
         let before = parse_token(&message.page_token)?;
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
-        if message.all_projects && !caller.sees_hosts() {
-            let text = "all_projects needs role `operator` in the cluster";
-            return Err(status::forbidden(text));
-        }
+        let whose = caller.scope(message.all_projects)?;
         let state = self.0.read().await?;
-        let whose = (!message.all_projects).then_some(caller.project);
-        let id = wanted_id(&state, caller.project, &message.resource);
-        let mut found = state
-            .events
-            .iter()
-            .rev()
-            .skip_while(|event| before.is_some_and(|before| (event.index, event.ordinal) >= before))
-            .filter(|event| visible(&caller, message.all_projects, event))
-            .filter(|event| matches(&message, &id, event));
-        let page: Vec<&Event> = found.by_ref().take(size).collect();
-        let more = found.next().is_some();
-        let last = page.last().filter(|_| more);
-        let next_page_token = last.map(|event| format!("{}.{}", event.index, event.ordinal));
-        Ok(Response::new(v1::ListEventsResponse {
-            events: page
-                .into_iter()
-                .map(|event| shown(&caller, event))
-                .collect(),
-            next_page_token: next_page_token.unwrap_or_default(),
-            revision: state.index,
-            oldest_revision: nube_state::event::oldest(&state, whose),
-        }))
+        let own = caller.clone();
+        let work =
+            move |reader: &mut Reader<'_>| page(reader, &own, whose, &message, (size, before));
+        with_reader(&self.0, &caller, state, work)
+            .await
+            .map(Response::new)
     }
 }

@@ -45,13 +45,16 @@ impl Service {
 
 fn launched(
     done: &Done,
-    sees_hosts: bool,
+    caller: &auth::Caller,
 ) -> Result<Response<v1::LaunchInstancesResponse>, Status> {
     let Outcome::Instances(ids) = &done.outcome else {
         return Err(status::fault("launching", &format!("{:?}", done.outcome)));
     };
-    let instances = ids.iter().map(|id| show(&done.state, *id, sees_hosts));
+    let instances = ids
+        .iter()
+        .map(|id| show(&done.state, *id, caller.sees_hosts()));
     Ok(Response::new(v1::LaunchInstancesResponse {
+        runway: super::budget::runway(&done.state, caller.project, nube_types::Nanos(0)),
         instances: instances.collect::<Result<_, _>>()?,
         revision: done.revision,
     }))
@@ -151,7 +154,7 @@ impl InstanceService for Service {
         launch::catch_up(&self.0, permit.project, &change).await?;
         let launch = |state: &State| launch::command(&self.0, state, &permit, &change);
         let done = mutate(&self.0, &change, &permit, launch).await?;
-        launched(&done, permit.sees_hosts())
+        launched(&done, &permit)
     }
 
     async fn clone_instance(
@@ -160,7 +163,7 @@ impl InstanceService for Service {
     ) -> Result<Response<v1::LaunchInstancesResponse>, Status> {
         let (permit, change) = mutate::take(request)?;
         let done = clone::clone(&self.0, &permit, &change).await?;
-        launched(&done, permit.sees_hosts())
+        launched(&done, &permit)
     }
 
     async fn get_instance(

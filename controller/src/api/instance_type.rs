@@ -1,22 +1,39 @@
 //! The instance type service.
 
+use nube_proto::v1;
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
-use nube_proto::v1::{ListInstanceTypesRequest, ListInstanceTypesResponse};
+use nube_state::{Command, InstanceType, Kind, State, instance_type};
+use nube_types::Mib;
 use tonic::{Request, Response, Status};
 
+use super::mutate::{self, mutate};
 use crate::context::SharedContext;
-use crate::wire::convert;
+use crate::wire::{convert, field, status};
 
 pub struct Service(pub SharedContext);
+
+fn name(text: &str) -> Result<String, Status> {
+    let name = field::printable("name", text, nube_billing::price::RESOURCE_BYTES_MAX)?;
+    Ok(field::instance_type(&name))
+}
+
+fn show(state: &State, name: &String) -> Result<Response<v1::InstanceType>, Status> {
+    let size = state.instance_types.get(name);
+    let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, name))?;
+    Ok(Response::new(convert::instance_type(state, size)))
+}
 
 #[tonic::async_trait]
 impl InstanceTypeService for Service {
     async fn list_instance_types(
         &self,
-        _request: Request<ListInstanceTypesRequest>,
-    ) -> Result<Response<ListInstanceTypesResponse>, Status> {
+        request: Request<v1::ListInstanceTypesRequest>,
+    ) -> Result<Response<v1::ListInstanceTypesResponse>, Status> {
         let state = self.0.read().await?;
-        let mut sizes: Vec<_> = state.instance_types.iter().collect();
+        let is_listed = |size: &&InstanceType| {
+            request.get_ref().include_retired || !instance_type::is_retired(&state, &size.name)
+        };
+        let mut sizes: Vec<_> = state.instance_types.iter().filter(is_listed).collect();
         sizes.sort_by_key(|size| {
             let name = size.name.clone();
             (size.for_containers, size.memory, size.vcpus, name)
@@ -25,6 +42,46 @@ impl InstanceTypeService for Service {
             .into_iter()
             .map(|size| convert::instance_type(&state, size))
             .collect();
-        Ok(Response::new(ListInstanceTypesResponse { instance_types }))
+        Ok(Response::new(v1::ListInstanceTypesResponse {
+            instance_types,
+        }))
+    }
+
+    async fn create_instance_type(
+        &self,
+        request: Request<v1::CreateInstanceTypeRequest>,
+    ) -> Result<Response<v1::InstanceType>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let size = InstanceType {
+            name: name(&change.name)?,
+            vcpus: change.vcpus,
+            memory: Mib(change.memory_mib),
+            disk: Mib(change.disk_mib),
+            for_containers: match v1::InstanceKind::try_from(change.kind) {
+                Ok(v1::InstanceKind::Unspecified | v1::InstanceKind::Machine) => false,
+                Ok(v1::InstanceKind::Container) => true,
+                _ => return Err(status::invalid("kind", "machine or container")),
+            },
+        };
+        let price = change.price_nanos_per_hour;
+        let price = field::price("price_nanos_per_hour", &size.name, price)?;
+        let create = |_: &State| Ok(Command::CreateInstanceType(size.clone(), price));
+        let done = mutate(&self.0, &change, &permit, create).await?;
+        show(&done.state, &size.name)
+    }
+
+    async fn set_instance_type_retired(
+        &self,
+        request: Request<v1::SetInstanceTypeRetiredRequest>,
+    ) -> Result<Response<v1::InstanceType>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let name = name(&change.name)?;
+        let set = |_: &State| {
+            Ok(Command::SetInstanceTypeRetired(
+                name.clone(),
+                change.retired,
+            ))
+        };
+        show(&mutate(&self.0, &change, &permit, set).await?.state, &name)
     }
 }

@@ -3,6 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::node_service_server::NodeService;
 use nube_state::command::SetNodeLabels;
+use nube_state::node::overcommit::Overcommit;
 use nube_state::trust::RemoveNode;
 use nube_state::{Command, State};
 use nube_types::limits::LABELS_MAX;
@@ -92,6 +93,23 @@ impl NodeService for Service {
         request: Request<v1::ChangeNodeRequest>,
     ) -> Result<Response<v1::Node>, Status> {
         self.set_drained(request, false).await
+    }
+
+    async fn set_node_overcommit(
+        &self,
+        request: Request<v1::SetNodeOvercommitRequest>,
+    ) -> Result<Response<v1::Node>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let percent = Overcommit {
+            vcpus: Some(change.vcpu_percent).filter(|percent| *percent != 0),
+            disk: Some(change.disk_percent).filter(|percent| *percent != 0),
+        };
+        let set = |state: &State| {
+            let id = resolve::node(state, &change.node)?.facts.id;
+            Ok(Command::SetNodeOvercommit(id, percent))
+        };
+        let done = mutate(&self.0, &change, &permit, set).await?;
+        self.show(&done.state, &change.node)
     }
 
     async fn remove_node(

@@ -1,7 +1,8 @@
 //! Previews a launch, and explains the placement of an existing instance.
 
 use nube_proto::v1;
-use nube_state::{Kind, State, project};
+use nube_state::{Kind, State, budget, project};
+use nube_types::Nanos;
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use tonic::Status;
 
@@ -28,6 +29,7 @@ pub async fn preview(
     let placed = launch::place(context, &state, &validated);
     let refusal = launch::check_image(&state, &validated)
         .err()
+        .or(budget::admit(&state, validated.project).err())
         .or(exceeded)
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
@@ -49,6 +51,7 @@ pub async fn preview(
             .map(|status| status.message().to_owned())
             .unwrap_or_default(),
         time_ms: state.time.0,
+        runway: super::budget::runway(&state, validated.project, Nanos(hourly)),
         instance_type: validated.size.name.clone(),
     };
     if preview.refusal.is_empty() {

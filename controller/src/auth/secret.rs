@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use nube_types::{AccessKeyId, InstanceId, ProjectId, RequestId, SshKeyId};
+use nube_types::{AccessKeyId, InstanceId, ProjectId, RequestId, SshKeyId, WebhookId};
 use ring::rand::SecureRandom;
 use ring::{aead, hkdf, rand};
 use ssh_key::private::Ed25519Keypair;
@@ -109,6 +109,12 @@ impl Secret {
         context.extend_from_slice(&request.0);
         let bytes = self.derive("access-key", &context);
         base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    /// The key that signs a webhook's messages.
+    #[must_use]
+    pub fn webhook_key(&self, id: WebhookId) -> [u8; 32] {
+        self.derive("webhook", &id.0.to_be_bytes())
     }
 
     fn sealing_key(&self) -> aead::LessSafeKey {

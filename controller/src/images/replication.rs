@@ -4,8 +4,6 @@
 //! with log entries. The others receive it concurrently, and a controller that was down fetches
 //! what it lacks ([`run`]). A blob that is not local yet is proxied from a peer ([`read`]).
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,18 +25,6 @@ use crate::wire::stream::{BoxStream, chunks};
 const EVERY: Duration = Duration::from_secs(30);
 /// After this long without data, the next controller is tried.
 const SILENCE: Duration = Duration::from_secs(30);
-
-/// A lock per blob, so that concurrent requests fetch it only once.
-#[derive(Default)]
-pub struct Copying(Mutex<BTreeMap<[u8; 32], Arc<tokio::sync::Mutex<()>>>>);
-
-impl Copying {
-    fn turn(&self, sha256: &[u8; 32]) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(*sha256).or_default())
-    }
-}
 
 pub async fn run(context: SharedContext) {
     let mut lacking = 0;
@@ -106,7 +92,7 @@ pub async fn read(
 }
 
 /// Streams a blob from a peer's own store.
-async fn fetch(
+pub(crate) async fn fetch(
     context: &Context,
     member: u64,
     sha256: &[u8; 32],
@@ -131,8 +117,7 @@ async fn fetch(
 /// Ensures that the blob is stored locally. If needed, fetches it from a peer, trying `first`
 /// before the others.
 pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<(), Status> {
-    let turn = context.copying.turn(&file.sha256);
-    let _turn = turn.lock().await;
+    let _turn = context.copying.take(file.sha256).await;
     let size = context.blobs.size(&file.sha256).await;
     if size.is_ok_and(|size| size == file.size_bytes) {
         return Ok(());
@@ -163,7 +148,11 @@ async fn copy(context: &Context, file: &Blob, member: u64) -> Result<(), Status>
     store(context, file, data).await
 }
 
-async fn store(context: &Context, file: &Blob, mut data: BoxStream<Bytes>) -> Result<(), Status> {
+pub(crate) async fn store(
+    context: &Context,
+    file: &Blob,
+    mut data: BoxStream<Bytes>,
+) -> Result<(), Status> {
     let wrong = |error: BlobError| blob_status("file", &error);
     let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
     let mut upload = upload.map_err(wrong)?;

@@ -1,18 +1,28 @@
 //! Backups: the canonical encoding of the state at one index, with a header. The API takes one from
 //! a view, and `backup-offline` from a stopped member's disk. `restore` reads them.
+//!
+//! If the state refers to archive files, the data is [`WITH_ARCHIVE`], the state's length as a
+//! little-endian u64, the state, and each file in the order of its number. A file that could not be
+//! read is written as zeros, so that one lost file does not prevent all backups.
 
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use bytes::Bytes;
 use nube_proto::backup::{Writer, read};
 use nube_proto::v1::BackupHeader;
 use nube_state::{State, codec};
 use sha2::{Digest, Sha256};
 
+use crate::archive;
 use crate::config::Config;
+use crate::images::blob::Blobs;
 use crate::replica::state_machine;
+
+/// Not the number of any storage format, so earlier releases refuse such a backup.
+const WITH_ARCHIVE: u8 = 0x80;
 
 /// Creates a backup file from the data of a stopped controller. Use it if the cluster has lost its
 /// quorum.
@@ -32,12 +42,18 @@ pub struct OfflineArgs {
 pub struct Backup {
     pub header: BackupHeader,
     pub state: State,
+    /// The archive files that it has, by SHA-256.
+    pub archive: Vec<([u8; 32], Bytes)>,
 }
 
-/// Encodes the state and builds its header.
+/// Encodes the state and builds its header. The archive files must be added to both.
 #[must_use]
 pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8>) {
-    let data = codec::encode_snapshot(state);
+    let mut data = codec::encode_snapshot(state);
+    if !state.archives.is_empty() {
+        let length = (data.len() as u64).to_le_bytes();
+        data.splice(..0, [WITH_ARCHIVE].into_iter().chain(length));
+    }
     let header = BackupHeader {
         cluster_id: cluster_id.to_owned(),
         index: state.index,
@@ -47,8 +63,51 @@ pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8
         sha256: hex::encode(Sha256::digest(&data)),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         term,
+        missing_archive_files: 0,
     };
     (header, data)
+}
+
+/// Completes the result of [`take`] in memory.
+pub fn add_archive(header: &mut BackupHeader, data: &mut Vec<u8>, files: &[Bytes]) {
+    files.iter().for_each(|file| data.extend_from_slice(file));
+    header.size_bytes = data.len() as u64;
+    header.sha256 = hex::encode(Sha256::digest(data));
+}
+
+/// What stands for an archive file that could not be read.
+#[must_use]
+pub fn placeholder(file: &nube_state::Blob) -> Bytes {
+    vec![0; usize::try_from(file.size_bytes).unwrap_or_default()].into()
+}
+
+/// The encoded state, and the archive files after it.
+fn split(mut data: Bytes) -> anyhow::Result<(Bytes, Bytes)> {
+    let Some((&[WITH_ARCHIVE, length @ ..], rest)) = data.split_first_chunk::<9>() else {
+        return Ok((data, Bytes::new()));
+    };
+    let length = usize::try_from(u64::from_le_bytes(length))?;
+    anyhow::ensure!(length <= rest.len(), "its state is cut off");
+    let files = data.split_off(9 + length);
+    Ok((data.slice(9..), files))
+}
+
+fn archive_files(state: &State, mut rest: Bytes) -> anyhow::Result<Vec<([u8; 32], Bytes)>> {
+    let mut files = Vec::new();
+    for file in state.archives.iter().map(|archive| &archive.file) {
+        let (size, name) = (usize::try_from(file.size_bytes)?, hex::encode(file.sha256));
+        anyhow::ensure!(size <= rest.len(), "it ends within the archive file {name}");
+        let bytes = rest.split_to(size);
+        if bytes != placeholder(file) {
+            anyhow::ensure!(
+                archive::blob_of(&bytes) == *file,
+                "the archive file {name} is damaged"
+            );
+            files.push((file.sha256, bytes));
+        }
+    }
+    anyhow::ensure!(rest.is_empty(), "bytes follow its archive files");
+    Ok(files)
 }
 
 /// Reads a backup and verifies the state against the header.
@@ -56,6 +115,7 @@ pub fn load(path: &Path) -> anyhow::Result<Backup> {
     let what = || format!("backup {}", path.display());
     let file = File::open(path).with_context(what)?;
     let (mut header, data) = read(file).with_context(what)?;
+    let (data, files) = split(data.into()).with_context(what)?;
     let is_format_1 = data.first() == Some(&codec::format1::NUMBER);
     let state = match is_format_1 {
         true => codec::format1::decode_backup(&data),
@@ -75,7 +135,12 @@ pub fn load(path: &Path) -> anyhow::Result<Backup> {
         header.index,
         header.state_hash
     );
-    Ok(Backup { header, state })
+    let archive = archive_files(&state, files).with_context(what)?;
+    Ok(Backup {
+        header,
+        state,
+        archive,
+    })
 }
 
 /// Writes the file atomically. An existing one is replaced only with `force`.
@@ -119,7 +184,9 @@ pub fn offline(args: &OfflineArgs) -> anyhow::Result<()> {
         state.cluster.is_some(),
         "this log holds no cluster yet: there is nothing to back up"
     );
-    let (header, data) = take(&state, &config.cluster_id, term);
+    let (mut header, mut data) = take(&state, &config.cluster_id, term);
+    let files = read_archive(&config, &state, &mut header)?;
+    add_archive(&mut header, &mut data, &files);
     save(&args.file, args.force, &header, &data)?;
     println!(
         "{}: index {}, state hash {}, {} bytes",
@@ -133,6 +200,27 @@ pub fn offline(args: &OfflineArgs) -> anyhow::Result<()> {
          the highest term, then the highest index."
     );
     Ok(())
+}
+
+fn read_archive(
+    config: &Config,
+    state: &State,
+    header: &mut BackupHeader,
+) -> anyhow::Result<Vec<Bytes>> {
+    if state.archives.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (runtime, blobs) = (tokio::runtime::Runtime::new()?, Blobs::open(config)?);
+    let read = |file| {
+        let bytes = runtime.block_on(archive::read_local(&blobs, file));
+        bytes.unwrap_or_else(|status| {
+            let (name, cause) = (hex::encode(file.sha256), status.message());
+            eprintln!("warning: the backup lacks the archive file {name}: {cause}");
+            header.missing_archive_files += 1;
+            placeholder(file)
+        })
+    };
+    Ok(state.archives.iter().map(|it| &it.file).map(read).collect())
 }
 
 /// Replays the newest snapshot and the whole log. Entries not known to be committed are included,

@@ -91,7 +91,11 @@ fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
 
 /// Verifies a backup and prints a summary as JSON.
 pub fn show(file: &Path) -> anyhow::Result<()> {
-    let Backup { header, state } = backup::load(file)?;
+    let Backup {
+        header,
+        state,
+        archive,
+    } = backup::load(file)?;
     let nodes = state.hosts().map(|node| node.facts.name.to_string());
     let shown = serde_json::json!({
         "cluster_id": header.cluster_id,
@@ -101,6 +105,8 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
         "state_hash": header.state_hash,
         "size_bytes": header.size_bytes,
         "version": header.version,
+        "archive_files": archive.len(),
+        "missing_archive_files": state.archives.len() - archive.len(),
         "nodes": nodes.collect::<Vec<_>>(),
     });
     println!("{shown}");
@@ -109,7 +115,11 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
     args.cluster.check()?;
-    let Backup { header, state } = backup::load(&args.backup)?;
+    let Backup {
+        header,
+        state,
+        archive,
+    } = backup::load(&args.backup)?;
     let secret = read_secret(&args.cluster_secret, &state)?;
     let dir = &args.cluster.dir;
     anyhow::ensure!(
@@ -130,6 +140,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     for id in 1..=staged.controllers {
         seed(&bootstrap::controller_dir(&staged, id), &state, header.term)?;
     }
+    write_archive(&dir.join("images/sha256"), &archive)?;
     let aside = args.replace.then(|| put_aside(dir)).transpose()?.flatten();
     install(&staged.dir, dir, &hosts, &state)?;
     let restored = Restored {
@@ -140,6 +151,22 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         sleeping_keys: sleeping_keys(&state),
     };
     println!("{}", serde_json::to_string(&restored)?);
+    Ok(())
+}
+
+/// Writes the archive files where the new controllers keep their blobs.
+fn write_archive(dir: &Path, files: &[([u8; 32], bytes::Bytes)]) -> anyhow::Result<()> {
+    let write = |sha256, bytes| {
+        fs::create_dir_all(dir)?;
+        let mut fresh = tempfile::NamedTempFile::new_in(dir)?;
+        std::io::Write::write_all(&mut fresh, bytes)?;
+        fresh.as_file().sync_all()?;
+        fresh.persist(dir.join(hex::encode(sha256)))?;
+        fs::File::open(dir)?.sync_all()
+    };
+    for (sha256, bytes) in files {
+        write(sha256, bytes).with_context(|| format!("writing to {}", dir.display()))?;
+    }
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! Converts state records to API messages. Every field is set here unless it is input only.
 
+pub mod billing;
 mod image;
+pub mod invoice;
 mod network;
 mod reason;
 
@@ -166,6 +168,7 @@ pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceT
         price_nanos_per_month: hour.saturating_mul(hours),
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
+        retired: state::instance_type::is_retired(state, &size.name),
     }
 }
 
@@ -258,10 +261,11 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         drained: node.drained,
         vcpus_total: facts.vcpus,
         vcpus_used: used.vcpus,
-        vcpu_overcommit_percent: facts.vcpu_overcommit_percent,
+        vcpu_overcommit_percent: node.vcpu_overcommit_percent(),
+        disk_overcommit_percent: node.disk_overcommit_percent(),
         memory_mib_total: facts.memory.0,
         memory_mib_used: used.memory.0,
-        disk_mib_total: facts.disk.0,
+        disk_mib_total: node.disk_promised_max().0,
         disk_mib_used: used.disk.0,
         accelerator: accelerator.to_owned(),
         accelerator_reason: facts.accelerator_reason.clone(),

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use nube_billing::{UtcDay, UtcMonth};
 use nube_types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use nube_types::net::InvalidPrefix;
-use nube_types::{Labels, Name, label};
+use nube_types::{Labels, Name, Nanos, label};
 use tonic::Status;
 
 use super::status::invalid;
@@ -81,4 +82,29 @@ pub fn port(field: &str, number: u32) -> Result<u16, Status> {
         .ok()
         .filter(|port| *port > 0)
         .ok_or_else(|| invalid(field, format!("{number} is not a port, 1 to 65535")))
+}
+
+/// `None` for an empty text.
+pub fn day(field: &str, text: &str) -> Result<Option<UtcDay>, Status> {
+    let day = (!text.is_empty()).then(|| text.parse::<UtcDay>());
+    day.transpose()
+        .map_err(|error| invalid(field, error.to_string()))
+}
+
+pub fn month(field: &str, text: &str) -> Result<UtcMonth, Status> {
+    text.trim().parse().map_err(|rule| invalid(field, rule))
+}
+
+/// A price or cap in nano-units.
+pub fn price(field: &str, of: &str, nanos: i64) -> Result<u64, Status> {
+    u64::try_from(nanos).map_err(|_| {
+        let (of, amount) = (
+            of.chars().take(70).collect::<String>(),
+            Nanos(nanos).text(2),
+        );
+        invalid(
+            field,
+            format!("{amount} for `{}` is negative", of.escape_debug()),
+        )
+    })
 }

@@ -37,7 +37,7 @@ pub fn after<K: FromStr>(token: &str) -> Result<Option<K>, Status> {
     }
 }
 
-fn encode(key: &impl ToString) -> String {
+pub fn encode(key: &impl ToString) -> String {
     URL_SAFE_NO_PAD.encode(key.to_string())
 }
 

@@ -226,6 +226,7 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
         Refusal::InUse { .. } => plain(Code::FailedPrecondition, "IN_USE"),
         Refusal::UsedElsewhere { .. } => plain(Code::FailedPrecondition, "USED_ELSEWHERE"),
         Refusal::SharesKernel { .. } => plain(Code::FailedPrecondition, "SHARES_KERNEL"),
+        Refusal::SpendingLimit { .. } => plain(Code::ResourceExhausted, "SPENDING_LIMIT"),
         Refusal::NoRoom { .. } => no_capacity(text.clone()),
         Refusal::WrongState { .. } => plain(Code::FailedPrecondition, "WRONG_STATE"),
         // The controller retries these. A client sees one only after all attempts have failed.

@@ -224,6 +224,7 @@ fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
             "`cloudctl image list` and `snapshot list` show what could be deleted; the operator \
              can give the controllers more disk space"
         }
+        "SPENDING_LIMIT" => "`cloudctl budget show` shows the limit and what was spent",
         "TOO_FAST" => "lists and `cloudctl watch` return many resources in one request",
         "REVISION_CHANGED" => {
             "the preview is out of date: run `launch --dry-run` again, or omit --if-revision"

@@ -47,6 +47,18 @@ impl Fake {
 
 #[tonic::async_trait]
 impl InstanceTypeService for Fake {
+    async fn create_instance_type(
+        &self,
+        _: Request<nube_proto::v1::CreateInstanceTypeRequest>,
+    ) -> Result<Response<nube_proto::v1::InstanceType>, Status> {
+        Err(Status::unimplemented(""))
+    }
+    async fn set_instance_type_retired(
+        &self,
+        _: Request<nube_proto::v1::SetInstanceTypeRetiredRequest>,
+    ) -> Result<Response<nube_proto::v1::InstanceType>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn list_instance_types(
         &self,
         request: Request<ListInstanceTypesRequest>,
@@ -70,6 +82,12 @@ impl InstanceTypeService for Fake {
 
 #[tonic::async_trait]
 impl NodeService for Fake {
+    async fn set_node_overcommit(
+        &self,
+        _: Request<nube_proto::v1::SetNodeOvercommitRequest>,
+    ) -> Result<Response<Node>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn get_node(&self, _: Request<GetNodeRequest>) -> Result<Response<Node>, Status> {
         Err(Status::not_found("node `x` not found"))
     }
@@ -168,7 +186,7 @@ fn stamped(addresses: &[SocketAddr], timeout: Option<Duration>, stamp: &Stamp) -
 async fn types(client: &Client) -> crate::error::Result<ListInstanceTypesResponse> {
     let list = |channel| async move {
         InstanceTypeServiceClient::new(channel)
-            .list_instance_types(ListInstanceTypesRequest {})
+            .list_instance_types(ListInstanceTypesRequest::default())
             .await
     };
     client.call("list types", list).await
@@ -272,7 +290,7 @@ async fn a_silent_controller_is_left() {
     let client = client(&[silent.await, alive.await], None);
     let list = |channel| async move {
         InstanceTypeServiceClient::new(channel)
-            .list_instance_types(ListInstanceTypesRequest {})
+            .list_instance_types(ListInstanceTypesRequest::default())
             .await
     };
     let answer = client.call_slow("list types", Duration::from_millis(200), list);

@@ -1,0 +1,151 @@
+//! Sums bill lines by project, label, type or day, and forecasts the rest of the month.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use nube_billing::round::price_of;
+use nube_billing::{INTERNET_OUT, RatedLine, Unit, UtcDay, UtcMonth};
+use nube_proto::v1::{self, ReportGrouping};
+use nube_state::account;
+use nube_state::ledger::Ledger;
+use nube_types::{Nanos, ProjectId, TimestampMs};
+use tonic::Status;
+
+use crate::archive::Reader;
+use crate::wire::status;
+
+/// Keeps the response below the message limit.
+const ROWS_MAX: usize = 10_000;
+
+#[derive(Default)]
+struct Sums {
+    /// By key and name.
+    rows: BTreeMap<(String, String), Nanos>,
+    days: BTreeMap<UtcDay, Nanos>,
+    adjustment: Nanos,
+    forecast_days: BTreeMap<UtcDay, Nanos>,
+    forecast: Nanos,
+}
+
+fn add<K: Ord>(sums: &mut BTreeMap<K, Nanos>, key: K, amount: Nanos) {
+    let sum = sums.entry(key).or_default();
+    *sum = sum.saturating_add(amount);
+}
+
+fn key(ledger: Ledger<'_>, line: &RatedLine, asked: &v1::GetReportRequest) -> (String, String) {
+    let key = match asked.grouping() {
+        ReportGrouping::Unspecified | ReportGrouping::Type => line.resource.clone(),
+        ReportGrouping::Day => line.day.to_string(),
+        ReportGrouping::Label => {
+            let labels = ledger.describe(line.subject).map(|(_, labels)| labels);
+            let value = labels.and_then(|labels| labels.get(&asked.label));
+            value.cloned().unwrap_or_default()
+        }
+        ReportGrouping::Project => {
+            let name = account::project_name(ledger.state, line.project);
+            return (line.project.to_string(), name);
+        }
+    };
+    (key, String::new())
+}
+
+impl Sums {
+    fn add(
+        &mut self,
+        ledger: Ledger<'_>,
+        range: &Range<TimestampMs>,
+        asked: &v1::GetReportRequest,
+    ) {
+        let lines = ledger.lines(|_| true, range.clone());
+        for line in &lines {
+            add(&mut self.rows, key(ledger, line, asked), line.amount);
+            add(&mut self.days, line.day, line.amount);
+        }
+        let adjustment = super::adjustment(ledger, range, &lines);
+        self.adjustment = self.adjustment.saturating_add(adjustment);
+        let now = ledger.state.time;
+        if range.start == UtcMonth::of(now).start() && range.end > now {
+            self.add_forecast(ledger);
+        }
+    }
+
+    fn add_forecast(&mut self, ledger: Ledger<'_>) {
+        let (book, now) = (&ledger.state.prices, ledger.state.time);
+        let month = UtcMonth::of(now);
+        self.forecast = self.forecast.saturating_add(ledger.forecast());
+        let open = ledger.intervals().into_iter().filter(|it| it.is_open());
+        for line in nube_billing::rate(open, book, month.end(), now..month.end()) {
+            add(&mut self.forecast_days, line.day, line.amount);
+        }
+        let price = book.price_at(INTERNET_OUT, now).map_or(0, |it| it.1);
+        let cost = |ms| price_of(ledger.expected_traffic(ms), price, Unit::Byte).amount;
+        let today = UtcDay::from(now);
+        add(
+            &mut self.forecast_days,
+            today,
+            cost(today.end().since_ms(now)),
+        );
+        let daily = cost(today.end().since_ms(today.start()));
+        for day in today.0 + 1..=month.last_day().0 {
+            add(&mut self.forecast_days, UtcDay(day), daily);
+        }
+    }
+}
+
+/// Every day from the first to the last.
+fn series(days: &BTreeMap<UtcDay, Nanos>) -> Vec<v1::ReportRow> {
+    let (Some(first), Some(last)) = (days.keys().next(), days.keys().next_back()) else {
+        return Vec::new();
+    };
+    let row = |day| v1::ReportRow {
+        key: UtcDay(day).to_string(),
+        name: String::new(),
+        amount_nanos: days.get(&UtcDay(day)).map_or(0, |amount| amount.0),
+    };
+    (first.0..=last.0).map(row).collect()
+}
+
+pub fn report(
+    reader: &mut Reader<'_>,
+    only: Option<ProjectId>,
+    asked: &v1::GetReportRequest,
+) -> Result<v1::Report, Status> {
+    let state = reader.state;
+    let range = super::range(state, &asked.from_day, &asked.to_day)?;
+    if ReportGrouping::try_from(asked.grouping).is_err() {
+        return Err(status::invalid("grouping", "type, project, label or day"));
+    }
+    if (asked.grouping() == ReportGrouping::Label) == asked.label.is_empty() {
+        let rule = "a label key is required to group by label, and allowed only then";
+        return Err(status::invalid("label", rule));
+    }
+    let mut sums = Sums::default();
+    for project in reader.projects(only, range.start) {
+        reader.ledger(project, range.start, |it| sums.add(it, &range, asked))?;
+    }
+    let row = |((key, name), Nanos(amount_nanos))| v1::ReportRow {
+        key,
+        name,
+        amount_nanos,
+    };
+    let mut rows: Vec<_> = sums.rows.into_iter().map(row).collect();
+    if asked.grouping() != ReportGrouping::Day {
+        rows.sort_by_key(|row| Reverse(row.amount_nanos));
+    }
+    let omitted = rows.drain(rows.len().min(ROWS_MAX)..);
+    let omitted: Nanos = omitted.map(|row| Nanos(row.amount_nanos)).sum();
+    Ok(v1::Report {
+        currency: state.prices.currency.clone(),
+        as_of_ms: state.time.0,
+        from_day: UtcDay::from(range.start).to_string(),
+        to_day: UtcDay(range.end.day().saturating_sub(1)).to_string(),
+        rows,
+        omitted_nanos: omitted.0,
+        days: series(&sums.days),
+        total_nanos: sums.days.into_values().sum::<Nanos>().0,
+        adjustment_nanos: sums.adjustment.0,
+        forecast_days: series(&sums.forecast_days),
+        forecast_nanos: sums.forecast.0,
+    })
+}

@@ -1,0 +1,120 @@
+//! Compares the live ledger with a replay of the log, with the usage recomputed from the committed
+//! transitions, with the hosts' traffic totals, and with the invoices.
+
+use std::collections::BTreeMap;
+
+use nube_billing::verify::amount_again;
+use nube_billing::{Transition, Unit, rate_traffic};
+use nube_proto::v1;
+use nube_state::ledger::Ledger;
+use nube_state::{TrafficUsage, invoice};
+use nube_types::{InstanceId, ProjectId, TimestampMs};
+use tonic::Status;
+
+use crate::archive::Reader;
+use crate::replica::replay::Proof;
+
+/// Limit on the findings in one response.
+const FINDINGS_MAX: usize = 100;
+
+/// A tenant verifies its own lines. The hashes cover the whole state.
+pub fn verify(
+    reader: &mut Reader<'_>,
+    proof: &Proof,
+    only: Option<ProjectId>,
+) -> Result<v1::BillVerification, Status> {
+    let state = reader.state;
+    let mut result = v1::BillVerification {
+        index: state.index,
+        snapshot_index: proof.snapshot_index,
+        entries_replayed: proof.entries_replayed,
+        state_hash: hex::encode(proof.live),
+        replayed_state_hash: hex::encode(proof.replayed),
+        ..v1::BillVerification::default()
+    };
+    if proof.live != proof.replayed {
+        let text = "the replayed state has another hash";
+        result.findings.push(text.to_owned());
+    }
+    if !proof.same_ledger {
+        let text = "the replayed ledger differs";
+        result.findings.push(text.to_owned());
+    }
+    let is_own = |project| only.is_none_or(|only| only == project);
+    let broken = invoice::broken_links(state).filter(|it| is_own(it.document.project));
+    let broken = broken.map(|it| format!("the hash chain breaks at {}", it.document.number));
+    result.findings.extend(broken);
+    let projects = reader.projects(only, TimestampMs(0)).into_iter();
+    let mut histories: BTreeMap<_, _> = projects.map(|project| (project, Vec::new())).collect();
+    for transition in state.transitions.iter().filter(|it| is_own(it.project)) {
+        let history = histories.entry(transition.project).or_default();
+        history.push(transition);
+    }
+    for (project, history) in histories {
+        reader.ledger(project, TimestampMs(0), |ledger| {
+            time(ledger, history, &mut result);
+            traffic(ledger, &mut result);
+            invoices(ledger, &mut result);
+        })?;
+        result.findings.truncate(FINDINGS_MAX);
+    }
+    result.exact = result.findings.is_empty();
+    Ok(result)
+}
+
+fn time(ledger: Ledger<'_>, live: Vec<&Transition>, result: &mut v1::BillVerification) {
+    let (book, now) = (&ledger.state.prices, ledger.state.time);
+    let archived = ledger.archived.iter().flat_map(|rows| &rows.transitions);
+    let mut transitions: Vec<_> = archived.chain(live).cloned().collect();
+    transitions.sort_by_key(|transition| transition.index);
+    let intervals: Vec<_> = ledger.intervals().into_iter().cloned().collect();
+    let report = nube_billing::verify(&transitions, &intervals, book, now);
+    let findings = report.findings.iter().take(FINDINGS_MAX);
+    result.findings.extend(findings.map(|it| format!("{it:?}")));
+    result.intervals += intervals.len() as u64;
+    result.transitions += transitions.len() as u64;
+    result.seconds_ledger += intervals.iter().map(|it| it.seconds(now)).sum::<u64>();
+    result.seconds_recomputed += report.seconds;
+}
+
+/// Checks that each instance's rows add up to its reported totals, and recomputes each amount
+/// independently.
+fn traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
+    let mut sums: BTreeMap<InstanceId, (u64, u64)> = BTreeMap::new();
+    for usage in ledger.traffic() {
+        let sum = sums.entry(usage.instance).or_default();
+        sum.0 = sum.0.saturating_add(usage.bytes_out);
+        sum.1 = sum.1.saturating_add(usage.bytes_in);
+    }
+    for (instance, (out, received)) in sums {
+        let counter = ledger.state.traffic_counters.get(&instance);
+        // The counter is removed with its instance, which leaves only the ledger.
+        let totals = counter.map_or((out, received), |it| (it.bytes_out, it.bytes_in));
+        result.bytes_ledger = result.bytes_ledger.saturating_add(out);
+        result.bytes_recomputed = result.bytes_recomputed.saturating_add(totals.0);
+        if totals != (out, received) {
+            result.findings.push(format!(
+                "traffic of {instance}: {totals:?} reported, {out} and {received} in the ledger"
+            ));
+        }
+    }
+    let all = TimestampMs(0)..TimestampMs(u64::MAX);
+    let rows = ledger.traffic().map(TrafficUsage::row);
+    for line in rate_traffic(rows, &ledger.state.prices, all) {
+        if line.amount != amount_again(line.quantity, line.price_nanos, Unit::Byte) {
+            let text = format!("amount of {} differs", line.id());
+            result.findings.push(text);
+        }
+    }
+}
+
+fn invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
+    for invoice in invoice::of_project(ledger.state, ledger.project) {
+        let document = &invoice.document;
+        result.invoices += 1;
+        if !document.is_credit_note() && document.items() != ledger.items(document.month) {
+            let text = format!("{} differs from the usage of its month", document.number);
+            result.findings.push(text);
+        }
+    }
+}

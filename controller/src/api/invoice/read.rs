@@ -1,0 +1,172 @@
+//! Finds, lists and exports invoices and drafts.
+
+use nube_billing::invoice::InvoiceNumber;
+use nube_billing::{UsageInterval, UtcMonth};
+use nube_proto::v1;
+use nube_state::invoice::{self, Invoice};
+use nube_state::ledger::{self, Ledger};
+use nube_state::{Kind, State, TrafficUsage};
+use nube_types::ProjectId;
+use nube_types::limits::MESSAGE_BYTES_MAX;
+use prost::Message;
+use tonic::Status;
+
+use crate::archive::Reader;
+use crate::auth::Caller;
+use crate::wire::convert::{billing, invoice as convert};
+use crate::wire::{field, page, status};
+
+/// About 1.5 MiB.
+const EXPORT_ROWS_PER_PAGE: usize = 10_000;
+
+pub fn number(text: &str) -> Result<InvoiceNumber, Status> {
+    let bad = |_| status::invalid("number", "an invoice number such as INV-000042");
+    text.parse().map_err(bad)
+}
+
+/// The month that a reference names, if it is not a number.
+fn month(state: &State, reference: &str) -> Option<UtcMonth> {
+    let is_draft = reference.eq_ignore_ascii_case("draft");
+    let current = is_draft.then(|| UtcMonth::of(state.time));
+    current.or_else(|| reference.parse().ok())
+}
+
+fn issued<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Invoice, Status> {
+    let found = match (month(state, reference), reference.parse()) {
+        (Some(month), _) => invoice::of_project(state, caller.project)
+            .rfind(|it| it.document.month == month && !it.document.is_credit_note()),
+        (None, Ok(InvoiceNumber(number))) => state.invoices.get(&number),
+        (None, Err(_)) => {
+            let rule = "a number such as INV-000042, a month such as 2026-11, or `draft`";
+            return Err(status::invalid("invoice", rule));
+        }
+    };
+    found
+        .filter(|it| caller.sees_hosts() || it.document.project == caller.project)
+        .ok_or_else(|| status::not_found(Kind::Invoice, reference))
+}
+
+pub fn get(state: &State, caller: &Caller, reference: &str) -> Result<v1::Invoice, Status> {
+    match month(state, reference).and_then(|month| invoice::draft(state, caller.project, month)) {
+        Some(draft) => Ok(convert::draft(&draft)),
+        None => issued(state, caller, reference).map(convert::issued),
+    }
+}
+
+/// Invoices with their positions, which are numbers or, for drafts, the digits of project ids.
+type Positioned<'a> = Box<dyn Iterator<Item = (u64, v1::Invoice)> + 'a>;
+
+fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -> Positioned<'_> {
+    let start = only.map_or(first, |only| only.0.max(first));
+    let projects = ledger::projects(state, ProjectId(start));
+    let projects = projects.take_while(move |project| only.is_none_or(|only| only == *project));
+    let drafts = projects.filter_map(move |project| invoice::draft(state, project, month));
+    let drafts = drafts.filter(|draft| !draft.lines.is_empty());
+    Box::new(drafts.map(|draft| (draft.project.0, convert::draft(&draft))))
+}
+
+fn documents(
+    state: &State,
+    only: Option<ProjectId>,
+    month: Option<UtcMonth>,
+    first: u64,
+) -> Positioned<'_> {
+    let all: Box<dyn Iterator<Item = &Invoice>> = match only {
+        Some(project) => Box::new(invoice::of_project(state, project)),
+        None => Box::new(state.invoices.range_from(first)),
+    };
+    let wanted = all.filter(move |it| {
+        it.document.number.0 >= first && month.is_none_or(|month| month == it.document.month)
+    });
+    Box::new(wanted.map(|it| (it.document.number.0, convert::issued(it))))
+}
+
+pub fn list(
+    state: &State,
+    only: Option<ProjectId>,
+    asked: &v1::ListInvoicesRequest,
+) -> Result<v1::ListInvoicesResponse, Status> {
+    let size = field::page_size(asked.page_size)?;
+    let first = page::after(&asked.page_token)?.unwrap_or(0);
+    let month = (!asked.month.is_empty()).then(|| field::month("month", &asked.month));
+    let all = match (asked.drafts, month.transpose()?) {
+        (true, month) => drafts(
+            state,
+            only,
+            month.unwrap_or(UtcMonth::of(state.time)),
+            first,
+        ),
+        (false, month) => documents(state, only, month, first),
+    };
+    let mut response = v1::ListInvoicesResponse {
+        revision: state.index,
+        ..v1::ListInvoicesResponse::default()
+    };
+    let mut bytes = 0;
+    for (position, invoice) in all {
+        if response.invoices.len() == size || bytes > MESSAGE_BYTES_MAX / 2 {
+            response.next_page_token = page::encode(&position);
+            break;
+        }
+        bytes += invoice.encoded_len();
+        response.invoices.push(invoice);
+    }
+    Ok(response)
+}
+
+pub fn export(
+    reader: &mut Reader<'_>,
+    caller: &Caller,
+    asked: &v1::ExportInvoiceUsageRequest,
+) -> Result<v1::InvoiceUsage, Status> {
+    let invoice = issued(reader.state, caller, &asked.invoice)?;
+    let document = &invoice.document;
+    if document.is_credit_note() {
+        let text = format!(
+            "{} is a credit note; export the invoice that it credits",
+            document.number
+        );
+        return Err(status::precondition("CREDIT_NOTE", text));
+    }
+    let skipped = page::after(&asked.page_token)?.unwrap_or(0);
+    let page = |ledger: Ledger<'_>| usage(ledger, invoice, skipped);
+    reader.ledger(document.project, document.month.start(), page)
+}
+
+/// The rows of a sealed month are fixed, so a page can start at a count.
+fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUsage {
+    let (state, month) = (ledger.state, invoice.document.month);
+    let overlaps = |it: &&UsageInterval| {
+        it.start < month.end() && it.end.is_none_or(|end| end >= month.start())
+    };
+    let intervals: Vec<_> = ledger.intervals().into_iter().filter(overlaps).collect();
+    let mut traffic: Vec<_> = ledger
+        .traffic()
+        .filter(|row| row.month() == month)
+        .collect();
+    traffic.sort_by_key(|row| (row.instance, row.day, row.price_version));
+    let end = skipped.saturating_add(EXPORT_ROWS_PER_PAGE);
+    let of_traffic = |count: usize| count.saturating_sub(intervals.len());
+    let rows = traffic
+        .iter()
+        .take(of_traffic(end))
+        .skip(of_traffic(skipped));
+    let row = |row: &&TrafficUsage| v1::TrafficUsage {
+        instance_id: row.instance.to_string(),
+        day: row.row().day.to_string(),
+        price_version: row.price_version,
+        bytes_out: row.bytes_out,
+    };
+    let runs = intervals.iter().take(end).skip(skipped);
+    let version = |version| billing::price_version(state, version, Some(ledger.project));
+    v1::InvoiceUsage {
+        invoice: Some(convert::issued(invoice)),
+        prices: state.prices.during(month).iter().map(version).collect(),
+        intervals: runs.map(|run| billing::interval(state, run)).collect(),
+        traffic: rows.map(row).collect(),
+        next_page_token: match end < intervals.len() + traffic.len() {
+            true => page::encode(&end),
+            false => String::new(),
+        },
+    }
+}

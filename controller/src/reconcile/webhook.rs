@@ -1,0 +1,242 @@
+//! The leader sends webhooks' messages, at least once each. A webhook has one request in flight, so
+//! a receiver that hangs delays only its own messages.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use nube_billing::UtcDay;
+use nube_state::webhook::{self, Delivery, Notice, RecordDelivery};
+use nube_state::{Command, State, account, books};
+use nube_types::TimestampMs;
+use nube_types::limits::{TICK_MS, WEBHOOK_URL_BYTES_MAX};
+use nube_types::net::{IpPrefix, is_public};
+use reqwest::Url;
+use ring::hmac;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::{leading_term, propose};
+use crate::context::{Context, SharedContext};
+use crate::replica::clock;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const IN_FLIGHT_MAX: usize = 128;
+
+pub async fn run(context: SharedContext) {
+    let (mut sending, mut busy) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_millis(TICK_MS)) => {}
+            Some(Ok(webhook)) = sending.join_next() => drop(busy.remove(&webhook)),
+        }
+        let Some(term) = leading_term(&context) else {
+            continue;
+        };
+        let state = context.views.now();
+        for delivery in webhook::due(&state) {
+            let key = delivery.key;
+            if busy.len() >= IN_FLIGHT_MAX || !busy.insert(key.0) {
+                continue;
+            }
+            let (context, message) = (Arc::clone(&context), message(&context, &state, delivery));
+            sending.spawn(async move {
+                let sent = tokio::time::timeout(TIMEOUT, send(message)).await;
+                let late = |_| Err(format!("no response within {} s", TIMEOUT.as_secs()));
+                let error = sent.unwrap_or_else(late).err();
+                let record = Command::RecordDelivery(RecordDelivery { key, error });
+                if propose(&context, term, record).await.is_err() {
+                    // The message is still due, and must not be sent again at once.
+                    tokio::time::sleep(TIMEOUT).await;
+                }
+                key.0
+            });
+        }
+    }
+}
+
+struct Message {
+    url: String,
+    allowed: Vec<IpPrefix>,
+    key: [u8; 32],
+    /// The same in every attempt.
+    id: String,
+    body: String,
+}
+
+fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
+    let (webhook, (project, (index, position))) = delivery.key;
+    let (kind, mut data) = payload(state, &delivery.notice);
+    data["project_id"] = project.to_string().into();
+    data["project_name"] = account::project_name(state, project).into();
+    data["currency"] = state.prices.currency.as_str().into();
+    let body = json!({ "type": kind, "timestamp": iso(delivery.created_at), "data": data });
+    let url = state.webhooks.get(&webhook).map(|it| it.spec.url.clone());
+    Message {
+        url: url.unwrap_or_default(),
+        allowed: books::of(state).webhook_networks.clone(),
+        key: context.secret.webhook_key(webhook.1),
+        id: format!("msg_{}_{index}_{position}", webhook.1.hex()),
+        body: body.to_string(),
+    }
+}
+
+/// Amounts are decimal strings.
+fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) {
+    match notice {
+        Notice::Threshold {
+            month,
+            threshold,
+            monthly,
+            spent,
+        } => {
+            let data = json!({
+                "month": month.to_string(),
+                "percent": threshold.percent,
+                "action": threshold.action.word(),
+                "budget": monthly.text(2),
+                "spent": spent.text(2),
+            });
+            ("budget.threshold", data)
+        }
+        Notice::Invoice(number) => {
+            let mut data = json!({ "number": number.to_string() });
+            if let Some(document) = state.invoices.get(&number.0).map(|it| &it.document) {
+                data["month"] = document.month.to_string().into();
+                data["credit_note"] = document.is_credit_note().into();
+                data["gross"] = document.gross().text(2).into();
+                data["due"] = document.due().text(2).into();
+            }
+            ("invoice.issued", data)
+        }
+        Notice::CreditExhausted => ("credit.exhausted", json!({})),
+        Notice::Test => ("webhook.test", json!({})),
+    }
+}
+
+fn iso(time: TimestampMs) -> String {
+    let (day, second) = (UtcDay::from(time), time.seconds() % 86_400);
+    let (hour, minute) = (second / 3600, second / 60 % 60);
+    format!("{day}T{hour:02}:{minute:02}:{:02}Z", second % 60)
+}
+
+fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+    let tag = hmac::sign(&key, format!("{id}.{timestamp}.{body}").as_bytes());
+    format!("v1,{}", STANDARD.encode(tag))
+}
+
+/// The error is the rule.
+pub fn parse_url(text: &str) -> Result<Url, String> {
+    let is_http = |url: &Url| ["http", "https"].contains(&url.scheme());
+    let is_short = |url: &Url| url.as_str().len() <= WEBHOOK_URL_BYTES_MAX;
+    let url = Some(text).filter(|text| text.len() <= WEBHOOK_URL_BYTES_MAX);
+    let url = url.and_then(|text| Url::parse(text).ok());
+    url.filter(is_http).filter(is_short).ok_or_else(|| {
+        format!("a URL such as https://example.com/hook, of at most {WEBHOOK_URL_BYTES_MAX} bytes")
+    })
+}
+
+/// The host of a URL, if it is an address.
+#[must_use]
+pub fn literal(url: &Url) -> Option<IpAddr> {
+    url.host_str()?.trim_matches(['[', ']']).parse().ok()
+}
+
+/// The error does not name the address, which may come from the operator's internal DNS.
+pub fn check_address(address: IpAddr, allowed: &[IpPrefix]) -> Result<(), String> {
+    let address = address.to_canonical();
+    if is_public(address) || allowed.iter().any(|network| network.has(address)) {
+        return Ok(());
+    }
+    let rule = "its host is in an internal network; a cluster admin can allow that with `cloudctl \
+                webhook allow`";
+    Err(rule.to_owned())
+}
+
+async fn resolve(url: &Url, allowed: &[IpPrefix]) -> Result<Vec<SocketAddr>, String> {
+    let (host, port) = (url.host_str(), url.port_or_known_default());
+    let (host, port) = (host.unwrap_or_default(), port.unwrap_or_default());
+    let addresses = match literal(url) {
+        Some(address) => vec![SocketAddr::new(address, port)],
+        None => {
+            let found = tokio::net::lookup_host((host, port)).await;
+            let found = found.map_err(|error| format!("resolving {host}: {error}"))?;
+            found.collect()
+        }
+    };
+    let checked = |it: SocketAddr| check_address(it.ip(), allowed).map(|()| it);
+    let (good, bad): (Vec<_>, Vec<_>) = addresses.into_iter().map(checked).partition(Result::is_ok);
+    if good.is_empty() { bad } else { good }
+        .into_iter()
+        .collect()
+}
+
+async fn send(message: Message) -> Result<(), String> {
+    let url = parse_url(&message.url)?;
+    // The client connects to the addresses that were checked, so DNS cannot change them later.
+    let addresses = resolve(&url, &message.allowed).await?;
+    let builder = match url.scheme() {
+        // A host without CA certificates can still call these.
+        "http" => reqwest::Client::builder().tls_certs_only([]),
+        _ => reqwest::Client::builder(),
+    };
+    let client = builder
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
+        .user_agent(concat!("nube/", env!("CARGO_PKG_VERSION")))
+        .build();
+    // Receivers compare it with their own wall clock.
+    let timestamp = clock::wall().seconds();
+    let signature = signature(&message.key, &message.id, timestamp, &message.body);
+    let request = client
+        .map_err(cause)?
+        .post(url)
+        .header("content-type", "application/json")
+        .header("webhook-id", message.id)
+        .header("webhook-timestamp", timestamp)
+        .header("webhook-signature", signature)
+        .body(message.body);
+    let status = request.send().await.map_err(cause)?.status();
+    match status.is_success() {
+        true => Ok(()),
+        false => Err(format!("HTTP {status}")),
+    }
+}
+
+/// The innermost cause, which does not repeat the URL.
+fn cause(error: reqwest::Error) -> String {
+    let error = anyhow::Error::new(error.without_url());
+    error.root_cause().to_string()
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn internal_hosts_need_the_operators_consent_in_any_spelling() {
+        let allowed = ["10.0.5.0/24".parse().expect("a range")];
+        let check = |text| {
+            let address = literal(&parse_url(text).expect(text)).expect(text);
+            check_address(address, &allowed).is_ok()
+        };
+        for url in [
+            "http://127.0.0.1/",
+            "http://2130706433/",
+            "http://0x7f.1/",
+            "http://[::ffff:10.0.6.1]/",
+            "http://user@[::1]:8080/",
+        ] {
+            assert!(!check(url), "{url}");
+        }
+        assert!(check("http://10.0.5.9/") && check("https://192.0.2.1/"));
+        for bad in ["", "example.com", "file:///etc/passwd", "ftp://example.com"] {
+            assert!(parse_url(bad).is_err(), "{bad}");
+        }
+    }
+}
