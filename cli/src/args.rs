@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod bill;
+pub mod budget;
 pub mod cloud;
 pub mod cluster;
 pub mod context;
@@ -12,10 +13,13 @@ pub mod exec;
 pub mod image;
 pub mod init;
 pub mod instance;
+pub mod instance_type;
+pub mod invoice;
 pub mod join;
 pub mod load_balancer;
 pub mod network;
 pub mod node;
+pub mod price;
 pub mod principal;
 pub mod project;
 pub mod security_group;
@@ -23,13 +27,14 @@ pub mod shell;
 pub mod snapshot;
 pub mod ssh;
 pub mod ssh_key;
+pub mod webhook;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, ValueEnum};
-use nube_types::Mib;
+use nube_types::{Mib, Nanos};
 
 use crate::commands::Command;
 use crate::complete;
@@ -42,7 +47,7 @@ Exit codes:
   3    not found
   4    no controller answered, or a wait timed out; it is safe to repeat
   5    the name is taken, or the resource was changed concurrently
-  6    no host has capacity, or a quota is exhausted
+  6    no host has capacity, or a quota or budget is exhausted
   7    no valid certificate or access key, or permission denied
   255  `ssh` and `scp`: ssh itself failed (otherwise the remote command's code)
 
@@ -150,6 +155,27 @@ pub fn size(unit: Mib, range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
     move |text| match Mib::parse(text, unit)? {
         Mib(mib) if range.contains(&mib) => Ok(mib),
         _ => Err(format!("{} to {}", Mib(*range.start()), Mib(*range.end()))),
+    }
+}
+
+/// An amount of money, in nano-units.
+pub fn parse_amount(text: &str) -> Result<i64, String> {
+    Nanos::parse(text).map(|Nanos(nanos)| nanos)
+}
+
+/// An amount above zero.
+pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
+    match parse_amount(text)? {
+        0 => Err("it must be above zero".to_owned()),
+        nanos => Ok(nanos),
+    }
+}
+
+/// A whole percentage, with or without its sign.
+pub fn parse_percent(text: &str) -> Result<u32, String> {
+    match text.trim().trim_end_matches('%').trim_end().parse() {
+        Ok(percent @ 1..) => Ok(percent),
+        _ => Err("a whole percentage above zero, such as 80 or 80%".to_owned()),
     }
 }
 

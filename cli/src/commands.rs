@@ -32,6 +32,7 @@ macro_rules! pages {
 mod access_key;
 mod address;
 mod bill;
+mod budget;
 mod clone;
 mod cluster;
 mod console;
@@ -46,6 +47,7 @@ pub(crate) mod image;
 mod init;
 mod instance;
 mod instance_type;
+mod invoice;
 mod join;
 mod launch;
 mod load_balancer;
@@ -55,6 +57,7 @@ mod network;
 mod node;
 mod path;
 mod preview;
+mod price;
 mod principal;
 mod project;
 mod resize;
@@ -71,6 +74,7 @@ mod terminal;
 mod tunnel;
 mod up;
 mod watch;
+mod webhook;
 mod whoami;
 mod why;
 
@@ -78,7 +82,6 @@ use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 
-use crate::args::instance::Type;
 use crate::args::{self, Cli, Global};
 use crate::config::Locations;
 use crate::names;
@@ -125,15 +128,30 @@ pub enum Command {
     Events(args::event::Events),
     Watch(args::event::Watch),
     Bill(args::bill::Bill),
+    /// List, download and correct invoices, and set their details.
+    #[command(subcommand, arg_required_else_help = true)]
+    Invoice(args::invoice::Invoice),
+    /// Limit the project's monthly spending.
+    #[command(subcommand, arg_required_else_help = true)]
+    Budget(args::budget::Budget),
+    /// Show and manage the project's credit.
+    #[command(subcommand, arg_required_else_help = true)]
+    Credit(args::budget::Credit),
+    /// Show and change prices.
+    #[command(subcommand, arg_required_else_help = true)]
+    Price(args::price::Price),
+    /// Get notified of budget thresholds and invoices.
+    #[command(subcommand, arg_required_else_help = true)]
+    Webhook(args::webhook::Webhook),
     /// Build, import, share and export images.
     #[command(subcommand, arg_required_else_help = true)]
     Image(args::image::Image),
     /// Create and restore snapshots of instances' disks.
     #[command(subcommand, arg_required_else_help = true)]
     Snapshot(args::snapshot::Snapshot),
-    /// List instance types and their prices.
+    /// List, create and retire instance types.
     #[command(subcommand, arg_required_else_help = true)]
-    Type(args::instance::Type),
+    Type(args::instance_type::Type),
     /// Manage the SSH keys that are installed in instances.
     #[command(subcommand, arg_required_else_help = true)]
     SshKey(args::ssh_key::SshKey),
@@ -266,7 +284,12 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Logs(args) => logs::run(app, args).await?,
         Command::Image(verb) => image::run(app, verb).await?,
         Command::Snapshot(verb) => snapshot::run(app, verb).await?,
-        Command::Type(Type::List) => instance_type::list(app).await?,
+        Command::Type(verb) => instance_type::run(app, verb).await?,
+        Command::Invoice(verb) => invoice::run(app, verb).await?,
+        Command::Budget(verb) => budget::run(app, verb).await?,
+        Command::Credit(verb) => budget::credit(app, verb).await?,
+        Command::Price(verb) => price::run(app, verb).await?,
+        Command::Webhook(verb) => webhook::run(app, verb).await?,
         Command::SshKey(verb) => ssh_key::run(app, verb).await?,
         Command::Node(verb) => node::run(app, verb).await?,
         Command::Cluster(verb) => cluster::run(app, verb).await?,

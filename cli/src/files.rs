@@ -48,6 +48,15 @@ pub fn read_text_if_there(path: &Path) -> Result<Option<String>> {
     }
 }
 
+/// Replaces a file and prints its name, or writes to standard output for `-`.
+pub fn save(path: &Path, content: &[u8]) -> Result<()> {
+    if path == Path::new("-") {
+        return crate::output::print_bytes(content);
+    }
+    std::fs::write(path, content).context(format!("`{}`", path.display()))?;
+    crate::output::print(&nube_present::text::escape(&path.display().to_string()))
+}
+
 /// Expands `~/` in a path that no shell has seen.
 pub fn expand_home(path: &Path) -> PathBuf {
     match (path.strip_prefix("~"), std::env::home_dir()) {

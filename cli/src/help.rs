@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-pub const TOPICS: [(&str, &str); 8] = [
+pub const TOPICS: [(&str, &str); 9] = [
     (
         "Instance",
         "launch list show start stop reboot resize clone delete identity type",
@@ -13,10 +13,8 @@ pub const TOPICS: [(&str, &str); 8] = [
         "Network",
         "network subnet security-group address load-balancer explain-path",
     ),
-    (
-        "Project and billing",
-        "bill project principal access-key whoami",
-    ),
+    ("Billing", "bill invoice budget credit price webhook"),
+    ("Project", "project principal access-key whoami"),
     ("Diagnostic", "status doctor why explain events watch"),
     ("Cluster", "init join up down node cluster"),
     ("Client", "context completion man"),

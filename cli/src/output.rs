@@ -12,6 +12,8 @@ use prost::{Message, Name};
 use crate::args::Format;
 use table::Style;
 
+const CSV_ONLY: &str = "-o csv is for `bill`, `bill usage` and `bill report`";
+
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
     format: Format,
@@ -53,7 +55,7 @@ impl Output {
             Format::Table | Format::Wide => print(&table(self.style)),
             Format::Json => print(&nube_present::json::json(message)?),
             Format::Yaml => print(&nube_present::json::yaml(message)?),
-            Format::Csv => Err(Error::usage("-o csv is for `bill` and `bill usage`")),
+            Format::Csv => Err(Error::usage(CSV_ONLY)),
         }
     }
 
@@ -67,7 +69,7 @@ impl Output {
             Format::Table | Format::Wide => print(&table(self.style)),
             Format::Json => print(&nube_present::json::json_text(value)?),
             Format::Yaml => print(&nube_present::json::yaml_text(value)?),
-            Format::Csv => Err(Error::usage("-o csv is for `bill` and `bill usage`")),
+            Format::Csv => Err(Error::usage(CSV_ONLY)),
         }
     }
 
@@ -81,12 +83,7 @@ impl Output {
         if self.format != Format::Csv {
             return self.message(message, table);
         }
-        let mut writer = csv::Writer::from_writer(Vec::new());
-        for row in csv() {
-            writer.write_record(&row).context("csv")?;
-        }
-        let bytes = writer.into_inner().context("csv")?;
-        print(&String::from_utf8_lossy(&bytes))
+        print_csv(csv())
     }
 
     /// Whether the output is human-readable, so that hints may follow it.
@@ -98,9 +95,30 @@ impl Output {
     /// Rejects `-o csv`. Mutating commands call this before they change anything.
     pub fn refuse_csv(&self) -> Result<()> {
         if self.format == Format::Csv {
-            return Err(Error::usage("-o csv is for `bill` and `bill usage`"));
+            return Err(Error::usage(CSV_ONLY));
         }
         Ok(())
+    }
+}
+
+pub fn print_csv(rows: Vec<Vec<String>>) -> Result<()> {
+    let mut writer = csv::Writer::from_writer(Vec::new());
+    for row in rows {
+        let row = row.into_iter().map(not_a_formula);
+        writer.write_record(row).context("csv")?;
+    }
+    print_bytes(&writer.into_inner().context("csv")?)
+}
+
+/// Prefixes text that a spreadsheet would run as a formula. Numbers stay numbers.
+fn not_a_formula(field: String) -> String {
+    let digits = field.strip_prefix('-').unwrap_or("x");
+    let is_number = digits
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
+    match field.trim_start().starts_with(['=', '+', '-', '@']) && !is_number {
+        true => format!("'{field}"),
+        false => field,
     }
 }
 

@@ -24,6 +24,10 @@ pub struct Up {
     #[command(flatten)]
     pub sizes: Sizes,
 
+    /// ISO 4217 code of all prices. It cannot change once anything is billed. [default: EUR]
+    #[arg(long, value_name = "CODE")]
+    pub currency: Option<String>,
+
     /// Only check this host; start nothing.
     #[arg(long)]
     pub check: bool,

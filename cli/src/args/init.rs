@@ -35,4 +35,8 @@ pub struct Init {
     /// Failure domain of this node. [default: default]
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
+
+    /// ISO 4217 code of all prices. It cannot change once anything is billed. [default: EUR]
+    #[arg(long, value_name = "CODE")]
+    pub currency: Option<String>,
 }

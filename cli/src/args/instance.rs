@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 
 use nube_types::{Labels, Mib, label};
 
@@ -395,12 +395,4 @@ pub struct Console {
     /// 86400. Ignored on a terminal.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "2")]
     pub linger: Duration,
-}
-
-/// Instance types.
-#[derive(Debug, Subcommand)]
-pub enum Type {
-    /// List the CPU, memory, disk and price per hour and month (730 h) of each type.
-    #[command(visible_alias = "ls")]
-    List,
 }

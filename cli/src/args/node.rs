@@ -57,6 +57,23 @@ pub enum Node {
         #[arg(add = complete::names("node"))]
         node: String,
     },
+    /// Set how much more CPU and disk space than a node has may be reserved on it.
+    ///
+    /// 100 means no overcommit. Existing instances stay. If an overcommitted disk fills up, VMs
+    /// pause and containers get write errors.
+    #[command(after_help = "Example: cloudctl node overcommit node-1 --cpu 200 --disk 150")]
+    #[command(group(clap::ArgGroup::new("setting").required(true).multiple(true)))]
+    Overcommit {
+        /// Name or id.
+        #[arg(add = complete::names("node"))]
+        node: String,
+        /// 100 to 10000. Overrides `vcpu_overcommit_percent` in agent.toml.
+        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = super::parse_percent)]
+        cpu: Option<u32>,
+        /// 100 to 10000.
+        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = super::parse_percent)]
+        disk: Option<u32>,
+    },
     /// Set (KEY=VALUE) or remove (KEY-) labels of a node.
     ///
     /// These labels are merged with those that the agent reports, and take precedence.

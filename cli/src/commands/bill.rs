@@ -1,5 +1,6 @@
-//! `bill`, `bill explain`, `bill verify`, `bill usage`.
+//! The `bill` commands.
 
+mod report;
 mod view;
 
 use nube_client::Client;
@@ -34,6 +35,17 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
             app.output.spreadsheet(&bill, csv, table)?;
         }
         Some(BillVerb::Explain { line }) => explain(app, &client, line).await?,
+        Some(BillVerb::Report(args)) => report::report(app, &client, args).await?,
+        Some(BillVerb::Export {
+            month,
+            all_projects,
+        }) => report::export(&client, month, all_projects).await?,
+        Some(BillVerb::Feed {
+            cursor,
+            all_projects,
+        }) => {
+            report::feed(app, &client, cursor.unwrap_or_default(), all_projects).await?;
+        }
         Some(BillVerb::Verify) => return verify(app, &client).await,
         Some(BillVerb::Usage) => {
             let usage = usage_all(&client).await?;

@@ -161,6 +161,21 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
             ));
         }
     }
+    checks.extend(of_billing(client).await);
     checks.extend(launched);
     checks
+}
+
+async fn of_billing(client: &Client) -> Vec<Check> {
+    match tokio::try_join!(super::price::get(client), super::invoice::details(client)) {
+        Ok((book, details)) => nube_present::health::billing::check(&book, &details),
+        Err(error) => {
+            let (text, todo) = (
+                error.render(),
+                "upgrade all controllers, and run this again",
+            );
+            let found = text.lines().next().unwrap_or_default();
+            vec![Check::warn("bill", "prices", found, todo)]
+        }
+    }
 }

@@ -75,6 +75,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     let has_members =
         async || Ok(Some(cluster::get(&client, false).await?).filter(|it| it.projects > 0));
     let cluster = wait(Service::Controller, has_members).await?;
+    super::price::set_currency(&client, args.currency.as_deref()).await?;
     track.done("the controller runs");
     if !Service::Agent.is_configured() {
         let controllers = cluster.members.iter().map(|member| member.address.clone());

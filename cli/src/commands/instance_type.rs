@@ -1,23 +1,57 @@
-//! `type list`: lists instance types and their prices.
+//! The `type` commands.
 
 use nube_client::error::Result;
 use nube_present::text::{kind_word, mib, money};
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
-use nube_proto::v1::{InstanceType, ListInstanceTypesRequest};
+use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient as Service;
+use nube_proto::v1::{
+    CreateInstanceTypeRequest, InstanceKind, InstanceType, ListInstanceTypesRequest,
+    SetInstanceTypeRetiredRequest,
+};
 
 use super::App;
+use crate::args::instance_type::Type as Verb;
 use crate::output::table::{Style, Table};
 
-pub async fn list(app: &App) -> Result<()> {
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    app.output.refuse_csv()?;
     let client = app.client()?;
-    let list = |channel| async move {
-        InstanceTypeServiceClient::new(channel)
-            .list_instance_types(ListInstanceTypesRequest {})
-            .await
+    let retired = matches!(verb, Verb::Retire { .. });
+    let size = match verb {
+        Verb::List { all } => {
+            let request = ListInstanceTypesRequest {
+                include_retired: all,
+            };
+            let all = call!(client, "list types", Service.list_instance_types(request))?;
+            let table = |style| table(style, &all.instance_types);
+            return app.output.message(&all, table);
+        }
+        Verb::Create(args) => {
+            let kind = match args.containers {
+                true => InstanceKind::Container,
+                false => InstanceKind::Machine,
+            };
+            let request = CreateInstanceTypeRequest {
+                request_id: client.request_id(),
+                name: args.name,
+                vcpus: args.vcpus,
+                memory_mib: args.memory,
+                disk_mib: args.disk,
+                kind: kind.into(),
+                price_nanos_per_hour: args.price,
+            };
+            call!(client, "create type", Service.create_instance_type(request))?
+        }
+        Verb::Retire { name } | Verb::Offer { name } => {
+            let request = SetInstanceTypeRetiredRequest {
+                request_id: client.request_id(),
+                name,
+                retired,
+            };
+            call!(client, "type", Service.set_instance_type_retired(request))?
+        }
     };
-    let answer = client.call("list types", list).await?;
-    app.output
-        .message(&answer, |style| table(style, &answer.instance_types))
+    let table = |style| table(style, std::slice::from_ref(&size));
+    app.output.message(&size, table)
 }
 
 fn table(style: Style, types: &[InstanceType]) -> String {
@@ -30,6 +64,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
         ">PRICE/HOUR",
         ">PRICE/MONTH",
         "CURRENCY",
+        "",
     ];
     let mut table = Table::new(style, &header);
     for size in types {
@@ -42,6 +77,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
             money(size.price_nanos_per_hour, 4).into(),
             money(size.price_nanos_per_month, 2).into(),
             size.currency.as_str().into(),
+            if size.retired { "retired" } else { "" }.into(),
         ]);
     }
     table.render_or("no instance types")
@@ -49,8 +85,6 @@ fn table(style: Style, types: &[InstanceType]) -> String {
 
 #[cfg(test)]
 mod test {
-    use nube_proto::v1::InstanceKind;
-
     use super::*;
 
     #[test]
@@ -64,6 +98,7 @@ mod test {
             price_nanos_per_hour: hour,
             price_nanos_per_month: hour * 730,
             currency: "USD".into(),
+            retired: false,
         };
         let types = [
             size("c1.micro", InstanceKind::Container, 1, 1_500_000),

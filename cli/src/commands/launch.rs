@@ -273,8 +273,11 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
             ports.join(", ")
         ),
     };
-    let text =
+    let mut text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
+    if let Some(runway) = &answer.runway {
+        text += &format!("funds:  {}\n", nube_present::budget::runway(runway));
+    }
     // Escape each line: names from the server must not control the terminal.
     let lines = text.lines().map(nube_present::text::escape);
     lines.fold(String::new(), |all, line| all + &line + "\n")
@@ -291,6 +294,7 @@ mod test {
         let answer = LaunchInstancesResponse {
             instances: vec![one.clone(), one],
             revision: 7,
+            runway: None,
         };
         assert_eq!(
             epilogue(&answer, &[]),

@@ -6,7 +6,7 @@ use nube_present::text::{enum_word, escape, gib_of, or_dash, plural, time};
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
-    NodeCeiling, NodeState, RemoveNodeRequest, SetNodeLabelsRequest,
+    NodeCeiling, NodeState, RemoveNodeRequest, SetNodeLabelsRequest, SetNodeOvercommitRequest,
 };
 
 use super::{App, member};
@@ -41,6 +41,19 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Show { node } => get(&client, node).await?,
         Verb::Drain { node } => change(&client, node, true).await?,
         Verb::Uncordon { node } => change(&client, node, false).await?,
+        Verb::Overcommit { node, cpu, disk } => {
+            let request = SetNodeOvercommitRequest {
+                request_id: client.request_id(),
+                node,
+                vcpu_percent: cpu.unwrap_or_default(),
+                disk_percent: disk.unwrap_or_default(),
+            };
+            call!(
+                client,
+                "overcommit",
+                NodeServiceClient.set_node_overcommit(request)
+            )?
+        }
         Verb::Label { node, labels } => label(&client, node, labels).await?,
     };
     app.output.message(&node, |_| details(&node))
@@ -235,7 +248,11 @@ fn details(n: &Node) -> String {
     );
     let gib = |used, total| format!("{} GiB used", gib_of(used, total));
     fields.add("memory", gib(n.memory_mib_used, n.memory_mib_total));
-    fields.add("disk", gib(n.disk_mib_used, n.disk_mib_total));
+    let overcommit = match n.disk_overcommit_percent {
+        0..=100 => String::new(),
+        percent => format!(" (at {percent} %)"),
+    };
+    fields.add("disk", gib(n.disk_mib_used, n.disk_mib_total) + &overcommit);
     fields.add("instances", n.instances.to_string());
     let why = match n.accelerator_reason.as_str() {
         "" => String::new(),

@@ -81,6 +81,8 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
         format!("{hour} {currency} per hour, while running"),
     );
     fields.add("", format!("{month} {currency} per month of 730 hours"));
+    let runway = preview.runway.as_ref().map(nube_present::budget::runway);
+    fields.add("funds", runway.unwrap_or_default());
     let at = format!("{}, {}", preview.revision, time(preview.time_ms));
     fields.add("revision", at);
     if policy == HostFailurePolicy::Replace {
@@ -176,6 +178,7 @@ mod test {
             placements: vec![sample("web")],
             refusal: String::new(),
             time_ms: 1_790_000_000_000,
+            runway: None,
         }
     }
 

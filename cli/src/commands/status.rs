@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nube_client::error::Result;
 use nube_os::version::release;
 use nube_present::json::value;
-use nube_present::text::{enum_word, escape, money, plural, time};
+use nube_present::text::{enum_word, escape, plural, time};
 use nube_proto::v1::{Bill, Cluster, Instance, Node};
 use serde_json::json;
 
@@ -61,7 +61,7 @@ fn view(
         0 => "no instances".to_owned(),
         _ => format!("{}: {}", plural(total, "instance"), counts.join(", ")),
     };
-    let amount = money(bill.total_nanos, 2);
+    let amount = style.money(bill.total_nanos.saturating_add(bill.adjustment_nanos));
     let bill = format!(
         "bill this month: {amount} {} as of {}",
         escape(&bill.currency),

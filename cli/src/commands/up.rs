@@ -337,6 +337,7 @@ async fn ready(
         }
     }
     address::add_pool(&client, cluster.address_pool()).await?;
+    super::price::set_currency(&client, args.currency.as_deref()).await?;
     let leader = cluster::get(&client, false).await?.leader_id;
     track.done(&format!(
         "controller {leader} leads, {} nodes are ready",

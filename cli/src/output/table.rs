@@ -2,7 +2,7 @@
 //! its width; in a pipe each row stays on one line.
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table as Comfy};
-use nube_present::text::escape;
+use nube_present::text::{amount, escape, money};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Style {
@@ -12,6 +12,17 @@ pub struct Style {
     pub terminal: bool,
     /// Whether the terminal shows colours and the user wants them.
     pub color: bool,
+}
+
+impl Style {
+    /// Rounded for reading, or exact with `-o wide`.
+    #[must_use]
+    pub fn money(self, nanos: i64) -> String {
+        match self.wide {
+            true => money(nanos, 9),
+            false => amount(nanos),
+        }
+    }
 }
 
 /// What a value means to the reader, which decides its colour.

@@ -1,5 +1,6 @@
 //! Health check results and their JSON form.
 
+pub mod billing;
 pub mod cluster;
 pub mod load;
 
@@ -30,7 +31,7 @@ impl Verdict {
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
-    /// `client`, `cell`, `load` or `host`.
+    /// `client`, `cell`, `load`, `bill` or `host`.
     pub area: &'static str,
     pub name: String,
     pub verdict: Verdict,

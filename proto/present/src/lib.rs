@@ -3,9 +3,14 @@
 #![forbid(unsafe_code)]
 
 pub mod bill;
+pub mod budget;
+pub mod chart;
+pub mod focus;
 pub mod health;
 pub mod instance;
+pub mod invoice;
 pub mod json;
 pub mod network_map;
 pub mod placement;
+pub mod price_book;
 pub mod text;

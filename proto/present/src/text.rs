@@ -25,14 +25,23 @@ pub fn escape(text: &str) -> String {
 /// not zero.
 #[must_use]
 pub fn money(nanos: i64, decimals_min: usize) -> String {
-    let all = Nanos(nanos).to_string();
-    let point = all.find('.').unwrap_or(all.len());
-    let shortest = (point + 1 + decimals_min).min(all.len());
-    let mut end = all.len();
-    while end > shortest && all.as_bytes()[end - 1] == b'0' {
-        end -= 1;
-    }
-    all[..end].to_owned()
+    Nanos(nanos).text(decimals_min)
+}
+
+/// Rounds money for reading: to two decimals, or to two significant digits if it is below 0.10.
+#[must_use]
+pub fn amount(nanos: i64) -> String {
+    let digits = nanos.unsigned_abs().checked_ilog10().unwrap_or(0);
+    let step = 10_i64.pow(digits.saturating_sub(1).min(7));
+    let half = step / 2 * nanos.signum();
+    money(nanos.saturating_add(half) / step * step, 2)
+}
+
+/// Basis points as `19%` or `5.5%`.
+#[must_use]
+pub fn percent(basis_points: u32) -> String {
+    let number = money(i64::from(basis_points) * 10_000_000, 0);
+    format!("{}%", number.trim_end_matches('.'))
 }
 
 /// Memory or disk, as `512 MiB` or `2 GiB`.
@@ -164,6 +173,21 @@ mod test {
         assert_eq!(money(0, 2), "0.00");
         assert_eq!(money(-1_500_000_000, 2), "-1.50");
         assert_eq!(money(5_000_000_000, 9), "5.000000000");
+    }
+
+    #[test]
+    fn amounts_are_rounded_for_reading() {
+        for (nanos, text) in [
+            (0, "0.00"),
+            (7, "0.000000007"),
+            (69_444, "0.000069"),
+            (12_500_000, "0.013"),
+            (1_488_000_000, "1.49"),
+            (-1_995_000_000, "-2.00"),
+        ] {
+            assert_eq!(amount(nanos), text);
+        }
+        assert_eq!([1_900, 550, 0].map(percent), ["19%", "5.5%", "0%"]);
     }
 
     #[test]

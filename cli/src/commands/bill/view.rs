@@ -3,7 +3,7 @@
 
 use indicatif::BinaryBytes;
 use nube_present::bill::{Sum, is_traffic, sums, thing};
-use nube_present::text::{escape, hms, kind_word, money, or_dash, time};
+use nube_present::text::{amount, escape, hms, kind_word, money, or_dash, time};
 use nube_proto::v1::{
     Bill, BillLine, BillLineExplanation, BillVerification, InstanceKind, ListUsageResponse,
     UsageInterval,
@@ -21,7 +21,17 @@ pub fn bill(style: Style, bill: &Bill, by: By) -> String {
     let total = money(bill.total_nanos, 9);
     let currency = escape(&bill.currency);
     let as_of = time(bill.as_of_ms);
-    format!("{rows}\ntotal {total} {currency} as of {as_of}\n")
+    let adjusted = adjusted(bill.total_nanos, bill.adjustment_nanos, &currency);
+    format!("{rows}\n{adjusted}total {total} {currency} as of {as_of}\n")
+}
+
+/// A line for the amount that invoices show, if it differs from the total at list prices.
+pub fn adjusted(total_nanos: i64, adjustment_nanos: i64, currency: &str) -> String {
+    if adjustment_nanos == 0 {
+        return String::new();
+    }
+    let net = amount(total_nanos.saturating_add(adjustment_nanos));
+    format!("net {net} {currency} after allowances, tiers, caps, discounts and limits\n")
 }
 
 const NOTHING: &str = "nothing was used in this time";
@@ -46,7 +56,7 @@ fn by_instance(style: Style, bill: &Bill) -> String {
             price(sum.last).into(),
             used(&sum).into(),
             minimum(sum.minimum_seconds),
-            money(sum.amount_nanos, 9).into(),
+            style.money(sum.amount_nanos).into(),
             open(sum.open),
             sum.last.resource_id.as_str().into(),
             or_dash(&kind_word(sum.last.kind())).into(),
@@ -64,7 +74,7 @@ fn by_day(style: Style, bill: &Bill) -> String {
             sum.lines.to_string().into(),
             hms(sum.seconds).into(),
             minimum(sum.minimum_seconds),
-            money(sum.amount_nanos, 9).into(),
+            style.money(sum.amount_nanos).into(),
             open(sum.open),
         ]);
     }
@@ -89,7 +99,7 @@ fn by_line(style: Style, bill: &Bill) -> String {
             price(sum.last).into(),
             used(&sum).into(),
             minimum(sum.minimum_seconds),
-            money(sum.amount_nanos, 9).into(),
+            style.money(sum.amount_nanos).into(),
             open(sum.open),
         ]);
     }
@@ -291,6 +301,9 @@ pub fn verification(v: &BillVerification) -> String {
     fields.add("replayed", replayed);
     fields.add("intervals", v.intervals.to_string());
     fields.add("transitions", v.transitions.to_string());
+    if v.invoices > 0 {
+        fields.add("invoices", v.invoices.to_string());
+    }
     let (ledger, again) = (v.seconds_ledger, v.seconds_recomputed);
     fields.add(
         "seconds",

@@ -34,6 +34,13 @@ pub async fn run(app: &App, args: &Backup) -> Result<()> {
         _ => Path::new("."),
     };
     let header = header(&mut stream).await?;
+    if header.missing_archive_files > 0 && path.symlink_metadata().is_ok() {
+        let text = format!(
+            "this backup would lack archive files, so `{}` is kept",
+            path.display()
+        );
+        return Err(Error::failed(text).hint("choose another name, and see the controller's log"));
+    }
     // Created with mode 0600.
     let fresh = tempfile::NamedTempFile::new_in(dir).context(format!("`{}`", dir.display()))?;
     let writer = Writer::new(BufWriter::new(fresh), &header).context("backup")?;
@@ -44,6 +51,13 @@ pub async fn run(app: &App, args: &Backup) -> Result<()> {
         .into_inner()
         .context(format!("`{}`", path.display()))?;
     keep(fresh, dir, path, args.force)?;
+    if header.missing_archive_files > 0 {
+        crate::output::progress::warn(&format!(
+            "the backup lacks {} archive files that no reachable controller could read; keep your \
+             older backups, and see the controller's log",
+            header.missing_archive_files
+        ));
+    }
     app.output.message(&header, |_| view(path, &header))
 }
 

@@ -90,6 +90,7 @@ fn sample() -> Bill {
     ];
     let lines = [lines, network_lines()].concat();
     Bill {
+        adjustment_nanos: 0,
         currency: "USD".into(),
         as_of_ms: 1_790_000_000_000,
         total_nanos: lines.iter().map(|line| line.amount_nanos).sum(),
@@ -156,6 +157,7 @@ fn explanations_and_verdicts_are_golden() {
         entries_replayed: 30,
         intervals: 3,
         transitions: 8,
+        invoices: 0,
         seconds_ledger: 90_128,
         seconds_recomputed: 90_128,
         bytes_ledger: 7,

@@ -1,0 +1,51 @@
+//! Arguments of `type`.
+
+use clap::{Args, Subcommand};
+use nube_types::Mib;
+
+#[derive(Debug, Subcommand)]
+pub enum Type {
+    /// List the CPU, memory, disk and price per hour and month (730 h) of each type.
+    #[command(visible_alias = "ls")]
+    List {
+        /// Include retired types.
+        #[arg(long)]
+        all: bool,
+    },
+    Create(Create),
+    /// Stop offering a type. Existing instances keep it and its price.
+    Retire {
+        /// Name of the type.
+        name: String,
+    },
+    /// Offer a retired type again.
+    Offer {
+        /// Name of the type.
+        name: String,
+    },
+}
+
+/// Add a type. Its sizes never change; `cloudctl price apply` changes its price.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  cloudctl type create m1.xlarge --vcpus 8 --memory 32G --disk 160G --price 0.24")]
+pub struct Create {
+    /// A family and a size, such as m1.xlarge.
+    pub name: String,
+    /// 1 to 255.
+    #[arg(long, value_name = "N")]
+    pub vcpus: u32,
+    /// 64M to 4T; a bare number counts in GiB.
+    #[arg(long, value_name = "SIZE", value_parser = super::size(Mib::GIB, 64..=4 << 20))]
+    pub memory: u64,
+    /// Root disk, 256M to 2T; a bare number counts in GiB.
+    #[arg(long, value_name = "SIZE", value_parser = super::size(Mib::GIB, 256..=2 << 20))]
+    pub disk: u64,
+    /// Per hour, in the cluster's currency.
+    #[arg(long, value_name = "AMOUNT", value_parser = super::parse_amount)]
+    #[arg(allow_negative_numbers = true)]
+    pub price: i64,
+    /// The type is for containers instead of VMs.
+    #[arg(long)]
+    pub containers: bool,
+}

@@ -1,0 +1,180 @@
+//! `bill report`, `bill export` and `bill feed`.
+
+use std::time::Duration;
+
+use jiff::civil::Date;
+use nube_client::Client;
+use nube_client::error::{Context, Result};
+use nube_present::text::{amount, escape, money, time};
+use nube_present::{chart, focus, json};
+use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
+use nube_proto::v1::{
+    GetReportRequest, ReadUsageFeedRequest, Report, ReportGrouping, ReportRow, UsageFeed,
+};
+use nube_types::limits::PAGE_SIZE_MAX;
+
+use crate::args::bill::Report as Args;
+use crate::commands::{App, invoice};
+use crate::output::progress::Progress;
+use crate::output::table::{Style, Table};
+use crate::{files, output};
+
+/// A report over all projects and months reads the whole archive.
+const REPORT_MAX: Duration = Duration::from_secs(300);
+const CHART_WIDTH: usize = 80;
+const BAR_WIDTH: usize = 24;
+
+pub async fn report(app: &App, client: &Client, args: Args) -> Result<()> {
+    let (grouping, label) = args.by;
+    let request = GetReportRequest {
+        from_day: args.from.unwrap_or_default(),
+        to_day: args.to.unwrap_or_default(),
+        grouping: grouping.into(),
+        label,
+        all_projects: args.all_projects,
+    };
+    let get = |link| {
+        let request = request.clone();
+        async move { Service::new(link).get_report(request).await }
+    };
+    let report = client.call_slow("bill report", REPORT_MAX, get).await?;
+    if let Some(path) = args.svg {
+        return files::save(&path, chart::svg(&report).as_bytes());
+    }
+    let table = |style| view(style, &report, grouping);
+    app.output.spreadsheet(&report, || csv(&report), table)
+}
+
+fn view(style: Style, report: &Report, grouping: ReportGrouping) -> String {
+    let title = match grouping {
+        ReportGrouping::Project => "PROJECT",
+        ReportGrouping::Label => "LABEL",
+        ReportGrouping::Day => "DAY",
+        ReportGrouping::Type | ReportGrouping::Unspecified => "TYPE",
+    };
+    let mut table = Table::new(style, &[title, ">AMOUNT", ""]);
+    let largest = report.rows.iter().map(|row| row.amount_nanos).max();
+    let omitted = (report.omitted_nanos != 0).then_some(("(others)", report.omitted_nanos));
+    let rows = report.rows.iter().map(|row| (name(row), row.amount_nanos));
+    for (name, nanos) in rows.chain(omitted) {
+        let bar = chart::bar(nanos, largest.unwrap_or_default(), BAR_WIDTH);
+        table.row([name.into(), style.money(nanos).into(), bar.into()]);
+    }
+    let mut text = table.render_or("nothing was used in this time") + "\n";
+    let (columns, currency) = (
+        chart::terminal(report, CHART_WIDTH),
+        escape(&report.currency),
+    );
+    if !columns.is_empty() {
+        text += &format!("{columns}\n");
+    }
+    text += &super::view::adjusted(report.total_nanos, report.adjustment_nanos, &currency);
+    if !report.forecast_days.is_empty() {
+        let forecast = amount(report.forecast_nanos);
+        text += &format!("forecast {forecast} {currency} for the whole month\n");
+    }
+    let (total, as_of) = (money(report.total_nanos, 9), time(report.as_of_ms));
+    text + &format!("total {total} {currency} as of {as_of}\n")
+}
+
+fn name(row: &ReportRow) -> &str {
+    let names = [row.name.as_str(), row.key.as_str()];
+    names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or("(none)")
+}
+
+fn csv(report: &Report) -> Vec<Vec<String>> {
+    let header = ["key", "name", "amount_nanos", "amount", "currency"];
+    let row = |row: &ReportRow| {
+        vec![
+            row.key.clone(),
+            row.name.clone(),
+            row.amount_nanos.to_string(),
+            money(row.amount_nanos, 9),
+            report.currency.clone(),
+        ]
+    };
+    let rows = report.rows.iter().map(row);
+    [header.map(str::to_owned).into()]
+        .into_iter()
+        .chain(rows)
+        .collect()
+}
+
+async fn page(client: &Client, request: &ReadUsageFeedRequest) -> Result<UsageFeed> {
+    let request = ReadUsageFeedRequest {
+        page_size: PAGE_SIZE_MAX,
+        ..request.clone()
+    };
+    call!(client, "bill", Service.read_usage_feed(request))
+}
+
+pub async fn feed(app: &App, client: &Client, cursor: String, all_projects: bool) -> Result<()> {
+    let request = ReadUsageFeedRequest {
+        cursor,
+        all_projects,
+        ..ReadUsageFeedRequest::default()
+    };
+    let page = page(client, &request).await?;
+    let text = json::json(&page)?;
+    app.output.message(&page, |_| text)
+}
+
+pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) -> Result<()> {
+    let first = match first {
+        Some(first) => first,
+        // By the cluster's clock.
+        None => {
+            let now = crate::commands::price::get(client).await?.as_of_ms;
+            let now = jiff::Timestamp::from_millisecond(now.cast_signed()).context("time")?;
+            now.to_zoned(jiff::tz::TimeZone::UTC)
+                .date()
+                .first_of_month()
+        }
+    };
+    let mut request = ReadUsageFeedRequest {
+        all_projects,
+        from_day: first.to_string(),
+        to_day: first.last_of_month().to_string(),
+        include_open: true,
+        ..ReadUsageFeedRequest::default()
+    };
+    let progress = Progress::new();
+    let track = progress.track("export");
+    let mut all = page(client, &request).await?;
+    while all.more {
+        track.doing(&format!("{} lines", all.lines.len()));
+        request.cursor = all.cursor;
+        let next = page(client, &request).await?;
+        all.lines.extend(next.lines);
+        (all.cursor, all.more) = (next.cursor, next.more);
+    }
+    drop(track);
+    // Drafts first: if the month closes in between, its invoices replace them.
+    let month = first.strftime("%Y-%m").to_string();
+    let drafts = invoice::list(client, month.clone(), true, all_projects).await?;
+    let mut documents = invoice::list(client, month, false, all_projects)
+        .await?
+        .invoices;
+    let issued: std::collections::BTreeSet<_> =
+        documents.iter().map(|it| it.project_id.clone()).collect();
+    documents.extend(
+        drafts
+            .invoices
+            .into_iter()
+            .filter(|it| !issued.contains(&it.project_id)),
+    );
+    let seller = invoice::details(client)
+        .await?
+        .seller
+        .and_then(|it| it.party);
+    let provider = seller.map_or_else(|| "Nube".to_owned(), |party| party.name);
+    output::print_csv(focus::rows(
+        &all.lines,
+        &documents,
+        &all.currency,
+        &provider,
+    ))
+}

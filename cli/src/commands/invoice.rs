@@ -1,0 +1,210 @@
+//! The `invoice` commands.
+
+mod details;
+
+use std::path::PathBuf;
+
+use nube_client::Client;
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::{escape, or_dash, time};
+use nube_present::{invoice as document, json};
+use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
+use nube_proto::v1::{
+    CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest, GetInvoiceRequest, Invoice,
+    InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetInvoicePaidRequest,
+};
+
+pub use self::details::get as details;
+use super::App;
+use crate::args::invoice::{Credit, Download, Format, Invoice as Verb};
+use crate::files;
+use crate::output::table::{Style, Table, Tone, Value};
+
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let request_id = client.request_id();
+    match verb {
+        Verb::List {
+            month,
+            drafts,
+            all_projects,
+        } => {
+            let all = list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
+            app.output
+                .message(&all, |style| table(style, &all.invoices))
+        }
+        Verb::Show { invoice } => {
+            let invoice = get(&client, invoice).await?;
+            app.output.message(&invoice, |_| show(&invoice))
+        }
+        Verb::Download(args) => download(&client, args).await,
+        Verb::Credit(args) => credit(app, &client, args).await,
+        Verb::Paid { number, undo } => {
+            let request = SetInvoicePaidRequest {
+                request_id,
+                number,
+                paid: !undo,
+            };
+            let invoice = call!(client, "invoice", Service.set_invoice_paid(request))?;
+            let table = |style| table(style, std::slice::from_ref(&invoice));
+            app.output.message(&invoice, table)
+        }
+        Verb::Close { month } => {
+            let text = format!(
+                "the months up to {} are closing; see `cloudctl invoice list --all-projects`",
+                escape(&month)
+            );
+            let request = CloseMonthRequest { request_id, month };
+            let details = call!(client, "invoice", Service.close_month(request))?;
+            app.output.message(&details, |_| text)
+        }
+        Verb::Seller(args) => details::seller(app, &client, args).await,
+        Verb::Buyer(args) => details::buyer(app, &client, args.party).await,
+        Verb::Vat { rate } => details::vat(app, &client, rate.0).await,
+    }
+}
+
+pub async fn list(
+    client: &Client,
+    month: String,
+    drafts: bool,
+    all_projects: bool,
+) -> Result<ListInvoicesResponse> {
+    let request = ListInvoicesRequest {
+        month,
+        drafts,
+        all_projects,
+        ..ListInvoicesRequest::default()
+    };
+    Ok(pages!(client, "list invoices", Service.list_invoices(request) -> invoices))
+}
+
+async fn get(client: &Client, invoice: String) -> Result<Invoice> {
+    let request = GetInvoiceRequest { invoice };
+    let hint = |error: Error| match error.subject() {
+        Some(subject) if subject.kind == "invoice" => error.hint("see `cloudctl invoice list`"),
+        _ => error,
+    };
+    call!(client, "invoice", Service.get_invoice(request)).map_err(hint)
+}
+
+async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
+    let request = CreditInvoiceRequest {
+        request_id: client.request_id(),
+        number: args.number,
+        amount_nanos: args.amount.unwrap_or_default(),
+        reason: args.reason,
+        reissue: args.reissue,
+    };
+    let new = call!(client, "credit", Service.credit_invoice(request))?;
+    app.output
+        .message(&new, |style| table(style, &new.invoices))
+}
+
+async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
+    let page = async |page_token| {
+        let invoice = invoice.clone();
+        let request = ExportInvoiceUsageRequest {
+            invoice,
+            page_token,
+        };
+        call!(client, "invoice", Service.export_invoice_usage(request))
+    };
+    let mut all = page(String::new()).await?;
+    while !all.next_page_token.is_empty() {
+        let next = page(all.next_page_token).await?;
+        all.intervals.extend(next.intervals);
+        all.traffic.extend(next.traffic);
+        all.next_page_token = next.next_page_token;
+    }
+    Ok(all)
+}
+
+async fn download(client: &Client, args: Download) -> Result<()> {
+    // Without the marks, which change, the same invoice always gives the same bytes.
+    let invoice = Invoice {
+        paid_at_ms: 0,
+        credited_nanos: 0,
+        ..get(client, args.invoice.clone()).await?
+    };
+    let (bytes, ending) = match args.format {
+        Format::Pdf => {
+            let read =
+                |path: &PathBuf| std::fs::read(path).context(format!("`{}`", path.display()));
+            let font = args.font.as_ref().map(read).transpose()?;
+            let pdf = document::pdf(&invoice, font.as_deref());
+            (pdf.map_err(Error::failed)?, ".pdf")
+        }
+        Format::Ubl => (
+            document::ubl(&invoice).map_err(Error::failed)?.into(),
+            ".xml",
+        ),
+        Format::Json => ((json::json(&invoice)? + "\n").into(), ".json"),
+        Format::Text => (document::text(&invoice).into(), ".txt"),
+        Format::Usage if invoice.kind() == InvoiceKind::Draft => {
+            let error = Error::failed(format!("{} is not invoiced yet", escape(&invoice.month)));
+            return Err(error.hint("`cloudctl bill usage` lists the usage so far"));
+        }
+        Format::Usage => {
+            let usage = usage(client, invoice.number.clone()).await?;
+            ((json::json(&usage)? + "\n").into(), "-usage.json")
+        }
+    };
+    let name = match invoice.kind() {
+        InvoiceKind::Draft => format!("draft-{}", invoice.month),
+        _ => invoice.number,
+    };
+    // The server's text must not choose a directory.
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-") + ending;
+    files::save(&args.file.unwrap_or_else(|| name.into()), &bytes)
+}
+
+fn status(invoice: &Invoice) -> Value {
+    let is_credited = invoice.credited_nanos > 0;
+    match invoice.kind() {
+        InvoiceKind::Draft => "draft".into(),
+        InvoiceKind::CreditNote => format!("credits {}", invoice.corrects).into(),
+        _ if is_credited && invoice.credited_nanos == invoice.net_nanos => "credited".into(),
+        _ if invoice.paid_at_ms > 0 || invoice.due_nanos == 0 => Value::new("paid", Tone::Good),
+        _ => Value::new(format!("due {}", invoice.due_day), Tone::Busy),
+    }
+}
+
+fn table(style: Style, invoices: &[Invoice]) -> String {
+    let header = [
+        "NUMBER", "MONTH", "PROJECT", "+>NET", ">TOTAL", "", "STATUS", "+ISSUED",
+    ];
+    let mut table = Table::new(style, &header);
+    for invoice in invoices {
+        let sign = if invoice.kind() == InvoiceKind::CreditNote {
+            -1
+        } else {
+            1
+        };
+        let money = |nanos: i64| document::rounded(invoice, nanos.saturating_mul(sign)).into();
+        table.row([
+            or_dash(&invoice.number).into(),
+            invoice.month.as_str().into(),
+            invoice.project_name.as_str().into(),
+            money(invoice.net_nanos),
+            money(invoice.gross_nanos),
+            invoice.currency.as_str().into(),
+            status(invoice),
+            invoice.issue_day.as_str().into(),
+        ]);
+    }
+    table.render_or("no invoices; `cloudctl invoice show` shows this month's draft")
+}
+
+fn show(invoice: &Invoice) -> String {
+    let mut text = document::text(invoice);
+    if invoice.paid_at_ms > 0 {
+        text += &format!("\nmarked as paid at {}\n", time(invoice.paid_at_ms));
+    }
+    if invoice.credited_nanos > 0 {
+        let credited = document::rounded(invoice, invoice.credited_nanos);
+        text += &format!("\ncredited since: {credited} without VAT\n");
+    }
+    text
+}

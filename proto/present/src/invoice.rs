@@ -1,0 +1,84 @@
+//! Renders invoices and credit notes as text, PDF and UBL.
+
+mod document;
+mod font;
+mod layout;
+mod pdf;
+mod plain;
+#[cfg(test)]
+mod test;
+mod ubl;
+
+use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLine, InvoiceLineKind, PriceUnit};
+use nube_types::Nanos;
+
+pub use self::pdf::pdf;
+pub use self::plain::text;
+pub use self::ubl::ubl;
+use crate::text::{escape, percent};
+
+/// `Invoice`, `Credit note` or `Draft invoice`.
+#[must_use]
+pub fn title(invoice: &Invoice) -> &'static str {
+    match invoice.kind() {
+        InvoiceKind::Invoice | InvoiceKind::Unspecified => "Invoice",
+        InvoiceKind::CreditNote => "Credit note",
+        InvoiceKind::Draft => "Draft invoice",
+    }
+}
+
+/// Prints an amount with exactly the decimals of the invoice's currency.
+#[must_use]
+pub fn rounded(invoice: &Invoice, nanos: i64) -> String {
+    decimal(nanos.into(), Nanos::PER_UNIT, invoice.decimals.min(9))
+}
+
+/// What a line charges or deducts. The result is escaped.
+#[must_use]
+pub fn describe(line: &InvoiceLine) -> String {
+    let resource = escape(match line.resource.as_str() {
+        "address" => "Elastic address",
+        "disk" => "Disk storage",
+        "image" => "Image storage",
+        "snapshot" => "Snapshot storage",
+        "internet-out" => "Internet traffic",
+        instance_type => instance_type,
+    });
+    match line.kind() {
+        InvoiceLineKind::Usage if line.price_nanos == 0 => format!("{resource}, free"),
+        InvoiceLineKind::Usage => resource,
+        InvoiceLineKind::MonthlyCap => format!("Monthly cap, {resource}"),
+        InvoiceLineKind::Discount => format!("Discount {}", percent(line.basis_points)),
+        InvoiceLineKind::SpendingLimit => "Compute past the spending limit".to_owned(),
+        InvoiceLineKind::GrantedCredit => "Granted credit".to_owned(),
+        InvoiceLineKind::Correction => "Correction".to_owned(),
+        InvoiceLineKind::Unspecified => "Other".to_owned(),
+    }
+}
+
+/// The quantity of a usage line in the unit of its price, and that unit's symbol.
+fn quantity(line: &InvoiceLine) -> (String, &'static str) {
+    let (per_unit, symbol) = match line.unit() {
+        PriceUnit::Hour => (3600, "h"),
+        PriceUnit::GibHour => (3600 * 1024, "GiB-h"),
+        PriceUnit::Gib => (1 << 30, "GiB"),
+        PriceUnit::Unspecified => (1, ""),
+    };
+    // One more decimal per whole digit of the price keeps quantity times price within 0.0005 of
+    // the exact amount.
+    let whole = (line.price_nanos / Nanos::PER_UNIT).unsigned_abs();
+    let decimals = whole.checked_ilog10().map_or(3, |log| log + 4);
+    (decimal(line.quantity.into(), per_unit, decimals), symbol)
+}
+
+/// Prints a quotient, rounded with ties upward. A 64-bit dividend allows up to 18 decimals.
+fn decimal(dividend: i128, divisor: i64, decimals: u32) -> String {
+    let (scale, divisor) = (10_i128.pow(decimals), i128::from(divisor));
+    let scaled = (dividend * scale + divisor / 2).div_euclid(divisor);
+    let sign = if scaled < 0 { "-" } else { "" };
+    let (whole, fraction) = (scaled.abs() / scale, scaled.abs() % scale);
+    match decimals as usize {
+        0 => format!("{sign}{whole}"),
+        width => format!("{sign}{whole}.{fraction:0width$}"),
+    }
+}

@@ -1,0 +1,169 @@
+//! The wording of an invoice, independent of its layout.
+
+use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLineKind, Party, VatCategory};
+use nube_types::Nanos;
+
+use super::{decimal, describe, quantity, rounded, title};
+use crate::text::{escape, money, percent};
+
+/// Description, quantity, unit, unit price and amount.
+pub(super) type Row = [String; 5];
+
+/// Every text is escaped.
+pub(super) struct Document {
+    pub title: &'static str,
+    pub number: String,
+    /// Each party's role and lines, starting with its name.
+    pub parties: Vec<(&'static str, Vec<String>)>,
+    pub facts: Vec<(&'static str, String)>,
+    pub header: Row,
+    pub rows: Vec<Row>,
+    pub subtotals: Vec<(String, String)>,
+    pub total: (String, String),
+    pub notes: Vec<String>,
+    pub hashes: Vec<String>,
+}
+
+impl Document {
+    pub fn new(invoice: &Invoice) -> Self {
+        let currency = escape(&invoice.currency);
+        let seller = invoice.seller.iter().map(|it| ("Seller", address(it)));
+        let project = || vec![escape(&invoice.project_name)];
+        let buyer = invoice.buyer.as_ref().map_or_else(project, address);
+        let (prepaid, due) = match invoice.kind() {
+            InvoiceKind::CreditNote => ("Returned to prepaid credit", "Amount credited"),
+            _ => ("Paid from prepaid credit", "Amount due"),
+        };
+        let sum = |label: &str, nanos: i64| (label.to_owned(), rounded(invoice, nanos));
+        let vat = format!("VAT {}", percent(invoice.vat_basis_points));
+        let mut subtotals = vec![sum("Net amount", invoice.net_nanos)];
+        if invoice.vat_category() == VatCategory::Standard {
+            subtotals.push(sum(&vat, invoice.vat_nanos));
+        }
+        if invoice.prepaid_nanos != 0 {
+            subtotals.push(sum("Total", invoice.gross_nanos));
+            subtotals.push(sum(prepaid, invoice.prepaid_nanos.saturating_neg()));
+        }
+        let draft = (invoice.kind() == InvoiceKind::Draft)
+            .then_some("This is a draft, not a request for payment. The amounts may change.");
+        let notes = [
+            ("", draft.unwrap_or_default()),
+            ("Reason: ", invoice.reason.as_str()),
+            ("", vat_note(invoice)),
+            ("Payment: ", invoice.payment_terms.as_str()),
+        ];
+        let amount = format!("Amount ({currency})");
+        let header = ["Description", "Quantity", "", "Unit price", amount.as_str()];
+        Self {
+            title: title(invoice),
+            number: escape(&invoice.number),
+            parties: seller.chain([("Buyer", buyer)]).collect(),
+            facts: facts(invoice),
+            header: header.map(str::to_owned),
+            rows: rows(invoice),
+            subtotals,
+            total: sum(&format!("{due} ({currency})"), invoice.due_nanos),
+            notes: labeled(&notes),
+            hashes: labeled(&[
+                ("Hash: ", invoice.hash.as_str()),
+                ("Previous hash: ", invoice.previous_hash.as_str()),
+            ]),
+        }
+    }
+
+    /// Such as `Invoice INV-000042`.
+    pub fn heading(&self) -> String {
+        let heading = format!("{} {}", self.title, self.number);
+        heading.trim_end().to_owned()
+    }
+}
+
+/// Why no VAT is charged; empty if it is.
+pub(super) fn vat_note(invoice: &Invoice) -> &'static str {
+    let seller = invoice.seller.as_ref();
+    match invoice.vat_category() {
+        VatCategory::Standard => "",
+        VatCategory::ReverseCharge => "Reverse charge: the buyer is liable for the VAT.",
+        _ if seller.is_none_or(|seller| seller.vat_id.is_empty()) => {
+            "Not subject to VAT: the seller has no VAT ID on record."
+        }
+        _ => "Not subject to VAT: the service is outside the scope of the seller's VAT.",
+    }
+}
+
+/// Escapes each value and puts its label before it. Omits empty values.
+fn labeled(values: &[(&str, &str)]) -> Vec<String> {
+    let present = values.iter().filter(|(_, value)| !value.is_empty());
+    present
+        .map(|(label, value)| format!("{label}{}", escape(value)))
+        .collect()
+}
+
+fn address(party: &Party) -> Vec<String> {
+    let city = format!("{} {}", party.postal_code, party.city);
+    labeled(&[
+        ("", party.name.as_str()),
+        ("", party.street.as_str()),
+        ("", city.trim()),
+        ("", party.country.as_str()),
+        ("VAT ID: ", party.vat_id.as_str()),
+        ("Registration: ", party.registration.as_str()),
+        ("", party.email.as_str()),
+    ])
+}
+
+fn facts(invoice: &Invoice) -> Vec<(&'static str, String)> {
+    let corrects = match invoice.kind() {
+        InvoiceKind::CreditNote => "Credits invoice",
+        _ => "Replaces invoice",
+    };
+    let period = format!("{} to {}", invoice.first_day, invoice.last_day);
+    let project = format!("{} ({})", invoice.project_name, invoice.project_id);
+    [
+        ("Date of issue", &invoice.issue_day),
+        ("Due date", &invoice.due_day),
+        ("Service period", &period),
+        ("Project", &project),
+        (corrects, &invoice.corrects),
+    ]
+    .into_iter()
+    .filter(|(_, value)| !value.is_empty())
+    .map(|(label, value)| (label, escape(value)))
+    .collect()
+}
+
+fn rows(invoice: &Invoice) -> Vec<Row> {
+    // All prices get the decimals of the most precise one, so that their points align.
+    let prices = invoice.lines.iter().map(|line| money(line.price_nanos, 0));
+    let needed = prices.filter_map(|price| Some(price.split_once('.')?.1.len() as u32));
+    let decimals = needed.fold(invoice.decimals.min(9), u32::max);
+    let rows = invoice.lines.iter().map(|line| {
+        let ((count, unit), price) = match line.kind() {
+            InvoiceLineKind::Usage => (
+                quantity(line),
+                decimal(line.price_nanos.into(), Nanos::PER_UNIT, decimals),
+            ),
+            _ => ((String::new(), ""), String::new()),
+        };
+        let amount = rounded(invoice, line.amount_nanos);
+        [describe(line), count, unit.to_owned(), price, amount]
+    });
+    rows.collect()
+}
+
+/// Breaks text into one or more lines that fit: at spaces, or inside a word that is too long.
+pub(super) fn wrap(text: &str, fits: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut line = String::new();
+    for c in text.chars() {
+        let end = line.len();
+        line.push(c);
+        if c != ' ' && end > 0 && !fits(&line) {
+            let rest = line.split_off(line.rfind(' ').map_or(end, |space| space + 1));
+            lines.push(line.trim_end().to_owned());
+            line = rest;
+        }
+    }
+    lines.push(line.trim_end().to_owned());
+    lines
+}

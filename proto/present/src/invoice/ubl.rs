@@ -1,0 +1,282 @@
+//! Writes an invoice as EN 16931 in the UBL 2.1 syntax. The schema fixes the order of elements.
+//! Names such as BR-O-02 are rules of that standard.
+
+use nube_proto::v1::{
+    Invoice, InvoiceKind, InvoiceLine, InvoiceLineKind, Party, PriceUnit, VatCategory,
+};
+use nube_types::Nanos;
+
+use super::document::vat_note;
+use super::{decimal, describe, quantity, rounded};
+use crate::text::{escape, money};
+
+const SCHEMA: &str = "urn:oasis:names:specification:ubl:schema:xsd";
+const CENT: i64 = Nanos::PER_UNIT / 100;
+
+/// A UBL `Invoice` or `CreditNote`. Fails for a draft, and without the details of both parties.
+pub fn ubl(invoice: &Invoice) -> Result<String, String> {
+    let (root, type_code, due_day) = match invoice.kind() {
+        InvoiceKind::Draft => {
+            return Err("a draft has no UBL form; wait until its month is invoiced".to_owned());
+        }
+        InvoiceKind::CreditNote => ("CreditNote", "381", ""),
+        _ => ("Invoice", "380", invoice.due_day.as_str()),
+    };
+    let (Some(seller), Some(buyer)) = (&invoice.seller, &invoice.buyer) else {
+        return Err(missing_party(invoice));
+    };
+    // BR-CL-08 reads text between number signs as a subject code, unless the note starts with one.
+    let note = match invoice.reason.as_str() {
+        reason if reason.contains('#') => format!("#AAI#{reason}"),
+        reason => reason.to_owned(),
+    };
+    let mut body = vec![
+        leaf("CustomizationID", "urn:cen.eu:en16931:2017"),
+        leaf("ID", &invoice.number),
+        leaf("IssueDate", &invoice.issue_day),
+        leaf("DueDate", due_day),
+        leaf(&format!("{root}TypeCode"), type_code),
+        leaf("Note", &note),
+        leaf("DocumentCurrencyCode", &invoice.currency),
+        leaf("BuyerReference", &invoice.project_name),
+        group(
+            "InvoicePeriod",
+            &[
+                leaf("StartDate", &invoice.first_day),
+                leaf("EndDate", &invoice.last_day),
+            ],
+        ),
+        group(
+            "BillingReference",
+            &[group(
+                "InvoiceDocumentReference",
+                &[leaf("ID", &invoice.corrects)],
+            )],
+        ),
+        group("AccountingSupplierParty", &[party(invoice, seller, true)]),
+        group("AccountingCustomerParty", &[party(invoice, buyer, false)]),
+        group("PaymentTerms", &[leaf("Note", &invoice.payment_terms)]),
+    ];
+    let deductions = invoice.lines.iter().filter(|line| line.amount_nanos < 0);
+    body.extend(deductions.map(|line| allowance(invoice, line)));
+    body.extend([tax_total(invoice), totals(invoice)]);
+    let items = invoice.lines.iter().filter(|line| match line.kind() {
+        InvoiceLineKind::Usage => line.amount_nanos >= 0,
+        _ => line.amount_nanos > 0,
+    });
+    body.extend(
+        items
+            .enumerate()
+            .map(|(index, line)| item(invoice, index + 1, line)),
+    );
+    Ok(format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
+         <{root} xmlns=\"{SCHEMA}:{root}-2\" \
+         xmlns:cac=\"{SCHEMA}:CommonAggregateComponents-2\" \
+         xmlns:cbc=\"{SCHEMA}:CommonBasicComponents-2\">\n{}</{root}>\n",
+        indent(&body)
+    ))
+}
+
+fn missing_party(invoice: &Invoice) -> String {
+    let number = match invoice.kind() {
+        InvoiceKind::CreditNote => "NUMBER".to_owned(),
+        _ => escape(&invoice.number),
+    };
+    format!(
+        "UBL needs the details of both the seller and the buyer; `cloudctl invoice seller` \
+         and `cloudctl invoice buyer` set them, and `cloudctl invoice credit {number} \
+         --reissue` issues the invoice again"
+    )
+}
+
+fn party(invoice: &Invoice, party: &Party, is_seller: bool) -> String {
+    // BR-O-02 forbids VAT ids in a document that is not subject to VAT.
+    let has_vat_id = category_code(invoice) != "O" && !party.vat_id.is_empty();
+    // BR-CO-26 requires some identifier of the seller.
+    let needs_id = is_seller && !has_vat_id && party.registration.is_empty();
+    let address = [
+        leaf("StreetName", &party.street),
+        leaf("CityName", &party.city),
+        leaf("PostalZone", &party.postal_code),
+        group("Country", &[leaf("IdentificationCode", &party.country)]),
+    ];
+    let mut parts = Vec::new();
+    if needs_id {
+        parts.push(group("PartyIdentification", &[leaf("ID", &party.name)]));
+    }
+    parts.push(group("PostalAddress", &address));
+    if has_vat_id {
+        parts.push(group(
+            "PartyTaxScheme",
+            &[leaf("CompanyID", &party.vat_id), tax_scheme()],
+        ));
+    }
+    let entity = [
+        leaf("RegistrationName", &party.name),
+        leaf("CompanyID", &party.registration),
+    ];
+    parts.push(group("PartyLegalEntity", &entity));
+    parts.push(group("Contact", &[leaf("ElectronicMail", &party.email)]));
+    group("Party", &parts)
+}
+
+fn allowance(invoice: &Invoice, line: &InvoiceLine) -> String {
+    let parts = [
+        leaf("ChargeIndicator", "false"),
+        leaf("AllowanceChargeReason", &describe(line)),
+        amount(invoice, "Amount", line.amount_nanos.saturating_neg()),
+        category(invoice, "TaxCategory", "", ""),
+    ];
+    group("AllowanceCharge", &parts)
+}
+
+fn tax_total(invoice: &Invoice) -> String {
+    let exemption = match category_code(invoice) {
+        "S" => String::new(),
+        code => format!("VATEX-EU-{code}"),
+    };
+    let tax = || amount(invoice, "TaxAmount", invoice.vat_nanos);
+    let subtotal = [
+        amount(invoice, "TaxableAmount", invoice.net_nanos),
+        tax(),
+        category(invoice, "TaxCategory", &exemption, vat_note(invoice)),
+    ];
+    group("TaxTotal", &[tax(), group("TaxSubtotal", &subtotal)])
+}
+
+fn totals(invoice: &Invoice) -> String {
+    let amounts = invoice.lines.iter().map(|line| line.amount_nanos.max(0));
+    let charged = amounts.fold(0, i64::saturating_add);
+    let parts = [
+        ("LineExtensionAmount", charged),
+        ("TaxExclusiveAmount", invoice.net_nanos),
+        ("TaxInclusiveAmount", invoice.gross_nanos),
+        (
+            "AllowanceTotalAmount",
+            charged.saturating_sub(invoice.net_nanos),
+        ),
+        ("PrepaidAmount", invoice.prepaid_nanos),
+        ("PayableAmount", invoice.due_nanos),
+    ];
+    group(
+        "LegalMonetaryTotal",
+        &parts.map(|(name, nanos)| amount(invoice, name, nanos)),
+    )
+}
+
+fn item(invoice: &Invoice, id: usize, line: &InvoiceLine) -> String {
+    let (name, quantity_name) = match invoice.kind() {
+        InvoiceKind::CreditNote => ("CreditNoteLine", "CreditedQuantity"),
+        _ => ("InvoiceLine", "InvoicedQuantity"),
+    };
+    let (count, price, exact) = match line.kind() {
+        InvoiceLineKind::Usage => (quantity(line).0, line.price_nanos, line.exact_nanos),
+        _ => ("1".to_owned(), line.amount_nanos, line.amount_nanos),
+    };
+    // UN/ECE Recommendation 20 has no code for GiB-hours; C62 is a plain count.
+    let (unit, description) = match line.unit() {
+        PriceUnit::Hour => ("HUR", ""),
+        PriceUnit::Gib => ("E62", ""),
+        PriceUnit::GibHour => ("C62", "Quantity in GiB-hours"),
+        PriceUnit::Unspecified => ("C62", ""),
+    };
+    let about = [
+        leaf("Description", description),
+        leaf("Name", &describe(line)),
+        category(invoice, "ClassifiedTaxCategory", "", ""),
+    ];
+    let parts = [
+        leaf("ID", &id.to_string()),
+        format!("<cbc:{quantity_name} unitCode=\"{unit}\">{count}</cbc:{quantity_name}>\n"),
+        amount(invoice, "LineExtensionAmount", line.amount_nanos),
+        rounding(invoice, line.amount_nanos.saturating_sub(exact)),
+        group("Item", &about),
+        group(
+            "Price",
+            &[in_currency(invoice, "PriceAmount", &money(price, 2))],
+        ),
+    ];
+    group(name, &parts)
+}
+
+/// A currency without decimals rounds a line by more than the 0.02 that recipients tolerate, so
+/// the line states the difference.
+fn rounding(invoice: &Invoice, nanos: i64) -> String {
+    if invoice.decimals > 0 || (-CENT..=CENT).contains(&nanos) {
+        return String::new();
+    }
+    let difference = decimal(i128::from(nanos).abs(), Nanos::PER_UNIT, 2);
+    let parts = [
+        leaf("ChargeIndicator", if nanos > 0 { "true" } else { "false" }),
+        leaf("AllowanceChargeReason", "Rounding"),
+        in_currency(invoice, "Amount", &difference),
+    ];
+    group("AllowanceCharge", &parts)
+}
+
+fn category_code(invoice: &Invoice) -> &'static str {
+    match invoice.vat_category() {
+        VatCategory::Standard => "S",
+        VatCategory::ReverseCharge => "AE",
+        VatCategory::NotSubject | VatCategory::Unspecified => "O",
+    }
+}
+
+fn category(invoice: &Invoice, name: &str, exemption_code: &str, exemption: &str) -> String {
+    let code = category_code(invoice);
+    // BR-O-05 and BR-O-06 forbid a rate in category O.
+    let rate = match code {
+        "S" => decimal(invoice.vat_basis_points.into(), 100, 2),
+        "AE" => "0".to_owned(),
+        _ => String::new(),
+    };
+    let parts = [
+        leaf("ID", code),
+        leaf("Percent", &rate),
+        leaf("TaxExemptionReasonCode", exemption_code),
+        leaf("TaxExemptionReason", exemption),
+        tax_scheme(),
+    ];
+    group(name, &parts)
+}
+
+fn tax_scheme() -> String {
+    group("TaxScheme", &[leaf("ID", "VAT")])
+}
+
+fn amount(invoice: &Invoice, name: &str, nanos: i64) -> String {
+    in_currency(invoice, name, &rounded(invoice, nanos))
+}
+
+fn in_currency(invoice: &Invoice, name: &str, number: &str) -> String {
+    let currency = xml_text(&invoice.currency);
+    format!("<cbc:{name} currencyID=\"{currency}\">{number}</cbc:{name}>\n")
+}
+
+/// An element with text; nothing if the text is empty.
+fn leaf(name: &str, text: &str) -> String {
+    match text.trim() {
+        "" => String::new(),
+        text => format!("<cbc:{name}>{}</cbc:{name}>\n", xml_text(text)),
+    }
+}
+
+/// An element with children; nothing if they are all empty.
+fn group(name: &str, children: &[String]) -> String {
+    match indent(children).as_str() {
+        "" => String::new(),
+        children => format!("<cac:{name}>\n{children}</cac:{name}>\n"),
+    }
+}
+
+fn indent(elements: &[String]) -> String {
+    let lines = elements.iter().flat_map(|element| element.lines());
+    lines.flat_map(|line| ["  ", line, "\n"]).collect()
+}
+
+/// XML cannot represent most control characters, nor U+FFFE and U+FFFF.
+fn xml_text(text: &str) -> String {
+    let text = escape(text).replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}");
+    quick_xml::escape::escape(text).into_owned()
+}
