@@ -24,7 +24,7 @@ pub struct Args {
     /// Benchmarks to run [default: all]
     #[arg(value_enum)]
     parts: Vec<Name>,
-    /// Fewer and shorter rounds: about 6 minutes instead of 25
+    /// Fewer and shorter rounds: about 7 minutes instead of 30
     #[arg(long)]
     quick: bool,
     /// Also write the results as JSON
@@ -56,9 +56,11 @@ enum Name {
     Memory,
     /// Launch and list in a small and in a large cluster
     Scale,
+    /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
+    Billing,
 }
 
-const ALL: [Name; 11] = [
+const ALL: [Name; 12] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -70,6 +72,7 @@ const ALL: [Name; 11] = [
     Name::Mutations,
     Name::Failover,
     Name::Scale,
+    Name::Billing,
 ];
 
 impl Name {
@@ -86,6 +89,7 @@ impl Name {
             Self::Placement => "placement",
             Self::Memory => "memory",
             Self::Scale => "scale",
+            Self::Billing => "billing",
         }
     }
 }

@@ -17,7 +17,7 @@ use nube_types::{
 
 pub const PROJECT: ProjectId = ProjectId(1);
 const NETWORK: NetworkId = NetworkId(1);
-const IMAGE: ImageId = ImageId(1);
+pub const IMAGE: ImageId = ImageId(1);
 const KEY: SshKeyId = SshKeyId(1);
 const BEGIN_MS: u64 = 1_795_000_000_000;
 /// 2^22 addresses, because a million instances do not fit in the default network.
@@ -118,23 +118,7 @@ impl Cluster {
                 explanation: None,
             });
         }
-        Ok(Command::LaunchInstances(LaunchInstances {
-            project: PROJECT,
-            instance_type: "n1.micro".to_owned(),
-            image: IMAGE,
-            ssh_keys: vec![KEY],
-            user_data_sealed: Vec::new(),
-            labels: Labels::new(),
-            instances,
-            if_revision: None,
-            on_host_failure: nube_state::instance::HostFailurePolicy::Keep,
-            needs: nube_state::placement::HostNeeds::default(),
-            network: None,
-            subnet: None,
-            address: None,
-            security_groups: Vec::new(),
-            image_named: None,
-        }))
+        Ok(launch(PROJECT, vec![KEY], instances))
     }
 
     /// Launches instances until there are `total`.
@@ -175,12 +159,33 @@ impl Cluster {
     }
 }
 
-fn name(text: &str) -> anyhow::Result<Name> {
+/// Launches micro instances of [`IMAGE`].
+pub fn launch(project: ProjectId, ssh_keys: Vec<SshKeyId>, instances: Vec<NewInstance>) -> Command {
+    Command::LaunchInstances(LaunchInstances {
+        project,
+        instance_type: "n1.micro".to_owned(),
+        image: IMAGE,
+        ssh_keys,
+        user_data_sealed: Vec::new(),
+        labels: Labels::new(),
+        instances,
+        if_revision: None,
+        on_host_failure: nube_state::instance::HostFailurePolicy::Keep,
+        needs: nube_state::placement::HostNeeds::default(),
+        network: None,
+        subnet: None,
+        address: None,
+        security_groups: Vec::new(),
+        image_named: None,
+    })
+}
+
+pub fn name(text: &str) -> anyhow::Result<Name> {
     Ok(Name::new(text)?)
 }
 
 /// Sixteen deterministic pseudo-random bytes (splitmix64).
-fn scattered(number: u64, stream: u64) -> [u8; 16] {
+pub fn scattered(number: u64, stream: u64) -> [u8; 16] {
     let word = |salt: u64| {
         let mut z = number
             .wrapping_add(stream << 56)
@@ -212,7 +217,7 @@ fn host_key(number: u64) -> String {
     text
 }
 
-fn image() -> anyhow::Result<Command> {
+pub fn image() -> anyhow::Result<Command> {
     let blob = |byte: u8| Blob {
         sha256: [byte; 32],
         size_bytes: 1 << 20,
@@ -241,7 +246,7 @@ fn image() -> anyhow::Result<Command> {
     }))
 }
 
-fn facts(node: u64) -> anyhow::Result<NodeFacts> {
+pub fn facts(node: u64) -> anyhow::Result<NodeFacts> {
     Ok(NodeFacts {
         id: NodeId(node),
         name: name(&format!("node-{node}"))?,

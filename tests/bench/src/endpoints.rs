@@ -1,6 +1,7 @@
 //! gRPC connections to a cluster's controllers, over mutual TLS with the operator certificate.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::Context;
 use nube_harness::Cloud;
@@ -17,14 +18,19 @@ pub struct Endpoints {
 impl Endpoints {
     /// Reads the cluster's `client.toml`.
     pub fn read(cloud: &Cloud) -> anyhow::Result<Self> {
-        let text = fs::read_to_string(cloud.dir().join("client.toml"))?;
+        Self::read_in(&cloud.dir())
+    }
+
+    /// Reads the `client.toml` in a directory.
+    pub fn read_in(dir: &Path) -> anyhow::Result<Self> {
+        let text = fs::read_to_string(dir.join("client.toml"))?;
         let file: toml::Table = text.parse()?;
         let pem = |name: &str| {
             let path = file
                 .get(name)
                 .and_then(toml::Value::as_str)
                 .context("a path")?;
-            anyhow::Ok(fs::read(cloud.dir().join(path))?)
+            anyhow::Ok(fs::read(dir.join(path))?)
         };
         let endpoints = file.get("endpoints").and_then(toml::Value::as_array);
         let endpoints = endpoints.context("endpoints")?.iter();

@@ -5,6 +5,7 @@
 //! in alternation. They depend on the host, so nothing here passes or fails.
 
 mod batch;
+mod billing;
 mod cluster;
 mod compressed;
 mod containers;
@@ -53,6 +54,7 @@ enum Part {
     Failover,
     Memory,
     Scale,
+    Billing,
 }
 
 fn main() -> anyhow::Result<()> {
@@ -72,6 +74,7 @@ fn main() -> anyhow::Result<()> {
         Part::Failover => runtime.block_on(failover::run(args.quick))?,
         Part::Memory => memory::run(args.quick)?,
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
+        Part::Billing => runtime.block_on(billing::run(args.quick))?,
     };
     measurement::write(&measurements, args.json.as_deref())
 }

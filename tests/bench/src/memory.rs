@@ -4,7 +4,7 @@
 //! The audit log and the request history have fixed limits, and are filled first. The lower bound
 //! is the encoded size of the same rows in the store.
 
-use std::fs;
+use std::{fs, process};
 
 use anyhow::Context;
 
@@ -22,12 +22,12 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     };
     let mut cluster = Cluster::new(NODES)?;
     cluster.fill_histories()?;
-    let empty = resident_bytes()?;
+    let empty = resident_bytes(process::id())?;
     let mut measurements = Vec::new();
     for &size in sizes {
         cluster.launch_to(size)?;
         cluster.run_all()?;
-        let grown = resident_bytes()?.saturating_sub(empty) as f64 / size as f64;
+        let grown = resident_bytes(process::id())?.saturating_sub(empty) as f64 / size as f64;
         let stored = row_bytes(&cluster) as f64 / size as f64;
         let name = format!("memory per idle instance, {size} of them");
         // The target is in bytes. The ratio shows the distance from the lower bound.
@@ -55,8 +55,8 @@ fn row_bytes(cluster: &Cluster) -> u64 {
         .sum()
 }
 
-fn resident_bytes() -> anyhow::Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
+pub fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
     let number = line.and_then(|line| line.split_whitespace().nth(1));
     Ok(number.context("VmRSS")?.parse::<u64>()? << 10)

@@ -4,6 +4,7 @@
 //! `reference` is the history that all replicas must agree on. The other checks compare it with
 //! what clients, watchers and hosts observed.
 
+pub mod books;
 pub mod calls;
 pub mod reference;
 pub mod registers;
@@ -35,7 +36,7 @@ pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String)
 pub struct Checker {
     /// One leader per term (A6).
     pub terms: terms::Terms,
-    /// The reference history (A4, A5, A6, C2, C3, D2, D4, H).
+    /// The reference history (A4, A5, A6, C2, C3, D2, D4, D8, D9, H).
     pub reference: reference::Reference,
     /// What clients saw (A1, A2, A3).
     pub calls: calls::Calls,

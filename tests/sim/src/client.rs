@@ -1,6 +1,7 @@
 //! Simulated API clients. Each makes one call at a time and, like `cloudctl`, retries it with the
 //! same request id on other controllers until it gets an answer.
 
+pub mod billing;
 pub mod ops;
 pub mod watch;
 
@@ -116,7 +117,8 @@ impl World {
         self.clients[at].number += 1;
         let number = self.clients[at].number;
         let op = self.drawing_as(Owner::Call(at, number), |world| {
-            ops::draw(&mut world.random, &mut world.clients[at], &world.check)
+            let (client, bills) = (&mut world.clients[at], world.scenario.bills);
+            ops::draw(&mut world.random, client, &world.check, bills)
         });
         let client = &mut self.clients[at];
         let call = Call {

@@ -1,6 +1,7 @@
 //! A simulated controller: the real consensus core, state machine and leader logic on a simulated
 //! disk. Only the I/O code around them (driver, log thread, gRPC) is replaced.
 
+pub mod billing;
 pub mod calls;
 pub mod leader;
 pub mod life;

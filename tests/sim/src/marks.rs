@@ -58,4 +58,11 @@ pub const SOMETIMES: &[&str] = &[
     "leadership was handed over",
     "the leader crashed",
     "the log was compacted",
+    "a hard limit stopped instances",
+    "a spending limit refused a call",
+    "a month was sealed",
+    "an invoice was issued",
+    "an invoice was credited",
+    "rows were archived",
+    "a webhook delivery failed",
 ];

@@ -109,17 +109,7 @@ fn converge(world: &mut World) -> u64 {
     // Clients continue for a while, because the cluster must also serve requests again.
     world.run_for(5_000);
     world.busy = false;
-    let begun_ms = world.now_ms;
-    while let Some(lack) = world.unsettled() {
-        if world.now_ms - begun_ms > CONVERGE_MS {
-            fail(
-                "A10",
-                format!("{lack}, {CONVERGE_MS} ms after the last fault"),
-            );
-        }
-        world.run_for(STEP_MS);
-    }
-    let took_ms = world.now_ms - begun_ms;
+    let took_ms = wait_until_settled(world);
     let newest = world.scenario.controllers as u64;
     if world.controllers.iter().any(|c| c.id > newest && !c.over) {
         world.check.marks.hit("a newcomer became a voter");
@@ -131,7 +121,7 @@ fn converge(world: &mut World) -> u64 {
     {
         world.check.marks.hit("a VM stayed paused to the end");
     }
-    let effects = world.effects();
+    let mut effects = world.effects();
     world.note("settled", took_ms, effects.iter().sum());
     for i in world.check.reference.state().instances.iter() {
         world.trace.tell(|| {
@@ -141,7 +131,16 @@ fn converge(world: &mut World) -> u64 {
             )
         });
     }
-    world.run_for(QUIET_MS);
+    loop {
+        let stops = world.check.reference.books.stops;
+        world.run_for(QUIET_MS);
+        if world.check.reference.books.stops == stops {
+            break;
+        }
+        // A hard limit has changed the desired state, so the quiet period starts again.
+        wait_until_settled(world);
+        effects = world.effects();
+    }
     if world.effects() != effects {
         fail(
             "C11",
@@ -157,6 +156,25 @@ fn converge(world: &mut World) -> u64 {
     took_ms
 }
 
+/// Returns the time since the call, or since a hard limit last changed the desired state.
+fn wait_until_settled(world: &mut World) -> u64 {
+    let mut begun_ms = world.now_ms;
+    while let Some(lack) = world.unsettled() {
+        if world.now_ms - begun_ms > CONVERGE_MS {
+            fail(
+                "A10",
+                format!("{lack}, {CONVERGE_MS} ms after the last fault"),
+            );
+        }
+        let stops = world.check.reference.books.stops;
+        world.run_for(STEP_MS);
+        if world.check.reference.books.stops != stops {
+            begun_ms = world.now_ms;
+        }
+    }
+    world.now_ms - begun_ms
+}
+
 fn check(world: &mut World) {
     world.note_open_calls();
     let check = &mut world.check;
@@ -164,7 +182,8 @@ fn check(world: &mut World) {
     check.registers.check();
     check.watch.check(&check.reference);
     check.reference.check_invariants();
-    check.reference.check_bill();
+    check.reference.books.check(check.reference.state());
+    check.marks.add(&check.reference.books.marks);
     let wrote = check.calls.acknowledged();
     hold(
         "A10",

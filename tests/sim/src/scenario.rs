@@ -7,6 +7,7 @@ use std::fmt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::clock::Calendar;
 use crate::cut::Cut;
 
 /// What must be true at the end.
@@ -123,6 +124,9 @@ pub struct Scenario {
     pub segment_bytes: u64,
     /// When the leader learns that every controller supports the newest cluster version.
     pub upgraded_at_ms: u64,
+    /// Clients also change prices, budgets, invoices and webhooks.
+    pub bills: bool,
+    pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
     pub only: Option<Vec<u64>>,
@@ -159,6 +163,8 @@ impl Scenario {
             keep_entries: random.random_range(5..=60),
             segment_bytes: 0,
             upgraded_at_ms: 0,
+            bills: false,
+            calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
             drawn: Faults::draw(&mut random),
@@ -171,6 +177,15 @@ impl Scenario {
         scenario.drawn.full_host_disks = random.random_bool(0.35);
         if random.random_bool(0.3) {
             scenario.upgraded_at_ms = random.random_range(0..scenario.trouble_ms);
+        }
+        scenario.bills = random.random_bool(0.4);
+        if scenario.bills && random.random_bool(0.6) {
+            let trouble_ms = scenario.trouble_ms;
+            let skips_at_ms = random.random_range(trouble_ms / 2..trouble_ms * 3 / 4);
+            scenario.calendar = Calendar {
+                month_ends_at_ms: skips_at_ms + 2_000 - random.random_range(0..5_000),
+                skips_at_ms: Some(skips_at_ms),
+            };
         }
         scenario.cut(cut);
         scenario

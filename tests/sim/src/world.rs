@@ -244,6 +244,7 @@ impl World {
             trace: Trace::new(tell),
             scenario,
         };
+        world.check.reference.calendar = world.scenario.calendar;
         let first = world.check.registers.stamp();
         let unlimited = Some(Quota::UNLIMITED.instances);
         world

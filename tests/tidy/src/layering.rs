@@ -190,6 +190,7 @@ pub const CRATES: &[Crate] = &[
         package: "nube-bench",
         may_know: &[
             "nube-types",
+            "nube-billing",
             "nube-proto",
             "nube-scheduler",
             "nube-state",
@@ -207,6 +208,18 @@ pub const CRATES: &[Crate] = &[
             "nube-history",
         ],
         must_not_reach: NO_REPLICA,
+    },
+    Crate {
+        // Simulates a year in its own process, and restores it into real controllers.
+        package: "nube-billing-tests",
+        may_know: &[
+            "nube-types",
+            "nube-billing",
+            "nube-state",
+            "nube-controller",
+            "nube-harness",
+        ],
+        must_not_reach: &[],
     },
     Crate {
         package: "nube-release-tests",

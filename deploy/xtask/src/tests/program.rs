@@ -26,7 +26,7 @@ pub enum Kind {
 impl Kind {
     fn of_package(name: &str) -> Self {
         match name {
-            "nube-cluster-tests" => Self::Clouds,
+            "nube-cluster-tests" | "nube-billing-tests" => Self::Clouds,
             "nube-e2e" | "nube-release-tests" => Self::Guests,
             "nube-stock-tests" => Self::Stock,
             _ => Self::Unit,

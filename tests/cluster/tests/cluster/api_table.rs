@@ -27,7 +27,9 @@ AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, Disasso
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
 AgentService: Attach A, FetchBlob A, Session A
-BillingService: ExplainBillLine v, GetBill v, ListUsage v, VerifyBill v
+BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
+BillingService: VerifyBill v
+BudgetService: AddCredit a, GetBudget v, SetBudget p, SetPrepaid a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
 ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertificates a
 ClusterService: TransferLeadership o
@@ -38,15 +40,20 @@ InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstan
 InstanceService: Exec m, LaunchInstances m
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
 InstanceService: RebootInstance m, ResizeInstance m, StartInstance m, StopInstance m, WatchInstance v
-InstanceTypeService: ListInstanceTypes v
+InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeRetired a
+InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingDetails v
+InvoiceService: GetInvoice v, ListInvoices v, SetBuyer p, SetInvoicePaid a, SetSeller a
+InvoiceService: SetVatRate a
 JoinService: Join *, RenewCertificate AC
 LoadBalancerService: CreateLoadBalancer m, DeleteLoadBalancer m, GetLoadBalancer v
 LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
+NodeService: SetNodeOvercommit a
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
 PeerService: ReadClock C
+PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: SetProjectIsolation p, SetProjectQuota a
@@ -58,6 +65,8 @@ SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v
 WatchService: Watch v
+WebhookService: AllowWebhookNetworks a, CreateWebhook p, DeleteWebhook p, ListWebhooks p
+WebhookService: TestWebhook p
 ";
 
 /// What each class of caller may do, as letters of [`ALLOWED`].
@@ -434,6 +443,23 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
         "NetworkService/ExplainPath" => {
             serde_json::json!({"from": nowhere, "to": nowhere, "port": 80})
         }
+        other => billing_base(other),
+    }
+}
+
+/// [`build`] adds the request id.
+fn billing_base(method: &str) -> serde_json::Value {
+    match method {
+        "InstanceTypeService/CreateInstanceType" => serde_json::json!({
+            "name": "t1.spoilt", "vcpus": 1, "memory_mib": 128, "disk_mib": 1024
+        }),
+        "InvoiceService/CreditInvoice" => serde_json::json!({"number": "INV-000001"}),
+        "InvoiceService/ExportInvoiceUsage" => serde_json::json!({"invoice": "INV-000001"}),
+        "NodeService/SetNodeOvercommit" => serde_json::json!({"node": "node-1"}),
+        "PriceService/ApplyPrices" | "PriceService/PreviewPrices" => {
+            serde_json::json!({"version": {}})
+        }
+        "WebhookService/CreateWebhook" => serde_json::json!({"name": "spoilt"}),
         _ => serde_json::json!({}),
     }
 }

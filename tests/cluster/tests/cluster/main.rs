@@ -3,6 +3,7 @@
 mod abuse;
 mod api_table;
 mod backup;
+mod billing;
 mod greedy;
 mod image_bucket;
 mod image_files;

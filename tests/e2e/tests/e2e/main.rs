@@ -3,6 +3,7 @@
 
 mod application;
 mod bad_input;
+mod budget;
 mod clone;
 mod console;
 mod container;

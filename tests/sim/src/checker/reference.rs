@@ -15,8 +15,9 @@ use nube_state::{
 use nube_types::{ProjectId, RequestId, TimestampMs};
 use prost::Message;
 
+use super::books::Books;
 use super::{fail, hold};
-use crate::clock::Clock;
+use crate::clock::{Calendar, Clock};
 
 /// A majority of clocks is accurate to 100 ms and runs at most 0.4 % fast for two minutes. Clocks
 /// that are off by less than the tolerated difference may add that. And the old sample of a
@@ -82,6 +83,8 @@ pub struct Reference {
     snapshots: BTreeMap<u64, blake3::Hash>,
     /// Numbers of operator certificates that must stay invalid.
     revoked: Vec<u64>,
+    pub calendar: Calendar,
+    pub books: Books,
 }
 
 impl Reference {
@@ -151,6 +154,8 @@ impl Reference {
             .and_then(|asked| request::recall(&self.state, &asked));
         let before = self.state.time;
         let (enabled, issued) = (version::of(&self.state), self.certificates());
+        let compares = recalled.is_none() && Books::compares(&self.state, &envelope.command);
+        let earlier = compares.then(|| self.state.clone());
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
         let is_enabled = version::needed(&envelope.command) <= enabled;
         hold(
@@ -177,6 +182,11 @@ impl Reference {
             self.check_quota(index, &envelope.command, &outcome);
             self.check_revocation(issued, &envelope.command, &outcome);
         }
+        if let Some(earlier) = earlier {
+            let states = (&earlier, &self.state);
+            self.books.check_entry(states, &envelope.command);
+        }
+        self.books.applied(&self.state, &envelope.command, &outcome);
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
         if !seen.is_empty() {
@@ -269,7 +279,7 @@ impl Reference {
 
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
-            let invariant = ["A5", "A7", "C1", "C2", "C3", "D2", "E5", "H"];
+            let invariant = ["A5", "A7", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H"];
             let invariant = invariant
                 .into_iter()
                 .find(|invariant| broken.starts_with(invariant));
@@ -293,7 +303,8 @@ impl Reference {
     /// How far replicated time is ahead of true time; negative if it is behind.
     #[must_use]
     pub fn ahead_ms(&self, now_ms: u64) -> i64 {
-        let (truth, ours) = (Clock::truth(now_ms).0, self.state.time.0);
+        let ours = self.calendar.clock_time(self.state.time).0;
+        let truth = Clock::truth(now_ms).0;
         i64::try_from(ours).unwrap_or(i64::MAX) - i64::try_from(truth).unwrap_or(i64::MAX)
     }
 
@@ -321,21 +332,6 @@ impl Reference {
             format!(
                 "member {member} restored another state for {} than after {at}",
                 state.index
-            )
-        });
-    }
-
-    /// The ledger equals what the committed history adds up to (D1). The second implementation in
-    /// `nube_billing` computes that, and also checks D2 and D5.
-    pub fn check_bill(&self) {
-        let transitions: Vec<_> = self.state.transitions.iter().cloned().collect();
-        let ledger: Vec<_> = self.state.usage.iter().cloned().collect();
-        let report =
-            nube_billing::verify(&transitions, &ledger, &self.state.prices, self.state.time);
-        hold("D1", report.findings.is_empty(), || {
-            format!(
-                "the ledger is not what happened: {:?}",
-                report.findings.first()
             )
         });
     }

@@ -19,14 +19,14 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Client, Known};
+use super::{Client, Known, billing};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
 
 /// The instance type of all launches.
-const TYPE: &str = "n1.micro";
+pub(super) const TYPE: &str = "n1.micro";
 /// The other type that instances may get.
-const LARGER: &str = "n1.small";
+pub(super) const LARGER: &str = "n1.small";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
@@ -80,6 +80,8 @@ pub enum Op {
     List {
         project: ProjectId,
     },
+    /// See [`billing::draw`].
+    Billing(Box<Command>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +118,7 @@ impl Known {
     }
 }
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text).expect("simulated names are valid")
 }
 
@@ -129,7 +131,9 @@ impl Op {
     #[must_use]
     pub fn project(&self) -> ProjectId {
         match self {
-            Self::CreateProject { .. } | Self::RevokeCertificates { .. } => PROJECT,
+            Self::CreateProject { .. } | Self::RevokeCertificates { .. } | Self::Billing(_) => {
+                PROJECT
+            }
             Self::DeleteProject { project }
             | Self::SetQuota { project, .. }
             | Self::GetQuota { project }
@@ -176,6 +180,7 @@ impl Op {
     pub fn command(&self, state: &State, hosts: &Hosts, random: &mut StdRng) -> Made {
         let command = match self {
             Self::GetQuota { .. } | Self::List { .. } => return Made::Refused("a read"),
+            Self::Billing(command) => return Made::Command(command.clone()),
             Self::CreateProject { name: text } => Command::CreateProject(CreateProject {
                 id: ProjectId(random.random()),
                 name: name(text),
@@ -370,7 +375,7 @@ fn launch(
     Made::Command(Box::new(command))
 }
 
-pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker) -> Op {
+pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, bills: bool) -> Op {
     let known = &mut client.known;
     known.names += 1;
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
@@ -379,6 +384,9 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker) -> Op {
     if !state.images.iter().any(|i| i.spec.project == project) {
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
+    }
+    if bills && let Some(command) = billing::draw(random, state, project, &fresh("b", known)) {
+        return Op::Billing(Box::new(command));
     }
     match random.random_range(0..100) {
         0..=2 => Op::CreateProject {

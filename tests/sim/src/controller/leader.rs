@@ -26,7 +26,8 @@ impl World {
     pub(crate) fn stamp(&self, at: usize) -> TimestampMs {
         let controller = &self.controllers[at];
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
-        controller.cluster_clock.now(mono_ms)
+        let now = controller.cluster_clock.now(mono_ms);
+        self.scenario.calendar.log_time(now)
     }
 
     /// Samples the wall clock of every reachable voter, as the real controller does.
@@ -106,6 +107,7 @@ impl World {
         let controller = &self.controllers[at];
         if controller.state.cluster.is_some() || controller.cluster_clock.is_set() {
             self.lead(at, term, mono_ms - since_ms);
+            self.bill(at, mono_ms - since_ms);
         }
     }
 
@@ -143,7 +145,11 @@ impl World {
         let silence: BTreeMap<_, _> = heard
             .map(|(node, heard)| (*node, silence(*heard)))
             .collect();
-        let with_seen = now_ms - controller.seen_at_ms >= NODE_SEEN_COMMIT_MS;
+        // Heartbeats are also due after the calendar's skip, as after a real outage. The cluster
+        // clock may be slightly behind.
+        let skip = self.scenario.calendar.skips_at_ms.map(|ms| ms + 500);
+        let has_skipped = skip.is_some_and(|ms| (controller.seen_at_ms..now_ms).contains(&ms));
+        let with_seen = has_skipped || now_ms - controller.seen_at_ms >= NODE_SEEN_COMMIT_MS;
         if with_seen {
             controller.seen_at_ms = now_ms;
         }

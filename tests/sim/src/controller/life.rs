@@ -78,7 +78,8 @@ impl World {
         let (recorder, history) = nube_controller::replica::watch::channel(&controller.state);
         (controller.recorder, controller.history) = (recorder, history);
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
-        controller.cluster_clock = ClusterClock::new(mono_ms, controller.state.time);
+        let time = self.scenario.calendar.clock_time(controller.state.time);
+        controller.cluster_clock = ClusterClock::new(mono_ms, time);
         let (id, life) = (controller.id, controller.life);
         // The snapshot may be at one of raft's own entries, above the last entry that the state
         // knows.

@@ -242,9 +242,8 @@ impl World {
         let controller = &mut self.controllers[at];
         controller.recorder.record(entries, &controller.state);
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
-        controller
-            .cluster_clock
-            .observe(mono_ms, controller.state.time);
+        let time = self.scenario.calendar.clock_time(controller.state.time);
+        controller.cluster_clock.observe(mono_ms, time);
     }
 
     /// Sends answers once the state has reached their index.

@@ -2,6 +2,7 @@
 //! weaker key of the same principal. Request ids are visible in the audit log, so a repeated
 //! request must be authorized like a new one.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,8 +17,8 @@ use tonic::{Code, Status};
 use super::{send, short};
 
 /// A valid request for each mutation, in dependency order. `$x-` is the last id with that prefix in
-/// a response, and `$image` is an image record. A mutation without a row gets 1 for each number and
-/// `something` for each string, which is enough to create and delete a simple resource.
+/// a response, and [`placeholders`] has the other `$` words. A mutation without a row gets 1 for
+/// each number and `something` for each string, which suffices for a simple resource.
 const CALLS: &[(&str, &str)] = &[
     ("ProjectService/CreateProject", r#"{"name": "again"}"#),
     (
@@ -174,6 +175,57 @@ const CALLS: &[(&str, &str)] = &[
     ("InstanceService/StopInstance", r#"{"instance": "once"}"#),
     ("InstanceService/StartInstance", r#"{"instance": "once"}"#),
     ("InstanceService/DeleteInstance", r#"{"instance": "once"}"#),
+    (
+        "NodeService/SetNodeOvercommit",
+        r#"{"node": "node-1", "vcpu_percent": 500, "disk_percent": 150}"#,
+    ),
+    ("PriceService/ApplyPrices", r#"{"version": $prices}"#),
+    ("PriceService/CancelPrices", "{}"),
+    (
+        "InstanceTypeService/CreateInstanceType",
+        r#"{"name": "m1.wide", "vcpus": 8, "memory_mib": 1024, "disk_mib": 1024}"#,
+    ),
+    (
+        "InstanceTypeService/SetInstanceTypeRetired",
+        r#"{"name": "m1.wide", "retired": true}"#,
+    ),
+    (
+        "BudgetService/SetBudget",
+        r#"{"monthly_nanos": "50000000000"}"#,
+    ),
+    (
+        "BudgetService/AddCredit",
+        r#"{"amount_nanos": "100000000000"}"#,
+    ),
+    ("BudgetService/SetPrepaid", r#"{"prepaid": true}"#),
+    (
+        "InvoiceService/SetSeller",
+        r#"{"seller": {"party": {"name": "Example Hosting", "country": "DE"}}}"#,
+    ),
+    (
+        "InvoiceService/SetBuyer",
+        r#"{"buyer": {"name": "Example Shop", "country": "PL"}}"#,
+    ),
+    ("InvoiceService/SetVatRate", r#"{"basis_points": 1900}"#),
+    ("InvoiceService/CloseMonth", r#"{"month": "2020-01"}"#),
+    (
+        "InvoiceService/CreditInvoice",
+        r#"{"number": "INV-000001", "reason": "outage"}"#,
+    ),
+    (
+        "InvoiceService/SetInvoicePaid",
+        r#"{"number": "INV-000001", "paid": true}"#,
+    ),
+    (
+        "WebhookService/AllowWebhookNetworks",
+        r#"{"networks": ["127.0.0.1/32"]}"#,
+    ),
+    (
+        "WebhookService/CreateWebhook",
+        r#"{"name": "alerts", "url": "http://$receiver/"}"#,
+    ),
+    ("WebhookService/TestWebhook", r#"{"webhook": "alerts"}"#),
+    ("WebhookService/DeleteWebhook", r#"{"webhook": "alerts"}"#),
     // Locks `cloudctl` out, so the caller has to issue a new certificate afterwards.
     ("ClusterService/RevokeOperatorCertificates", "{}"),
     // Last, because no other call finds a host afterwards.
@@ -185,8 +237,13 @@ const CALLS: &[(&str, &str)] = &[
 
 /// Has a `request_id` field but changes nothing.
 const READS: [&str; 1] = ["InstanceService/PreviewLaunch"];
-/// A cluster cannot remove its only member.
-const IMPOSSIBLE: [&str; 1] = ["ClusterService/RemoveMember"];
+/// A cluster cannot remove its only member, and a new one has no invoice. These calls fail for the
+/// admin too, so they show only that weaker keys are refused before any lookup.
+const IMPOSSIBLE: [&str; 3] = [
+    "ClusterService/RemoveMember",
+    "InvoiceService/CreditInvoice",
+    "InvoiceService/SetInvoicePaid",
+];
 
 /// Roles from strongest to weakest, and whether each is cluster-wide.
 const KEYS: [(&str, bool); 5] = [
@@ -289,14 +346,34 @@ fn simplest(method: &MethodDescriptor) -> String {
     serde_json::Value::Object(values.collect()).to_string()
 }
 
+/// An image record, a changed price version, and the address of a webhook receiver.
+fn placeholders(
+    cloud: &Cloud,
+    receiver: &TcpListener,
+) -> anyhow::Result<[(&'static str, String); 3]> {
+    let mut image = cloud.json(&["image", "show", "micro"])?;
+    image["name"] = "copy".into();
+    let book = cloud.json(&["price", "show"])?;
+    let prices =
+        serde_json::json!({"minimum_seconds": 30, "prices": book["versions"][0]["prices"]});
+    Ok([
+        ("$image", image.to_string()),
+        ("$prices", prices.to_string()),
+        ("$receiver", receiver.local_addr()?.to_string()),
+    ])
+}
+
 /// The message of a row, with its placeholders filled in.
 fn message(
     method: &MethodDescriptor,
     json: &str,
     seen: &[String],
-    image: &str,
+    placeholders: &[(&str, String)],
 ) -> anyhow::Result<DynamicMessage> {
-    let mut json = json.replace("$image", image);
+    let mut json = json.to_owned();
+    for (word, value) in placeholders {
+        json = json.replace(word, value);
+    }
     while let Some((before, after)) = json.split_once('$') {
         let (prefix, rest) = after.split_once('-').context("a prefix")?;
         let prefix = format!("{prefix}-");
@@ -327,9 +404,8 @@ fn checker(answer: &Result<Option<bytes::Bytes>, Status>, secrets: &[String]) ->
 pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow::Result<usize> {
     let keys = keys(cloud).await?;
     let (admin, weaker) = keys.split_first().context("keys")?;
-    let mut image = cloud.json(&["image", "show", "micro"])?;
-    image["name"] = "copy".into();
-    let image = image.to_string();
+    let receiver = TcpListener::bind("127.0.0.1:0")?;
+    let placeholders = placeholders(cloud, &receiver)?;
     let changes = methods.iter().filter(|method| {
         let asks = method.input().get_field_by_name("request_id").is_some();
         asks && !READS.contains(&short(method).as_str())
@@ -346,7 +422,7 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
         let name = short(method);
         let row = CALLS.iter().find(|(known, _)| *known == name);
         let json = row.map_or_else(|| simplest(method), |(_, json)| (*json).to_owned());
-        let message = message(method, &json, &seen, &image)?;
+        let message = message(method, &json, &seen, &placeholders)?;
         let attempts = if IMPOSSIBLE.contains(&name.as_str()) {
             1
         } else {

@@ -127,10 +127,11 @@ pub async fn audit(controllers: &Controllers, after: u64) -> anyhow::Result<Vec<
                 async move { EventServiceClient::new(channel).list_events(request).await }
             })
             .await?;
-        let oldest = page.events.last().map_or(0, |event| event.revision);
+        // A page of archived events may be empty although more follow.
+        let is_complete = page.events.last().is_some_and(|e| e.revision <= after);
         all.extend(page.events.into_iter().filter(|e| e.revision > after));
         token = page.next_page_token;
-        if token.is_empty() || oldest <= after {
+        if token.is_empty() || is_complete {
             all.reverse();
             return Ok(all);
         }

@@ -1,0 +1,164 @@
+//! Three real controllers without nodes, restored from a backup. `cloudctl up` always starts a
+//! node, so this module starts the processes itself.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result};
+use nube_harness::{Cloud, Finished, Size};
+use serde_json::Value;
+
+use crate::year::Year;
+
+pub const CONTROLLERS: u16 = 3;
+
+pub struct Cluster {
+    /// Never started: it provides the ports, a scratch directory and the binaries.
+    cloud: Cloud,
+    dir: PathBuf,
+    controllers: Vec<Child>,
+}
+
+impl Cluster {
+    /// `backup` writes the file to restore.
+    pub fn restore(year: &Year, backup: impl FnOnce(&str) -> Result<()>) -> Result<Self> {
+        let cloud = Cloud::empty(Size::default())?;
+        let mut cluster = Self {
+            dir: cloud.scratch().join("restored"),
+            cloud,
+            controllers: Vec::new(),
+        };
+        let (file, secret) = (cluster.file("backup.nube"), cluster.file("cluster.secret"));
+        backup(&file)?;
+        fs::write(&secret, year.secret.text())?;
+        let program = Path::new(cluster.cloud.command(&[])?.get_program()).to_owned();
+        let program = program.with_file_name("cloud-controller");
+        let mut restore = Command::new(&program);
+        restore.args(["restore", "--backup", &file, "--cluster-secret", &secret]);
+        restore.args(["--base-port", &cluster.cloud.base_port().to_string()]);
+        restore.args(["--controllers", &CONTROLLERS.to_string(), "--nodes", "0"]);
+        restore.args(["--memory-mib-per-node", "1024", "--vcpus-per-node", "1"]);
+        restore.args(["--underlay", "127.0.0.1", "--dir"]);
+        nube_harness::run(restore.arg(&cluster.dir))?.ok()?;
+        for id in 1..=CONTROLLERS {
+            let home = cluster.dir.join(format!("controller-{id}"));
+            let log = File::create(home.join("log"))?;
+            let mut run = Command::new(&program);
+            run.args(["run", "--config"]);
+            run.arg(home.join("controller.toml")).stdin(Stdio::null());
+            run.stdout(log.try_clone()?).stderr(log);
+            cluster.controllers.push(run.spawn()?);
+        }
+        nube_harness::eventually("the cluster answers", crate::PATIENCE, || {
+            cluster.ctl(&["whoami"])
+        })?;
+        Ok(cluster)
+    }
+
+    /// The path of a scratch file.
+    pub fn file(&self, name: &str) -> String {
+        self.cloud.scratch().join(name).display().to_string()
+    }
+
+    pub fn archive(&self) -> PathBuf {
+        self.dir.join("images/sha256")
+    }
+
+    /// Writes a client configuration with one controller, for the operator or for an access key.
+    pub fn config(&self, controller: u16, token_file: Option<&str>) -> Result<String> {
+        let pki = self.dir.join("pki").display().to_string();
+        let (name, identity) = match token_file {
+            Some(token) => ("tenant", format!("token_file = \"{token}\"")),
+            None => (
+                "operator",
+                format!("cert = \"{pki}/operator.pem\"\nkey = \"{pki}/operator.key\""),
+            ),
+        };
+        let file = self.file(&format!("{name}-{controller}.toml"));
+        let port = self.cloud.base_port() + controller - 1;
+        let endpoints = format!("endpoints = [\"127.0.0.1:{port}\"]");
+        fs::write(
+            &file,
+            format!("{endpoints}\nca = \"{pki}/ca.pem\"\n{identity}\n"),
+        )?;
+        Ok(file)
+    }
+
+    /// The operator's configuration with all controllers.
+    pub fn operator(&self) -> String {
+        self.dir.join("client.toml").display().to_string()
+    }
+
+    pub fn try_as(&self, config: &str, args: &[&str]) -> Result<Finished> {
+        let all = [&["--config", config][..], args].concat();
+        self.cloud.try_ctl(&all)
+    }
+
+    pub fn try_ctl(&self, args: &[&str]) -> Result<Finished> {
+        self.try_as(&self.operator(), args)
+    }
+
+    pub fn ctl(&self, args: &[&str]) -> Result<String> {
+        self.try_ctl(args)?.ok()
+    }
+
+    pub fn json(&self, args: &[&str]) -> Result<Value> {
+        let out = self.ctl(&[args, &["-o", "json"]].concat())?;
+        serde_json::from_str(&out).with_context(|| format!("{args:?} printed: {out}"))
+    }
+
+    /// Returns the path of the file.
+    pub fn download(&self, config: &str, number: &str, format: &str) -> Result<String> {
+        let file = self.file(&format!("{number}.{format}"));
+        let args = [
+            "invoice", "download", number, "--format", format, "--file", &file,
+        ];
+        self.try_as(config, &args)?.ok()?;
+        Ok(file)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for (id, child) in (1..).zip(&mut self.controllers) {
+            if let Err(error) = child.kill().and_then(|()| child.wait()) {
+                eprintln!("controller {id} was not stopped: {error}");
+            }
+            // Test output is shown only after a failure.
+            let log = fs::read_to_string(self.dir.join(format!("controller-{id}/log")));
+            let log = log.unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            let tail = &lines[lines.len().saturating_sub(15)..];
+            eprintln!("--- controller-{id}\n{}", tail.join("\n"));
+        }
+    }
+}
+
+/// Writes a file into the directory that `NUBE_KEEP` names, if it is set.
+pub fn keep(name: &str, content: impl AsRef<[u8]>) -> Result<()> {
+    if let Some(dir) = std::env::var_os("NUBE_KEEP") {
+        fs::create_dir_all(&dir)?;
+        fs::write(Path::new(&dir).join(name), content)?;
+    }
+    Ok(())
+}
+
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// A 64-bit integer, which proto3 JSON writes as a string.
+pub fn number(value: &Value) -> Result<i64> {
+    let parsed = text(value).parse();
+    parsed.with_context(|| format!("{value} is not a number"))
+}
+
+pub fn rows<'a>(value: &'a Value, field: &str) -> Result<&'a [Value]> {
+    let rows = value[field].as_array().map(Vec::as_slice);
+    rows.with_context(|| format!("no `{field}` in {value:#}"))
+}
+
+pub fn sum<'a>(rows: impl IntoIterator<Item = &'a Value>, field: &str) -> Result<i64> {
+    rows.into_iter().map(|row| number(&row[field])).sum()
+}

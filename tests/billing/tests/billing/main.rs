@@ -1,0 +1,139 @@
+//! A simulated year of billing. It runs in this process, is restored into real controllers, and is
+//! then checked through `cloudctl` and with independent Python programs.
+//!
+//! If `NUBE_KEEP` names a directory, sample documents, charts and exports are copied there.
+
+mod cluster;
+mod documents;
+mod model;
+mod python;
+mod reports;
+mod year;
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use nube_billing::UtcMonth;
+use nube_harness::eventually;
+use nube_types::TimestampMs;
+
+use crate::cluster::{Cluster, keep, number, text};
+use crate::model::Model;
+use crate::python::Python;
+use crate::year::{HOUR_MS, MONTHS, Year};
+
+const SEED: u64 = 31;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The simulated months end with the newest one that can close, which it can an hour after its end.
+fn past_year() -> Result<Year> {
+    let now = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
+    let current = UtcMonth::of(TimestampMs(now - 2 * HOUR_MS));
+    Year::simulate(UtcMonth(current.0 - MONTHS), SEED)
+}
+
+/// Restores the year, and lets the real leader close and archive its last two months.
+fn closed(year: &Year) -> Result<Cluster> {
+    let cluster = Cluster::restore(year, |file| year.save(file))?;
+    let last = year.last().to_string();
+    let details = || cluster.json(&["invoice", "seller"]);
+    // The last month waits for a host that has a grown disk. The one before closes by itself,
+    // except in the first hours after two long months, when it is too old.
+    eventually("a month is held back", PATIENCE, || {
+        let details = details()?;
+        let why = text(&details["closing_blocked"]);
+        let is_waiting = details["open_month"] == last && why.contains("host");
+        ensure!(is_waiting || why.contains("62 days"), "{details:#}");
+        Ok(())
+    })?;
+    cluster.ctl(&["invoice", "close", &last])?;
+    eventually("the months are closed and archived", PATIENCE, || {
+        let details = details()?;
+        let open = year.last().next().to_string();
+        ensure!(details["open_month"] == open, "{details:#}");
+        let files = fs::read_dir(cluster.archive())?.count();
+        ensure!(files > year.files.len(), "no new archive file");
+        Ok(())
+    })?;
+    Ok(cluster)
+}
+
+fn verify(cluster: &Cluster, documents: usize) -> Result<()> {
+    let verified = cluster.json(&["bill", "verify"])?;
+    ensure!(verified["exact"] == true, "{verified:#}");
+    assert_eq!(number(&verified["invoices"])?, i64::try_from(documents)?);
+    Ok(())
+}
+
+/// The controllers of a test share one directory, so no intact copy is left.
+fn damaged_archive_is_reported(cluster: &Cluster, year: &Year) -> Result<()> {
+    let first = year.state.archives.iter().next().context("no archive")?;
+    let name = hex::encode(first.file.sha256);
+    let path = cluster.archive().join(&name);
+    let mut bytes = fs::read(&path)?;
+    *bytes.last_mut().context("an empty file")? ^= 1;
+    fs::write(&path, bytes)?;
+    let error = cluster.try_ctl(&["bill", "verify"])?.refused(1)?;
+    ensure!(
+        error.contains(&name) && error.contains("damaged"),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[test]
+fn the_ledger_equals_the_model_in_any_calendar() -> Result<()> {
+    for (seed, first) in [(1, "2026-01"), (2, "2027-08")] {
+        let year = Year::simulate(first.parse().map_err(anyhow::Error::msg)?, seed)?;
+        assert_eq!(Model::of_ledger(&year.state, &year.files)?, year.model);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_year_of_ledger_invoices_and_offline_checks_agrees() -> Result<()> {
+    let python = Python::find("ubl", "tests/billing/tools")?;
+    let year = past_year()?;
+    let cluster = closed(&year)?;
+    documents::corrections_leave_originals_unchanged(&cluster, &year)?;
+    let all = documents::list(&cluster)?;
+    documents::are_complete(&all, &year)?;
+    documents::exports_are_recomputed(&cluster, &all, &python)?;
+    documents::every_controller_renders_the_same(&cluster, &all)?;
+    documents::ubl_is_valid(&cluster, &all, &python)?;
+    let lines = reports::feed(&cluster)?;
+    assert_eq!(Model::of_lines(&lines)?, year.model);
+    reports::bills_add_up(&cluster, &all, &lines)?;
+    reports::archived_months_are_readable(&cluster, &year, &lines)?;
+    reports::groupings_add_up(&cluster, &year, &lines)?;
+    reports::focus_adds_up(&cluster, &year, &all)?;
+    verify(&cluster, all.len())?;
+
+    let copy = Cluster::restore(&year, |file| {
+        cluster.ctl(&["cluster", "backup", file]).map(drop)
+    })?;
+    drop(cluster);
+    verify(&copy, all.len())?;
+    assert_eq!(documents::list(&copy)?, all);
+    damaged_archive_is_reported(&copy, &year)
+}
+
+#[test]
+#[ignore = "long: needs the FOCUS validator and its Python 3.12"]
+fn the_focus_validator_accepts_every_month() -> Result<()> {
+    let python = Python::find("focus", "tests/billing/tools --focus")?;
+    let year = past_year()?;
+    let cluster = closed(&year)?;
+    documents::corrections_leave_originals_unchanged(&cluster, &year)?;
+    // The month after the last one has drafts.
+    for month in year.first.through(year.last().next()) {
+        let name = format!("focus-{month}.csv");
+        let (file, csv) = (cluster.file(&name), reports::focus(&cluster, month)?);
+        fs::write(&file, &csv)?;
+        keep(&name, csv)?;
+        let validated = python.run("tests/billing/validate/focus.py", &[file])?;
+        validated.ok()?;
+    }
+    Ok(())
+}

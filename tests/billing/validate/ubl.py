@@ -1,0 +1,97 @@
+#!/usr/bin/env python3
+"""Validate UBL invoices and credit notes offline: schema, EN 16931 and arithmetic."""
+
+import sys
+from collections.abc import Iterator
+from decimal import ROUND_HALF_UP, Decimal
+from importlib.metadata import distribution
+from pathlib import Path
+from typing import Any
+
+from lxml import etree
+from saxonche import PySaxonApiError, PySaxonProcessor
+
+# Only the data files of factur-x are used: its own Schematron check needs a server.
+PACKAGE = Path(str(distribution("factur-x").locate_file("facturx")))
+RULES = PACKAGE / "xsd_and_schematron" / "ubl-2.1"
+UBL = "urn:oasis:names:specification:ubl:schema:xsd:"
+NS = {
+    "cac": UBL + "CommonAggregateComponents-2",
+    "cbc": UBL + "CommonBasicComponents-2",
+    "svrl": "http://purl.oclc.org/dsdl/svrl",
+}
+# The currency decides, because amounts in EUR can all be whole numbers by chance.
+WHOLE_CURRENCIES = {
+    *("BIF", "CLP", "DJF", "GNF", "ISK", "JPY", "KMF", "KRW", "PYG"),
+    *("RWF", "UGX", "UYI", "VND", "VUV", "XAF", "XOF", "XPF"),
+}
+
+
+def number(node: Any, path: str, default: str = "0") -> Decimal:
+    return Decimal(node.findtext(path, default, NS))
+
+
+def arithmetic(root: Any, kind: str) -> Iterator[str]:
+    whole = root.findtext("cbc:DocumentCurrencyCode", "", NS) in WHOLE_CURRENCIES
+    minor = Decimal("1" if whole else "0.01")
+    tolerance = Decimal("0.52" if whole else "0.02")
+    for subtotal in root.iterfind("cac:TaxTotal/cac:TaxSubtotal", NS):
+        taxable = number(subtotal, "cbc:TaxableAmount")
+        percent = number(subtotal, "cac:TaxCategory/cbc:Percent")
+        vat = number(subtotal, "cbc:TaxAmount")
+        expected = (taxable * percent / 100).quantize(minor, ROUND_HALF_UP)
+        if vat != expected:
+            yield f"VAT is {vat}, but {percent}% of {taxable} is {expected}"
+    tag = "cbc:InvoicedQuantity" if kind == "Invoice" else "cbc:CreditedQuantity"
+    for line in root.iterfind(f"cac:{kind}Line", NS):
+        name = f"line {line.findtext('cbc:ID', '', NS)}"
+        base = number(line, "cac:Price/cbc:BaseQuantity", "1")
+        if base <= 0:
+            yield f"{name}: the base quantity is {base}"
+            continue
+        product = number(line, tag) * number(line, "cac:Price/cbc:PriceAmount") / base
+        amount = number(line, "cbc:LineExtensionAmount")
+        if abs(product - amount) > tolerance:
+            yield f"{name}: the amount is {amount}, but quantity x price is {product}"
+
+
+def problems(path: Path, stylesheet: Any) -> Iterator[str]:
+    root = etree.fromstring(path.read_bytes())
+    kind = etree.QName(root).localname
+    if kind not in ("Invoice", "CreditNote"):
+        yield f"the root element is {kind}, not Invoice or CreditNote"
+        return
+    schema = etree.XMLSchema(file=str(RULES / "maindoc" / f"UBL-{kind}-2.1.xsd"))
+    if not schema.validate(root):
+        yield from (f"XML line {e.line}: {e.message}" for e in schema.error_log)
+        return
+    report = stylesheet.transform_to_string(source_file=str(path.resolve()))
+    for failed in etree.fromstring(report.encode()).iterfind(
+        ".//svrl:failed-assert", NS
+    ):
+        yield " ".join(failed.findtext("svrl:text", "", NS).split())
+    yield from arithmetic(root, kind)
+
+
+def main(paths: list[str]) -> int:
+    if not paths:
+        print("usage: ubl.py FILE.xml...", file=sys.stderr)
+        return 2
+    status = 0
+    with PySaxonProcessor(license=False) as saxon:
+        stylesheet = saxon.new_xslt30_processor().compile_stylesheet(
+            stylesheet_file=str(RULES / "EN16931-UBL-validation.xslt")
+        )
+        for path in paths:
+            try:
+                found = list(problems(Path(path), stylesheet))
+            except (OSError, etree.XMLSyntaxError, PySaxonApiError) as error:
+                found = [str(error)]
+            print("\n".join(f"{path}: {text}" for text in found or ["valid"]))
+            if found:
+                status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

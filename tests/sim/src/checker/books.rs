@@ -1,0 +1,219 @@
+//! Checks the money in the reference history: the ledger with its archived rows (D1), invoices
+//! (D8), and spending limits (D9).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nube_billing::invoice::{Document, is_billable};
+use nube_billing::{Transition, UsageInterval};
+use nube_controller::archive::blob_of;
+use nube_state::archive::Contents;
+use nube_state::budget::{self, Action};
+use nube_state::command::PowerAction;
+use nube_state::ledger::Ledger;
+use nube_state::{
+    Blob, Command, DesiredState, Outcome, Refusal, State, books, codec, instance_type,
+};
+use nube_types::ProjectId;
+
+use super::{fail, hold};
+use crate::marks::Marks;
+
+#[derive(Default)]
+pub struct Books {
+    /// Archive files by checksum, including those whose entry was lost or refused.
+    files: BTreeMap<[u8; 32], Vec<u8>>,
+    /// Every document as it was issued.
+    issued: Vec<Document>,
+    /// How often the leader has stopped instances for a hard limit.
+    pub stops: u64,
+    pub marks: Marks,
+}
+
+fn running(state: &State, project: ProjectId) -> usize {
+    let all = state.instances_of(project, None);
+    all.filter(|it| it.desired == DesiredState::Running).count()
+}
+
+/// The live and the archived rows, in the order of their tables.
+fn history(state: &State, files: &[Contents]) -> (Vec<Transition>, Vec<UsageInterval>) {
+    let mut transitions: Vec<_> = state.transitions.iter().cloned().collect();
+    let mut intervals: Vec<_> = state.usage.iter().cloned().collect();
+    for rows in files.iter().flat_map(|file| file.usage.values()) {
+        transitions.extend_from_slice(&rows.transitions);
+        intervals.extend_from_slice(&rows.intervals);
+    }
+    transitions.sort_by_key(|it| (it.index, it.subject));
+    intervals.sort_by_key(|it| (it.subject, it.run));
+    (transitions, intervals)
+}
+
+/// A limit admits nothing that adds to the bill (D9), and a retired type is not launched.
+fn check_admitted(before: &State, command: &Command, after: &State) {
+    let project = match command {
+        Command::LaunchInstances(launch) => {
+            let size = &launch.instance_type;
+            let is_refused = after.instances.len() == before.instances.len();
+            let holds = is_refused || !instance_type::is_retired(before, size);
+            hold("state", holds, || {
+                format!("the retired {size} was launched at {}", after.index)
+            });
+            launch.project
+        }
+        Command::ChangeInstance(change) if change.action == PowerAction::Start => change.project,
+        _ => return,
+    };
+    // The entry's own time decides which month's limits apply.
+    let is_limited = budget::in_force(after, project) >= Some(Action::Refuse);
+    let holds = !is_limited || running(after, project) <= running(before, project);
+    hold("D9", holds, || {
+        format!(
+            "{project} started an instance past its limit at {}",
+            after.index
+        )
+    });
+}
+
+impl Books {
+    /// Stands for a majority of the controllers' disks.
+    pub fn store(&mut self, bytes: Vec<u8>) -> Blob {
+        let file = blob_of(&bytes);
+        self.files.insert(file.sha256, bytes);
+        file
+    }
+
+    /// The files that the state refers to, oldest first.
+    fn read(&self, state: &State) -> Vec<Contents> {
+        let files = state.archives.iter().map(|archive| {
+            let bytes = self.files.get(&archive.file.sha256);
+            let contents = bytes.and_then(|bytes| codec::decode_archive(bytes).ok());
+            contents.unwrap_or_else(|| fail("D1", format!("archive {} is lost", archive.number)))
+        });
+        files.collect()
+    }
+
+    /// Whether [`Self::check_entry`] applies. Keeping the earlier state makes an entry slower.
+    #[must_use]
+    pub fn compares(before: &State, command: &Command) -> bool {
+        match command {
+            Command::EnforceBudget(_) | Command::ArchiveRows(_) => true,
+            Command::LaunchInstances(_) | Command::ChangeInstance(_) => {
+                !before.accounts.is_empty() || !before.books.is_empty()
+            }
+            _ => false,
+        }
+    }
+
+    /// Compares the states around an entry that is not a repeated request.
+    pub fn check_entry(&mut self, (before, after): (&State, &State), command: &Command) {
+        match command {
+            Command::EnforceBudget(project) => {
+                if running(after, *project) < running(before, *project) {
+                    let is_due = budget::in_force(after, *project) == Some(Action::Stop);
+                    hold("D9", is_due, || {
+                        format!("{project} stopped without a limit")
+                    });
+                    self.stops += 1;
+                    self.marks.hit("a hard limit stopped instances");
+                }
+            }
+            Command::ArchiveRows(_) => self.check_moved(before, after),
+            _ => check_admitted(before, command, after),
+        }
+    }
+
+    /// Archiving moves rows and events. It loses none and repeats none.
+    fn check_moved(&self, before: &State, after: &State) {
+        let all = |state: &State| {
+            let files = self.read(state);
+            let archived = files.iter().flat_map(|file| &file.events);
+            let events: Vec<_> = archived.chain(state.events.iter()).cloned().collect();
+            (history(state, &files), events)
+        };
+        let (index, old, new) = (after.index, all(before), all(after));
+        hold("D1", old.0 == new.0, || {
+            format!("archiving at {index} changed the ledger")
+        });
+        hold("A9", old.1 == new.1, || {
+            format!("archiving at {index} changed the events")
+        });
+    }
+
+    /// Call after every entry. An issued document never changes (D8).
+    pub fn applied(&mut self, state: &State, command: &Command, outcome: &Outcome) {
+        let documents = || state.invoices.iter().map(|invoice| &invoice.document);
+        let known = self.issued.len();
+        hold("D8", documents().take(known).eq(&self.issued), || {
+            format!("an issued invoice changed at {}", state.index)
+        });
+        self.issued.extend(documents().skip(known).cloned());
+        let mark = match (command, outcome) {
+            (_, Outcome::Refused(Refusal::SpendingLimit { .. })) => {
+                "a spending limit refused a call"
+            }
+            (Command::SealMonth(_), Outcome::Done) => "a month was sealed",
+            (Command::IssueInvoices(_), _) if self.issued.len() > known => "an invoice was issued",
+            (Command::CreditInvoice(_), _) if self.issued.len() > known => {
+                "an invoice was credited"
+            }
+            (Command::ArchiveRows(rows), Outcome::Done) if rows.file.is_some() => {
+                "rows were archived"
+            }
+            (Command::RecordDelivery(record), _) if record.error.is_some() => {
+                "a webhook delivery failed"
+            }
+            _ => return,
+        };
+        self.marks.hit(mark);
+    }
+
+    /// Call at the end of a run. The ledger equals what the committed history adds up to (D1). The
+    /// second implementation in `nube_billing` computes that, and also checks D2 and D5.
+    pub fn check(&self, state: &State) {
+        let files = self.read(state);
+        let (transitions, intervals) = history(state, &files);
+        let report = nube_billing::verify(&transitions, &intervals, &state.prices, state.time);
+        hold("D1", report.findings.is_empty(), || {
+            format!(
+                "the ledger is not what happened: {:?}",
+                report.findings.first()
+            )
+        });
+        let used = intervals.iter().map(|it| it.project);
+        let invoiced = self.issued.iter().map(|it| it.project);
+        for project in used.chain(invoiced).collect::<BTreeSet<_>>() {
+            let rows = files.iter().filter_map(|file| file.usage.get(&project));
+            let archived: Vec<_> = rows.collect();
+            self.check_invoices(Ledger {
+                state,
+                project,
+                archived: &archived,
+            });
+        }
+    }
+
+    /// Invoices equal their month's usage, and a billable month has exactly one original (D8).
+    fn check_invoices(&self, ledger: Ledger<'_>) {
+        let (state, project) = (ledger.state, ledger.project);
+        let own = self.issued.iter().filter(|it| it.project == project);
+        let mut months = BTreeSet::new();
+        for document in own.filter(|it| !it.is_credit_note()) {
+            let (number, month) = (document.number, document.month);
+            let (billed, used) = (document.items(), ledger.items(month));
+            hold("D8", billed == used, || {
+                format!("{number} has {billed:?}, but the ledger has {used:?}")
+            });
+            let is_first = document.corrects.is_some() || months.insert(month);
+            hold("D8", is_first, || {
+                format!("{number} bills {project} for {month} a second time")
+            });
+        }
+        // A run closes at most one month.
+        let sealed = books::of(state).sealed;
+        if let Some(month) = sealed.filter(|it| *it < books::first_uninvoiced(state, project)) {
+            let is_owed = is_billable(&ledger.items(month), &state.prices.currency);
+            hold("D8", is_owed == months.contains(&month), || {
+                format!("{project} owes for {month}: {is_owed}; it is invoiced for {months:?}")
+            });
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The leader's billing loops, using the real plans. Each takes one step per round, so that faults
+//! fall between the steps. A step that commits late is proposed again.
+
+use nube_state::webhook::{self, RecordDelivery};
+use nube_state::{Command, archive, budget, closing, codec};
+use rand::Rng;
+
+use crate::world::World;
+
+impl World {
+    /// Replaces the loops in `nube_controller::reconcile::{billing, webhook}`.
+    pub(crate) fn bill(&mut self, at: usize, leading_ms: u64) {
+        let state = &self.controllers[at].state;
+        let mut commands = closing::plan(state, leading_ms);
+        if commands.is_empty()
+            && let Some(batch) = archive::plan(state)
+        {
+            let books = &mut self.check.reference.books;
+            let bytes = (!batch.is_empty()).then(|| codec::encode_archive(&batch.contents));
+            commands.push(batch.command(bytes.map(|bytes| books.store(bytes))));
+        }
+        commands.extend(budget::plan(state));
+        for delivery in webhook::due(state) {
+            let (key, fails) = (delivery.key, self.random.random_bool(0.4));
+            let error = fails.then(|| "HTTP 503".to_owned());
+            commands.push(Command::RecordDelivery(RecordDelivery { key, error }));
+        }
+        for command in commands {
+            self.propose_own(at, command);
+        }
+    }
+}
