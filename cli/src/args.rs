@@ -1,33 +1,4 @@
-//! The global options, and one module of arguments for each resource.
-
-pub mod address;
-pub mod bill;
-pub mod budget;
-pub mod cloud;
-pub mod cluster;
-pub mod context;
-pub mod cp;
-pub mod doctor;
-pub mod event;
-pub mod exec;
-pub mod image;
-pub mod init;
-pub mod instance;
-pub mod instance_type;
-pub mod invoice;
-pub mod join;
-pub mod load_balancer;
-pub mod network;
-pub mod node;
-pub mod price;
-pub mod principal;
-pub mod project;
-pub mod security_group;
-pub mod shell;
-pub mod snapshot;
-pub mod ssh;
-pub mod ssh_key;
-pub mod webhook;
+//! The global options, and parsers that several commands use.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -221,7 +192,7 @@ mod test {
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
-        let listener = super::load_balancer::parse_listener("tcp:80:8080");
+        let listener = crate::commands::load_balancer::args::parse_listener("tcp:80:8080");
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [
             "tcp",
@@ -232,7 +203,7 @@ mod test {
             "tcp:80:81:82",
             "tcp:",
         ] {
-            assert!(super::load_balancer::parse_listener(bad).is_err(), "{bad}");
+            assert!(crate::commands::load_balancer::args::parse_listener(bad).is_err(), "{bad}");
         }
         assert!(parse_request_id("00112233445566778899aabbccddeeff").is_ok());
     }

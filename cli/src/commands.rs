@@ -50,7 +50,7 @@ mod instance_type;
 mod invoice;
 mod join;
 mod launch;
-mod load_balancer;
+pub(crate) mod load_balancer;
 mod logs;
 mod member;
 mod network;
@@ -82,122 +82,140 @@ use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 
-use crate::args::{self, Cli, Global};
+use crate::args::{Cli, Global};
 use crate::config::Locations;
 use crate::names;
 use crate::output::Output;
 
-// A new command also needs a topic in `help::TOPICS`.
+/// The groups of `cloudctl --help`. A test checks that each command is in one.
+pub const TOPICS: [(&str, &str); 9] = [
+    (
+        "Instance",
+        "launch list show start stop reboot resize clone delete identity type",
+    ),
+    ("Guest access", "ssh scp exec cp console logs ssh-key"),
+    ("Image", "image snapshot"),
+    (
+        "Network",
+        "network subnet security-group address load-balancer explain-path",
+    ),
+    ("Billing", "bill invoice budget credit price webhook"),
+    ("Project", "project principal access-key whoami"),
+    ("Diagnostic", "status doctor why explain events watch"),
+    ("Cluster", "init join up down node cluster"),
+    ("Client", "context completion man"),
+];
+
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    Init(args::init::Init),
-    Up(args::cloud::Up),
-    Down(args::cloud::Down),
+    Init(init::args::Init),
+    Up(up::args::Up),
+    Down(up::args::Down),
     /// Show controllers, nodes, instances and the bill so far.
     Status,
-    Launch(args::instance::Launch),
-    Clone(args::instance::Clone),
+    Launch(instance::args::Launch),
+    Clone(instance::args::Clone),
     #[command(visible_alias = "ls")]
-    List(args::instance::List),
-    Show(args::instance::Show),
-    Identity(args::instance::Identity),
+    List(instance::args::List),
+    Show(instance::args::Show),
+    Identity(instance::args::Identity),
     /// Start stopped or failed instances.
-    Start(args::instance::Change),
+    Start(instance::args::Change),
     /// Stop instances, keeping their disks and addresses.
     ///
     /// Requests a shutdown, and forces the instance off after 30 s. Billing ends
     /// when the request is committed.
-    Stop(args::instance::ForceChange),
+    Stop(instance::args::ForceChange),
     /// Shut instances down and boot them again on the same host.
-    Reboot(args::instance::ForceChange),
-    Resize(args::instance::Resize),
+    Reboot(instance::args::ForceChange),
+    Resize(instance::args::Resize),
     /// Delete instances and their disks.
     ///
     /// Accepted in every state, and overrides any other request. Billing ends
     /// when the request is committed.
     #[command(visible_alias = "rm")]
-    Delete(args::instance::Change),
-    Ssh(args::ssh::Ssh),
-    Exec(args::exec::Exec),
-    Cp(args::cp::Cp),
-    Console(args::instance::Console),
-    Scp(args::ssh::Scp),
-    Logs(args::instance::Logs),
-    Why(args::event::Why),
-    Explain(args::event::Explain),
-    Events(args::event::Events),
-    Watch(args::event::Watch),
-    Bill(args::bill::Bill),
+    Delete(instance::args::Change),
+    Ssh(ssh::args::Ssh),
+    Exec(exec::args::Exec),
+    Cp(cp::args::Cp),
+    Console(instance::args::Console),
+    Scp(ssh::args::Scp),
+    Logs(instance::args::Logs),
+    Why(event::args::Why),
+    Explain(event::args::Explain),
+    Events(event::args::Events),
+    Watch(event::args::Watch),
+    Bill(bill::args::Bill),
     /// List, download and correct invoices, and set their details.
     #[command(subcommand, arg_required_else_help = true)]
-    Invoice(args::invoice::Invoice),
+    Invoice(invoice::args::Invoice),
     /// Limit the project's monthly spending.
     #[command(subcommand, arg_required_else_help = true)]
-    Budget(args::budget::Budget),
+    Budget(budget::args::Budget),
     /// Show and manage the project's credit.
     #[command(subcommand, arg_required_else_help = true)]
-    Credit(args::budget::Credit),
+    Credit(budget::args::Credit),
     /// Show and change prices.
     #[command(subcommand, arg_required_else_help = true)]
-    Price(args::price::Price),
+    Price(price::args::Price),
     /// Get notified of budget thresholds and invoices.
     #[command(subcommand, arg_required_else_help = true)]
-    Webhook(args::webhook::Webhook),
+    Webhook(webhook::args::Webhook),
     /// Build, import, share and export images.
     #[command(subcommand, arg_required_else_help = true)]
-    Image(args::image::Image),
+    Image(image::args::Image),
     /// Create and restore snapshots of instances' disks.
     #[command(subcommand, arg_required_else_help = true)]
-    Snapshot(args::snapshot::Snapshot),
+    Snapshot(snapshot::args::Snapshot),
     /// List, create and retire instance types.
     #[command(subcommand, arg_required_else_help = true)]
-    Type(args::instance_type::Type),
+    Type(instance_type::args::Type),
     /// Manage the SSH keys that are installed in instances.
     #[command(subcommand, arg_required_else_help = true)]
-    SshKey(args::ssh_key::SshKey),
+    SshKey(ssh_key::args::SshKey),
     /// Manage private networks.
     #[command(subcommand, arg_required_else_help = true)]
-    Network(args::network::Network),
+    Network(network::args::Network),
     /// Manage the address ranges of a network.
     #[command(subcommand, arg_required_else_help = true)]
-    Subnet(args::network::Subnet),
+    Subnet(network::args::Subnet),
     /// Manage firewall rules.
     #[command(subcommand, arg_required_else_help = true)]
-    SecurityGroup(args::security_group::SecurityGroup),
+    SecurityGroup(security_group::args::SecurityGroup),
     /// Manage elastic (public) addresses.
     #[command(subcommand, arg_required_else_help = true)]
-    Address(args::address::Address),
+    Address(address::args::Address),
     /// Manage load balancers.
     #[command(subcommand, arg_required_else_help = true)]
-    LoadBalancer(args::load_balancer::LoadBalancer),
-    ExplainPath(args::network::ExplainPath),
+    LoadBalancer(load_balancer::args::LoadBalancer),
+    ExplainPath(network::args::ExplainPath),
     /// Manage projects and their quotas.
     #[command(subcommand, arg_required_else_help = true)]
-    Project(args::project::Project),
+    Project(project::args::Project),
     /// Manage users, service accounts and their roles.
     #[command(subcommand, arg_required_else_help = true)]
-    Principal(args::principal::Principal),
+    Principal(principal::args::Principal),
     /// Manage API access keys.
     #[command(subcommand, arg_required_else_help = true)]
-    AccessKey(args::principal::AccessKey),
+    AccessKey(principal::args::AccessKey),
     /// Show your identity and roles.
     #[command(name = "whoami")]
     WhoAmI,
     /// Add, inspect, drain and remove hosts.
     #[command(subcommand, arg_required_else_help = true)]
-    Node(args::node::Node),
+    Node(node::args::Node),
     /// Manage controllers, certificates and backups.
     #[command(subcommand, arg_required_else_help = true)]
-    Cluster(args::cluster::Cluster),
+    Cluster(cluster::args::Cluster),
     /// Manage the clusters that this client knows.
     #[command(subcommand, arg_required_else_help = true)]
-    Context(args::context::Context),
-    Completion(args::shell::Completion),
-    Man(args::shell::Man),
-    Doctor(args::doctor::Doctor),
-    Join(args::join::Join),
+    Context(context::args::Context),
+    Completion(shell::args::Completion),
+    Man(shell::args::Man),
+    Doctor(doctor::args::Doctor),
+    Join(join::args::Join),
     #[command(hide = true)]
-    Tunnel(args::ssh::Tunnel),
+    Tunnel(ssh::args::Tunnel),
 }
 
 pub struct App {

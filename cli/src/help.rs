@@ -2,23 +2,7 @@
 
 use clap::Command;
 
-pub const TOPICS: [(&str, &str); 9] = [
-    (
-        "Instance",
-        "launch list show start stop reboot resize clone delete identity type",
-    ),
-    ("Guest access", "ssh scp exec cp console logs ssh-key"),
-    ("Image", "image snapshot"),
-    (
-        "Network",
-        "network subnet security-group address load-balancer explain-path",
-    ),
-    ("Billing", "bill invoice budget credit price webhook"),
-    ("Project", "project principal access-key whoami"),
-    ("Diagnostic", "status doctor why explain events watch"),
-    ("Cluster", "init join up down node cluster"),
-    ("Client", "context completion man"),
-];
+use crate::commands::TOPICS;
 
 #[must_use]
 pub fn by_topic(command: Command) -> Command {

@@ -123,7 +123,7 @@ fn the_cli_reference_is_current() {
         .unwrap_or_default()
         .trim_end();
     page += "\n```\n";
-    for (topic, names) in crate::help::TOPICS {
+    for (topic, names) in crate::commands::TOPICS {
         page += &format!("\n## {topic} commands\n");
         for name in names.split(' ') {
             let command = root.find_subcommand(name).expect("a command");

@@ -12,7 +12,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, principal};
-use crate::args::principal::{AccessKey as Verb, CreateAccessKey, KeyRole};
+use crate::commands::principal::args::{AccessKey as Verb, CreateAccessKey, KeyRole};
 use crate::config::Profile;
 use crate::files::Reserved;
 use crate::output::now_ms;

@@ -1,5 +1,7 @@
 //! The `address` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{escape, money, or_dash, time};
@@ -11,7 +13,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::address::{Address as Verb, Pool};
+use self::args::{Address as Verb, Pool};
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The `bill` commands.
 
+pub mod args;
 mod report;
 mod view;
 
@@ -12,7 +13,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::bill::{Bill as Args, BillVerb};
+use self::args::{Bill as Args, BillVerb};
 use crate::output;
 
 /// Replaying a long log takes longer than other requests.

@@ -1,5 +1,7 @@
 //! The `budget` and `credit` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::budget::runway;
@@ -11,7 +13,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::budget::{Budget as Verb, Credit};
+use self::args::{Budget as Verb, Credit};
 use crate::output::table::{Fields, Style};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -9,7 +9,7 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 
 use super::{App, identity, image, launch};
-use crate::args::instance::{Clone, Wait};
+use crate::commands::instance::args::{Clone, Wait};
 
 /// The response arrives only after the disk is copied.
 const CLONE_MAX: Duration = Duration::from_secs(3600);

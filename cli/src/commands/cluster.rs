@@ -1,5 +1,6 @@
 //! The `cluster` commands. `restore` is in `up/restore.rs`.
 
+pub mod args;
 mod backup;
 mod certificate;
 
@@ -12,7 +13,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, member};
-use crate::args::cluster::Cluster as Verb;
+use self::args::Cluster as Verb;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 use super::App;
 use super::logs::plain::Plain;
 use super::terminal::{Raw, Signals};
-use crate::args::instance::Console;
+use crate::commands::instance::args::Console;
 
 /// Ctrl-], which shells and editors rarely use.
 const LEAVE: u8 = 0x1d;

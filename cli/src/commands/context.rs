@@ -1,5 +1,7 @@
 //! The `context` commands. They only read and write the user's configuration file.
 
+pub mod args;
+
 use std::path::PathBuf;
 
 use nube_client::error::{Context, Error, Exit, Result};
@@ -8,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use super::App;
 use crate::args::Global;
-use crate::args::context::{Add, Context as Verb};
+use self::args::{Add, Context as Verb};
 use crate::config::{
     Contexts, LOCAL, Locations, Profile, check_context_name, check_endpoint, named, read_token,
 };

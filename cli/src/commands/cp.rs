@@ -5,6 +5,7 @@
 //!  out:  instance ─► host ─► archive ─► unpack   (`unpack`)
 //! ```
 
+pub mod args;
 mod pack;
 mod unpack;
 
@@ -23,7 +24,7 @@ use tonic::Streaming;
 
 use super::App;
 use super::exec::{self, Open, QUEUE, request};
-use crate::args::cp::Cp;
+use self::args::Cp;
 
 /// Limit on the error output kept from the instance.
 const COMPLAINTS_BYTES_MAX: usize = 4096;

@@ -3,6 +3,7 @@
 //! `survey` and `machine` collect facts about the controllers and this host. Pure functions in
 //! `nube_present::health` and `host` turn them into checks.
 
+pub mod args;
 mod credentials;
 mod host;
 mod launch;
@@ -67,7 +68,7 @@ use nube_present::text::{escape, plural};
 use super::App;
 use super::system::{self, Service};
 use super::up::layout::LocalCluster;
-use crate::args::doctor::Doctor;
+use self::args::Doctor;
 use crate::config::{Locations, cloud_dir};
 use crate::output::now_ms;
 use crate::output::table::{Style, Table, Tone, Value};

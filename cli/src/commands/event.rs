@@ -1,5 +1,7 @@
 //! `events`: lists and follows the audit log.
 
+pub mod args;
+
 use nube_client::error::Result;
 use nube_client::{Changes, Client, News};
 use nube_present::json::{json_line, yaml};
@@ -10,7 +12,7 @@ use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest}
 
 use super::App;
 use crate::args::Format;
-use crate::args::event::Events;
+use self::args::Events;
 use crate::output::progress::warn;
 use crate::output::table::{Style, Table};
 use crate::output::{Output, print};

@@ -3,6 +3,8 @@
 //! Opening the stream is retried at any controller. The command is then sent only once, because
 //! after a lost connection the client cannot know whether it ran.
 
+pub mod args;
+
 use std::io::{self, ErrorKind, IsTerminal};
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::App;
 use super::terminal::{Raw, Signals};
-use crate::args::exec::Exec;
+use self::args::Exec;
 
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;

@@ -9,7 +9,7 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{GetInstanceRequest, PlacementExplanation};
 
 use super::App;
-use crate::args::event::Explain;
+use crate::commands::event::args::Explain;
 use crate::output::table::{Style, Table, Tone, Value};
 
 pub async fn run(app: &App, args: Explain) -> Result<()> {

@@ -6,7 +6,7 @@ use nube_present::text::escape;
 use nube_proto::v1::{Datasource, Image, Instance, InstanceKind};
 
 use super::{App, exec, image, instance};
-use crate::args::instance::Identity;
+use crate::commands::instance::args::Identity;
 use crate::output::table::Fields;
 
 /// Prints the guest's identity as `name=value` lines. Containers skip the SMBIOS UUID, because they

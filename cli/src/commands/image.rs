@@ -1,5 +1,6 @@
 //! The `image` commands.
 
+pub mod args;
 mod build;
 mod export;
 mod import;
@@ -18,7 +19,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, snapshot};
-use crate::args::image::{Image as Verb, ImportOptions};
+use self::args::{Image as Verb, ImportOptions};
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -5,6 +5,8 @@
 //! check ─► bootstrap (staged) ─► move into place ─► controller ─► token ─► join ─► agent
 //! ```
 
+pub mod args;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,8 +24,8 @@ use super::system::{self, HOME, Service};
 use super::up::layout::{binary, keep_private};
 use super::{App, cluster, member, node};
 use crate::args::Global;
-use crate::args::init::Init;
-use crate::args::join::Join;
+use self::args::Init;
+use crate::commands::join::args::Join;
 use crate::output::progress::{Progress, warn};
 
 /// Staging directory for a new cluster's files. It is created by one rename, so it is either

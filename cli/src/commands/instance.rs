@@ -1,5 +1,7 @@
 //! `list`, `show`, `start`, `stop`, `reboot`, `delete`.
 
+pub mod args;
+
 use std::time::Duration;
 
 use nube_client::error::Result;
@@ -13,7 +15,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::instance::{Change, List, Order, Show};
+use self::args::{Change, List, Order, Show};
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

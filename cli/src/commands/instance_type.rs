@@ -1,5 +1,7 @@
 //! The `type` commands.
 
+pub mod args;
+
 use nube_client::error::Result;
 use nube_present::text::{kind_word, mib, money};
 use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient as Service;
@@ -9,7 +11,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::instance_type::Type as Verb;
+use self::args::Type as Verb;
 use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The `invoice` commands.
 
+pub mod args;
 mod details;
 
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use nube_proto::v1::{
 
 pub use self::details::get as details;
 use super::App;
-use crate::args::invoice::{Credit, Download, Format, Invoice as Verb};
+use self::args::{Credit, Download, Format, Invoice as Verb};
 use crate::files;
 use crate::output::table::{Style, Table, Tone, Value};
 

@@ -2,6 +2,7 @@
 //! from. The key is saved first, so that a retry after a lost response uses the same key. The
 //! configuration is written last, so its presence means that the directory is complete.
 
+pub mod args;
 mod files;
 mod service;
 mod token;
@@ -18,7 +19,7 @@ use tonic::{Code, Status};
 use self::files::{CONFIG_AGENT, CONFIG_CONTROLLER};
 pub use self::token::Token;
 use super::{App, system};
-use crate::args::join::Join;
+use self::args::Join;
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_present::text::shell_word;
 

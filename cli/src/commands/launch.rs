@@ -20,7 +20,7 @@ use nube_proto::v1::{
 use serde_json::json;
 
 use super::{App, image, instance, tunnel};
-use crate::args::instance::{
+use crate::commands::instance::args::{
     Accelerator, Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Wait,
 };
 use crate::output::now_ms;

@@ -1,5 +1,7 @@
 //! The `load-balancer` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{escape, or_dash, time};
@@ -10,7 +12,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::load_balancer::{Create, LoadBalancer as Verb, Target};
+use self::args::{Create, LoadBalancer as Verb, Target};
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -8,7 +8,7 @@ use nube_proto::v1::ReadSerialLogRequest;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
 use super::App;
-use crate::args::instance::Logs;
+use crate::commands::instance::args::Logs;
 use crate::output;
 
 pub async fn run(app: &App, args: Logs) -> Result<()> {

@@ -1,5 +1,7 @@
 //! The `network` commands.
 
+pub mod args;
+
 use std::path::{Path, PathBuf};
 
 use nube_client::Client;
@@ -12,7 +14,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, subnet};
-use crate::args::network::Network as Verb;
+use self::args::Network as Verb;
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};
 

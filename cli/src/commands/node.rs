@@ -1,5 +1,7 @@
 //! The `node` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::{enum_word, escape, gib_of, or_dash, plural, time};
@@ -11,7 +13,7 @@ use nube_proto::v1::{
 
 use super::{App, member};
 use crate::args::Confirm;
-use crate::args::node::{LabelEdit, Node as Verb};
+use self::args::{LabelEdit, Node as Verb};
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

@@ -6,7 +6,7 @@ use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{ExplainPathRequest, PathExplanation};
 
 use super::App;
-use crate::args::network::ExplainPath;
+use crate::commands::network::args::ExplainPath;
 use crate::output::table::{Style, Tone, paint};
 
 const WIDTH: usize = 80;

@@ -7,8 +7,8 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{HostFailurePolicy, LaunchPreview, QuotaLeft};
 
 use super::{App, explain, launch};
-use crate::args::instance::Launch;
-use crate::args::project::UNLIMITED;
+use crate::commands::instance::args::Launch;
+use crate::commands::project::args::UNLIMITED;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// Further placements are summarized in one line each.

@@ -1,5 +1,7 @@
 //! The `price` commands.
 
+pub mod args;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,7 +16,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::price::Price as Verb;
+use self::args::Price as Verb;
 use crate::files;
 use crate::output::table::{Style, Table};
 

@@ -1,5 +1,7 @@
 //! The `principal` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::{enum_word, escape, or_dash, role, time};
@@ -11,7 +13,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::principal::{Principal as Verb, Role};
+use self::args::{Principal as Verb, Role};
 use crate::config::named;
 use crate::output::table::{Fields, Style, Table};
 

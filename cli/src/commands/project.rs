@@ -1,5 +1,7 @@
 //! The `project` commands.
 
+pub mod args;
+
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{amount_mib, escape, gib_of, time};
@@ -10,7 +12,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::project::{Isolation, Project as Verb, Quota as Flags, UNLIMITED};
+use self::args::{Isolation, Project as Verb, Quota as Flags, UNLIMITED};
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

@@ -6,7 +6,7 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse};
 
 use super::App;
-use crate::args::instance::Resize;
+use crate::commands::instance::args::Resize;
 
 pub async fn run(app: &App, args: Resize) -> Result<()> {
     app.output.refuse_csv()?;

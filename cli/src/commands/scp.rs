@@ -4,7 +4,7 @@ use nube_client::error::{Error, Result};
 
 use super::ssh::Session;
 use super::{App, instance};
-use crate::args::ssh::Scp;
+use crate::commands::ssh::args::Scp;
 
 pub async fn run(app: &App, args: Scp) -> Result<u8> {
     let plan = plan(&args.paths)?;

@@ -1,5 +1,7 @@
 //! The `security-group` commands.
 
+pub mod args;
+
 use std::ops::RangeInclusive;
 
 use nube_client::Client;
@@ -13,7 +15,7 @@ use nube_proto::v1::{
 };
 
 use super::{App, instance};
-use crate::args::security_group::{AddRule, Members, SecurityGroup as Verb};
+use self::args::{AddRule, Members, SecurityGroup as Verb};
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

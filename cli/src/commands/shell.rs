@@ -1,12 +1,14 @@
 //! `completion` and `man`: generate shell completion scripts and manual pages.
 
+pub mod args;
+
 use std::path::Path;
 
 use clap::CommandFactory;
 use nube_client::error::{Context, Result};
 
 use crate::args::Cli;
-use crate::args::shell::{Completion, Man, Shell};
+use self::args::{Completion, Man, Shell};
 use crate::output::print;
 
 /// The environment variable with which the script requests candidates.

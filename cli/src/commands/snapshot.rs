@@ -1,5 +1,7 @@
 //! The `snapshot` commands.
 
+pub mod args;
+
 use std::time::Duration;
 
 use nube_client::error::Result;
@@ -12,7 +14,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::snapshot::Snapshot as Verb;
+use self::args::Snapshot as Verb;
 use crate::output::table::{Fields, Style, Table};
 
 /// `create` responds once the disk is copied, and `restore` once the host has the file.

@@ -7,6 +7,8 @@
 //! A shell runs ProxyCommand, so it contains only this program's quoted path and a validated
 //! instance id. The choice of cluster is passed in the environment.
 
+pub mod args;
+
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{App, instance};
-use crate::args::ssh::{Login, Ssh};
+use self::args::{Login, Ssh};
 use crate::files;
 
 /// OpenSSH's exit code for its own errors.

@@ -1,5 +1,6 @@
 //! The `ssh-key` commands.
 
+pub mod args;
 pub mod public;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use nube_proto::v1::{
 use nube_types::SshKeyId;
 
 use super::App;
-use crate::args::ssh_key::SshKey as Verb;
+use self::args::SshKey as Verb;
 use crate::files;
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};

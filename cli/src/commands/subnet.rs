@@ -8,7 +8,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::network::Subnet as Verb;
+use crate::commands::network::args::Subnet as Verb;
 use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

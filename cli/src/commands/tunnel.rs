@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::App;
-use crate::args::ssh::Tunnel;
+use crate::commands::ssh::args::Tunnel;
 
 /// Bytes per message: small enough for low latency, large enough for throughput. The API accepts
 /// 256 KiB.

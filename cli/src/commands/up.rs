@@ -5,6 +5,7 @@
 //! check host ─► hosts (namespaces) ─► bootstrap (once) ─► controllers ─► agents ─► ready
 //! ```
 
+pub mod args;
 mod down;
 pub mod layout;
 pub mod preflight;
@@ -24,7 +25,7 @@ use self::layout::{LocalCluster, binary};
 use self::process::Process;
 use super::{App, address, cluster, node};
 use crate::args::Global;
-use crate::args::cloud::{Sizes, Up};
+use self::args::{Sizes, Up};
 use crate::output::progress::{Progress, Track, warn};
 use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};

@@ -10,7 +10,7 @@ use nube_proto::v1::{Change, WatchRequest, WatchResponse};
 
 use super::App;
 use crate::args::Format;
-use crate::args::event::Watch;
+use crate::commands::event::args::Watch;
 use crate::output::print;
 use crate::output::progress::warn;
 use crate::output::table::{Style, Tone, paint};

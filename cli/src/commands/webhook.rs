@@ -1,5 +1,7 @@
 //! The `webhook` commands.
 
+pub mod args;
+
 use nube_client::error::Result;
 use nube_present::text::{escape, time};
 use nube_proto::v1::webhook_service_client::WebhookServiceClient as Service;
@@ -9,7 +11,7 @@ use nube_proto::v1::{
 };
 
 use super::App;
-use crate::args::webhook::Webhook as Verb;
+use self::args::Webhook as Verb;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

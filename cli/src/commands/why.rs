@@ -8,7 +8,7 @@ use nube_proto::v1::{Event, ListEventsRequest};
 use serde_json::json;
 
 use super::{App, event, explain, instance};
-use crate::args::event::Why;
+use crate::commands::event::args::Why;
 
 /// More than an instance normally has; the newest are kept.
 const EVENTS_MAX: usize = 10_000;

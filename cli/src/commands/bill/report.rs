@@ -13,7 +13,7 @@ use nube_proto::v1::{
 };
 use nube_types::limits::PAGE_SIZE_MAX;
 
-use crate::args::bill::Report as Args;
+use crate::commands::bill::args::Report as Args;
 use crate::commands::{App, invoice};
 use crate::output::progress::Progress;
 use crate::output::table::{Style, Table};

@@ -9,7 +9,7 @@ use nube_proto::v1::{
     UsageInterval,
 };
 
-use crate::args::bill::By;
+use crate::commands::bill::args::By;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub fn bill(style: Style, bill: &Bill, by: By) -> String {

@@ -12,7 +12,7 @@ use nube_proto::v1::{BackupChunk, BackupClusterRequest, BackupHeader, backup_chu
 use tonic::Streaming;
 
 use super::App;
-use crate::args::cluster::Backup;
+use crate::commands::cluster::args::Backup;
 use crate::output::table::Fields;
 
 type Fresh = Writer<BufWriter<tempfile::NamedTempFile>>;

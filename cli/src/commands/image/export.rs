@@ -12,7 +12,7 @@ use nube_image::{Format, Meter, Scratch};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{DiskFormat, DownloadImageRequest, Image};
 
-use crate::args::image::ExportFormat;
+use crate::commands::image::args::ExportFormat;
 use crate::output::progress::Progress;
 
 /// A slow link may take this long; dead ones are noticed by pings.

@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::manifest::{Checked, MANIFEST, Manifest};
-use crate::args::image::ImportOptions;
+use crate::commands::image::args::ImportOptions;
 use crate::commands::App;
 use crate::output::progress::{Meter, Progress, warn};
 

@@ -9,7 +9,7 @@ use nube_proto::v1::{
     SetVatRateRequest, VatCategory,
 };
 
-use crate::args::invoice as args;
+use crate::commands::invoice::args as args;
 use crate::commands::App;
 use crate::output::table::Fields;
 

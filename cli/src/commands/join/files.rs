@@ -9,7 +9,7 @@ use nube_tls::KeyRequest;
 use nube_tls::files::{PUBLIC, SECRET, replace};
 use serde::Serialize;
 
-use crate::args::join::Join;
+use crate::commands::join::args::Join;
 
 pub const CONFIG_CONTROLLER: &str = "controller.toml";
 pub const CONFIG_AGENT: &str = "agent.toml";

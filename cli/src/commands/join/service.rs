@@ -4,7 +4,7 @@ use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
 
 use super::{Token, enroll, json, who};
-use crate::args::join::Join;
+use crate::commands::join::args::Join;
 use crate::commands::App;
 use crate::commands::system::{self, Service};
 

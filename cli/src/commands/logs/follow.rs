@@ -12,7 +12,7 @@ use nube_proto::v1::ReadSerialLogRequest;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
 use super::plain::Plain;
-use crate::args::instance::Logs;
+use crate::commands::instance::args::Logs;
 
 /// Bytes to read again after a lost connection. They arrive in one message.
 const RESUME_BYTES: u64 = 64 * 1024;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
 use super::{decide, describe, keep, output};
-use crate::args::cluster::Restore;
+use crate::commands::cluster::args::Restore;
 use crate::commands::App;
 use crate::output::progress::{Progress, Track};
 use crate::output::table::Fields;

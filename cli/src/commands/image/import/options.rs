@@ -6,7 +6,7 @@ use nube_client::error::{Error, Result};
 use nube_image::{Firmware, Format, Login, Options};
 use nube_proto::{image, v1};
 
-use crate::args::image::{self as args, ImportOptions};
+use crate::commands::image::args::{self as args, ImportOptions};
 use crate::files;
 
 impl ImportOptions {

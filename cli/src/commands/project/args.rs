@@ -65,7 +65,7 @@ pub enum Project {
         #[arg(add = complete::names("project"))]
         name: String,
         #[command(flatten)]
-        confirm: super::Confirm,
+        confirm: crate::args::Confirm,
     },
 }
 

@@ -36,13 +36,13 @@ pub struct Create {
     #[arg(long, value_name = "N")]
     pub vcpus: u32,
     /// 64M to 4T; a bare number counts in GiB.
-    #[arg(long, value_name = "SIZE", value_parser = super::size(Mib::GIB, 64..=4 << 20))]
+    #[arg(long, value_name = "SIZE", value_parser = crate::args::size(Mib::GIB, 64..=4 << 20))]
     pub memory: u64,
     /// Root disk, 256M to 2T; a bare number counts in GiB.
-    #[arg(long, value_name = "SIZE", value_parser = super::size(Mib::GIB, 256..=2 << 20))]
+    #[arg(long, value_name = "SIZE", value_parser = crate::args::size(Mib::GIB, 256..=2 << 20))]
     pub disk: u64,
     /// Per hour, in the cluster's currency.
-    #[arg(long, value_name = "AMOUNT", value_parser = super::parse_amount)]
+    #[arg(long, value_name = "AMOUNT", value_parser = crate::args::parse_amount)]
     #[arg(allow_negative_numbers = true)]
     pub price: i64,
     /// The type is for containers instead of VMs.

@@ -43,7 +43,7 @@ pub enum Node {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        confirm: super::Confirm,
+        confirm: crate::args::Confirm,
     },
     /// Stop placing new instances on a node. Existing instances keep running.
     Drain {
@@ -68,10 +68,10 @@ pub enum Node {
         #[arg(add = complete::names("node"))]
         node: String,
         /// 100 to 10000. Overrides `vcpu_overcommit_percent` in agent.toml.
-        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = super::parse_percent)]
+        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = crate::args::parse_percent)]
         cpu: Option<u32>,
         /// 100 to 10000.
-        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = super::parse_percent)]
+        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = crate::args::parse_percent)]
         disk: Option<u32>,
     },
     /// Set (KEY=VALUE) or remove (KEY-) labels of a node.
@@ -97,10 +97,10 @@ pub struct Ceiling {
     #[arg(long, value_name = "N")]
     pub vcpus: Option<u32>,
     /// Memory for guests.
-    #[arg(long, value_name = "MIB", value_parser = super::size(Mib(1), 0..=u64::MAX))]
+    #[arg(long, value_name = "MIB", value_parser = crate::args::size(Mib(1), 0..=u64::MAX))]
     pub memory_mib: Option<u64>,
     /// Disk for guests.
-    #[arg(long, value_name = "MIB", value_parser = super::size(Mib(1), 0..=u64::MAX))]
+    #[arg(long, value_name = "MIB", value_parser = crate::args::size(Mib(1), 0..=u64::MAX))]
     pub disk_mib: Option<u64>,
     /// Accelerator that runs VMs.
     #[arg(long, value_parser = ["kvm", "tcg"])]

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use nube_types::{Labels, label};
 
-use super::parse_port;
+use crate::args::parse_port;
 use crate::complete;
 
 /// Manage layer 4 load balancers.

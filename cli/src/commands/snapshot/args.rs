@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::parse_seconds;
+use crate::args::parse_seconds;
 use crate::complete;
 
 /// Manage snapshots: point-in-time copies of instance disks.

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{parse_percent, parse_positive_amount};
+use crate::args::{parse_percent, parse_positive_amount};
 
 #[derive(Debug, Subcommand)]
 pub enum Budget {

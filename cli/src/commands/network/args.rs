@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::security_group::Protocol;
+use crate::commands::security_group::args::Protocol;
 use crate::complete;
 
 /// Manage a project's private networks, which span hosts.
@@ -137,7 +137,7 @@ pub struct ExplainPath {
     pub to: String,
 
     /// Destination port, 1 to 65535. Required for tcp and udp.
-    #[arg(long, value_name = "PORT", value_parser = super::parse_port)]
+    #[arg(long, value_name = "PORT", value_parser = crate::args::parse_port)]
     pub port: Option<u32>,
 
     /// Default: tcp with a port, else icmp.

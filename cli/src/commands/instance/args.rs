@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use nube_types::{Labels, Mib, label};
 
-use super::{parse_seconds, size};
+use crate::args::{parse_seconds, size};
 use crate::complete;
 
 /// Launch instances from an image and wait until SSH responds.

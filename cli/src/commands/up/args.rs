@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use nube_types::Mib;
 
-use super::parse_seconds;
+use crate::args::parse_seconds;
 
 /// Create and start a trial cluster on this host.
 ///
@@ -54,12 +54,12 @@ pub struct Sizes {
 
     /// Memory that each node offers, in MiB, at least 256. Default: two thirds of the free memory,
     /// divided equally.
-    #[arg(long, value_name = "N", value_parser = super::size(Mib(1), 256..=16_777_216))]
+    #[arg(long, value_name = "N", value_parser = crate::args::size(Mib(1), 256..=16_777_216))]
     pub memory_mib_per_node: Option<u64>,
 
     /// Disk space that each node offers, in MiB, at least 1024. Disks are thinly provisioned, so
     /// this may exceed the free space. Default: two thirds of the free space, divided equally.
-    #[arg(long, value_name = "N", value_parser = super::size(Mib(1), 1024..=1_073_741_824))]
+    #[arg(long, value_name = "N", value_parser = crate::args::size(Mib(1), 1024..=1_073_741_824))]
     pub disk_mib_per_node: Option<u64>,
 
     /// Cores that each node offers, before overcommit. Default: all.
@@ -83,7 +83,7 @@ pub struct Down {
     pub purge: bool,
 
     #[command(flatten)]
-    pub confirm: super::Confirm,
+    pub confirm: crate::args::Confirm,
 }
 
 /// An even number of voters tolerates no more failures than the odd number below it.

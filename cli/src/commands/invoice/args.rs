@@ -94,7 +94,7 @@ pub struct Credit {
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
     /// Without VAT. Default: all that is not credited yet.
-    #[arg(long, value_parser = super::parse_positive_amount, allow_negative_numbers = true)]
+    #[arg(long, value_parser = crate::args::parse_positive_amount, allow_negative_numbers = true)]
     pub amount: Option<i64>,
     /// Also issue the invoice again, with today's seller, buyer and VAT.
     #[arg(long, conflicts_with = "amount")]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::cloud::Sizes;
+use crate::commands::up::args::Sizes;
 
 /// Manage the replicated control plane.
 #[derive(Debug, Subcommand)]
@@ -56,7 +56,7 @@ pub enum Cluster {
     /// certificate stays valid. Access keys are not affected.
     RevokeCertificates {
         #[command(flatten)]
-        confirm: super::Confirm,
+        confirm: crate::args::Confirm,
     },
     Backup(Backup),
     Restore(Restore),
