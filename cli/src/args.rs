@@ -203,7 +203,10 @@ mod test {
             "tcp:80:81:82",
             "tcp:",
         ] {
-            assert!(crate::commands::load_balancer::args::parse_listener(bad).is_err(), "{bad}");
+            assert!(
+                crate::commands::load_balancer::args::parse_listener(bad).is_err(),
+                "{bad}"
+            );
         }
         assert!(parse_request_id("00112233445566778899aabbccddeeff").is_ok());
     }

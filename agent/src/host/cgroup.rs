@@ -149,8 +149,8 @@ impl Cgroups {
     }
 
     /// Boosts the instance's CPU weight, or resets it.
-    pub fn hurry(&self, instance: &str, is_in_hurry: bool) -> io::Result<()> {
-        let times = if is_in_hurry { HURRY } else { 1 };
+    pub fn boost(&self, instance: &str, is_boosted: bool) -> io::Result<()> {
+        let times = if is_boosted { HURRY } else { 1 };
         for (controller, tree) in self.trees() {
             let (file, share) = match controller {
                 "cpu" => ("cpu.shares", CPU_SHARES),
@@ -488,9 +488,9 @@ mod test {
             .gauges("00000000000000aa")
             .expect("there are cgroups");
         assert_eq!(gauges.read().expect("read").tasks, 0);
-        for is_in_hurry in [true, false] {
+        for is_boosted in [true, false] {
             cgroups
-                .hurry("00000000000000aa", is_in_hurry)
+                .boost("00000000000000aa", is_boosted)
                 .expect("weight set");
         }
         let own = cgroups.version_2("00000000000000aa");

@@ -318,7 +318,7 @@ impl Core {
             Action::Fence => Some(Verb::PowerCut),
             _ => None,
         };
-        let next = verb.map_or(Next::Look, |verb| Next::Begin {
+        let next = verb.map_or(Next::Inspect, |verb| Next::Begin {
             verb,
             desired,
             token,
@@ -375,8 +375,8 @@ impl Core {
         };
         match next {
             Next::Rest => Turn::Rest,
-            Next::Look if durable => Turn::Again,
-            Next::Look => Turn::Rest,
+            Next::Inspect if durable => Turn::Again,
+            Next::Inspect => Turn::Rest,
             Next::Begin {
                 verb,
                 desired,

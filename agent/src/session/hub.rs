@@ -172,7 +172,7 @@ impl Hub {
                 link.controllers = said.controllers;
                 self.leadership.heard(from, said.leader, said.term, now_ms);
             }
-            Message::Desired(desired) if leads => self.obey(desired),
+            Message::Desired(desired) if leads => self.accept_desired(desired),
             Message::Desired(desired) => link.desired = Some(desired),
             Message::Networks(networks) if leads => self.obey_networks(networks),
             Message::Networks(networks) => link.networks = Some(networks),
@@ -234,7 +234,7 @@ impl Hub {
             self.obey_networks(networks);
         }
         if let Some(desired) = desired {
-            self.obey(desired);
+            self.accept_desired(desired);
         }
     }
 
@@ -247,7 +247,7 @@ impl Hub {
         }
     }
 
-    fn obey(&mut self, desired: Desired) {
+    fn accept_desired(&mut self, desired: Desired) {
         if !self.gate.passes(desired.revision) {
             tracing::warn!(revision = desired.revision, "ignored an older list");
             return;

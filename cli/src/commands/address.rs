@@ -12,8 +12,8 @@ use nube_proto::v1::{
     ReleaseAddressRequest, RemoveAddressPoolRequest,
 };
 
-use super::App;
 use self::args::{Address as Verb, Pool};
+use super::App;
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -12,8 +12,8 @@ use nube_proto::v1::{
     VerifyBillRequest,
 };
 
-use super::App;
 use self::args::{Bill as Args, BillVerb};
+use super::App;
 use crate::output;
 
 /// Replaying a long log takes longer than other requests.

@@ -12,8 +12,8 @@ use nube_proto::v1::{
     SetPrepaidRequest,
 };
 
-use super::App;
 use self::args::{Budget as Verb, Credit};
+use super::App;
 use crate::output::table::{Fields, Style};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -12,8 +12,8 @@ use nube_proto::v1::{
     Cluster, GetClusterRequest, JoinRole, Member, MemberRole, TransferLeadershipRequest,
 };
 
-use super::{App, member};
 use self::args::Cluster as Verb;
+use super::{App, member};
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

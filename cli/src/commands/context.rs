@@ -8,9 +8,9 @@ use nube_client::error::{Context, Error, Exit, Result};
 use nube_present::text::{escape, or_dash};
 use serde_json::{Value as Json, json};
 
+use self::args::{Add, Context as Verb};
 use super::App;
 use crate::args::Global;
-use self::args::{Add, Context as Verb};
 use crate::config::{
     Contexts, LOCAL, Locations, Profile, check_context_name, check_endpoint, named, read_token,
 };

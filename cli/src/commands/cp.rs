@@ -22,9 +22,9 @@ use nube_proto::v1::{CopyFiles, ExecExit, ExecResponse};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
+use self::args::Cp;
 use super::App;
 use super::exec::{self, Open, QUEUE, request};
-use self::args::Cp;
 
 /// Limit on the error output kept from the instance.
 const COMPLAINTS_BYTES_MAX: usize = 4096;

@@ -65,10 +65,10 @@ use nube_os::firewall::FORWARDING;
 use nube_present::health::{Check, Verdict};
 use nube_present::text::{escape, plural};
 
+use self::args::Doctor;
 use super::App;
 use super::system::{self, Service};
 use super::up::layout::LocalCluster;
-use self::args::Doctor;
 use crate::config::{Locations, cloud_dir};
 use crate::output::now_ms;
 use crate::output::table::{Style, Table, Tone, Value};

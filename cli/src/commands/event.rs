@@ -10,9 +10,9 @@ use nube_proto::v1::change::Object;
 use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest};
 
+use self::args::Events;
 use super::App;
 use crate::args::Format;
-use self::args::Events;
 use crate::output::progress::warn;
 use crate::output::table::{Style, Table};
 use crate::output::{Output, print};

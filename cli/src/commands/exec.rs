@@ -26,9 +26,9 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
+use self::args::Exec;
 use super::App;
 use super::terminal::{Raw, Signals};
-use self::args::Exec;
 
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;

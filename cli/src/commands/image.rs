@@ -18,8 +18,8 @@ use nube_proto::v1::{
     Image, ListImagesRequest, ListImagesResponse, UserDataSupport,
 };
 
-use super::{App, snapshot};
 use self::args::{Image as Verb, ImportOptions};
+use super::{App, snapshot};
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

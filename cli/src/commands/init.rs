@@ -19,12 +19,12 @@ use nube_os::process::quietly;
 use nube_proto::v1::{JoinRole, Node, NodeCeiling, NodeState};
 use nube_types::Name;
 
+use self::args::Init;
 use super::join::{self, Token};
 use super::system::{self, HOME, Service};
 use super::up::layout::{binary, keep_private};
 use super::{App, cluster, member, node};
 use crate::args::Global;
-use self::args::Init;
 use crate::commands::join::args::Join;
 use crate::output::progress::{Progress, warn};
 

@@ -14,8 +14,8 @@ use nube_proto::v1::{
     InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse,
 };
 
-use super::App;
 use self::args::{Change, List, Order, Show};
+use super::App;
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

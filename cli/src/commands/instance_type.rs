@@ -10,8 +10,8 @@ use nube_proto::v1::{
     SetInstanceTypeRetiredRequest,
 };
 
-use super::App;
 use self::args::Type as Verb;
+use super::App;
 use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

@@ -15,9 +15,9 @@ use nube_proto::v1::{
     InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetInvoicePaidRequest,
 };
 
+use self::args::{Credit, Download, Format, Invoice as Verb};
 pub use self::details::get as details;
 use super::App;
-use self::args::{Credit, Download, Format, Invoice as Verb};
 use crate::files;
 use crate::output::table::{Style, Table, Tone, Value};
 

@@ -16,10 +16,10 @@ use nube_proto::v1::{JoinRequest, JoinResponse};
 use nube_tls::KeyRequest;
 use tonic::{Code, Status};
 
+use self::args::Join;
 use self::files::{CONFIG_AGENT, CONFIG_CONTROLLER};
 pub use self::token::Token;
 use super::{App, system};
-use self::args::Join;
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_present::text::shell_word;
 

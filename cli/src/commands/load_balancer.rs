@@ -11,8 +11,8 @@ use nube_proto::v1::{
     ListLoadBalancersRequest, Listener, LoadBalancer, SetTargetDrainingRequest,
 };
 
-use super::App;
 use self::args::{Create, LoadBalancer as Verb, Target};
+use super::App;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

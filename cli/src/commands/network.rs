@@ -13,8 +13,8 @@ use nube_proto::v1::{
     ListNetworksRequest, Network, SetInternetGatewayRequest,
 };
 
-use super::{App, subnet};
 use self::args::Network as Verb;
+use super::{App, subnet};
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};
 

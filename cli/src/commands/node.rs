@@ -11,9 +11,9 @@ use nube_proto::v1::{
     NodeCeiling, NodeState, RemoveNodeRequest, SetNodeLabelsRequest, SetNodeOvercommitRequest,
 };
 
+use self::args::{LabelEdit, Node as Verb};
 use super::{App, member};
 use crate::args::Confirm;
-use self::args::{LabelEdit, Node as Verb};
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

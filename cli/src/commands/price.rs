@@ -15,8 +15,8 @@ use nube_proto::v1::{
     PricePreview, PriceVersion,
 };
 
-use super::App;
 use self::args::Price as Verb;
+use super::App;
 use crate::files;
 use crate::output::table::{Style, Table};
 

@@ -12,8 +12,8 @@ use nube_proto::v1::{
     ListPrincipalsRequest, Principal, PrincipalKind, RoleBinding, SetRoleRequest, WhoAmIRequest,
 };
 
-use super::App;
 use self::args::{Principal as Verb, Role};
+use super::App;
 use crate::config::named;
 use crate::output::table::{Fields, Style, Table};
 

@@ -11,8 +11,8 @@ use nube_proto::v1::{
     ListProjectsRequest, Project, Quota, SetProjectIsolationRequest, SetProjectQuotaRequest,
 };
 
-use super::App;
 use self::args::{Isolation, Project as Verb, Quota as Flags, UNLIMITED};
+use super::App;
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 

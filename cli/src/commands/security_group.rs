@@ -14,8 +14,8 @@ use nube_proto::v1::{
     SecurityRule, SetInstanceSecurityGroupsRequest, TrafficDirection,
 };
 
-use super::{App, instance};
 use self::args::{AddRule, Members, SecurityGroup as Verb};
+use super::{App, instance};
 use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

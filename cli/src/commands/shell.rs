@@ -7,8 +7,8 @@ use std::path::Path;
 use clap::CommandFactory;
 use nube_client::error::{Context, Result};
 
-use crate::args::Cli;
 use self::args::{Completion, Man, Shell};
+use crate::args::Cli;
 use crate::output::print;
 
 /// The environment variable with which the script requests candidates.

@@ -13,8 +13,8 @@ use nube_proto::v1::{
     Instance, InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
 };
 
-use super::App;
 use self::args::Snapshot as Verb;
+use super::App;
 use crate::output::table::{Fields, Style, Table};
 
 /// `create` responds once the disk is copied, and `restore` once the host has the file.

@@ -21,8 +21,8 @@ use nube_types::{InstanceId, SshKeyId};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{App, instance};
 use self::args::{Login, Ssh};
+use super::{App, instance};
 use crate::files;
 
 /// OpenSSH's exit code for its own errors.

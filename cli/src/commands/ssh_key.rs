@@ -15,8 +15,8 @@ use nube_proto::v1::{
 };
 use nube_types::SshKeyId;
 
-use super::App;
 use self::args::SshKey as Verb;
+use super::App;
 use crate::files;
 use crate::output::print;
 use crate::output::table::{Fields, Style, Table};

@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 use nube_proto::v1::NodeState;
 use serde::Deserialize;
 
+use self::args::{Sizes, Up};
 use self::layout::{LocalCluster, binary};
 use self::process::Process;
 use super::{App, address, cluster, node};
 use crate::args::Global;
-use self::args::{Sizes, Up};
 use crate::output::progress::{Progress, Track, warn};
 use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};

@@ -10,8 +10,8 @@ use nube_proto::v1::{
     ListWebhooksResponse, TestWebhookRequest, Webhook,
 };
 
-use super::App;
 use self::args::Webhook as Verb;
+use super::App;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {

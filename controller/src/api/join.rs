@@ -75,7 +75,8 @@ fn may_renew(state: &State, raft: &nube_consensus::Status, caller: &Identity) ->
                 .nodes
                 .get(&node)
                 .map_or(0, |node| node.last_seen.seconds());
-            let is_superseded = seen_s > caller.expires_s.saturating_add(nube_tls::life::SLACK_S);
+            let is_superseded =
+                seen_s > caller.expires_s.saturating_add(nube_tls::lifetime::SLACK_S);
             trust::is_current(state, node, caller.installation) && !is_superseded
         }
         Role::Controller => caller.name.parse().is_ok_and(|id| raft.is_member(id)),

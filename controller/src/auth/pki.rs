@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_tls::{KeyRequest, SERVER_NAME, life};
+use nube_tls::{KeyRequest, SERVER_NAME, lifetime};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -227,7 +227,7 @@ fn serial() -> SerialNumber {
 fn validity(params: &mut CertificateParams, lifetime: Duration) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let now_s = clock::wall().seconds();
-    params.not_before = epoch + Duration::from_secs(now_s.saturating_sub(life::SLACK_S));
+    params.not_before = epoch + Duration::from_secs(now_s.saturating_sub(lifetime::SLACK_S));
     params.not_after = epoch + Duration::from_secs(now_s) + lifetime;
 }
 

@@ -203,7 +203,7 @@ pub(crate) fn note_create(state: &State, c: &CreateAccessKey) -> Note {
     let principal = name_of::<Principal>(state, &c.principal);
     Note::new("access_key.create", Kind::AccessKey, c.id, c.id)
         .of(c.project)
-        .saying(format!("{} for {principal}", c.role.word()))
+        .detail(format!("{} for {principal}", c.role.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: AccessKeyId) -> Note {

@@ -206,21 +206,21 @@ pub(crate) fn note(action: &'static str, state: &State, project: ProjectId) -> N
 }
 
 pub(crate) fn note_seller(_: &State, seller: &Seller) -> Note {
-    Note::new("invoice.seller", Kind::Invoice, "", "").saying(&seller.party.name)
+    Note::new("invoice.seller", Kind::Invoice, "", "").detail(&seller.party.name)
 }
 
 pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: Box<Party>) -> Note {
     let detail = format!("{}, {} {}", buyer.name, buyer.country, buyer.vat_id);
-    note("invoice.buyer", state, project).saying(detail.trim_end())
+    note("invoice.buyer", state, project).detail(detail.trim_end())
 }
 
 pub(crate) fn note_vat_rate(state: &State, project: ProjectId, rate: Option<u32>) -> Note {
     let rate = rate.map(|rate| format!("{}.{:02}%", rate / 100, rate % 100));
-    note("invoice.vat", state, project).saying(rate.unwrap_or_else(|| "automatic".to_owned()))
+    note("invoice.vat", state, project).detail(rate.unwrap_or_else(|| "automatic".to_owned()))
 }
 
 pub(crate) fn note_prepaid(state: &State, project: ProjectId, is_prepaid: bool) -> Note {
-    note("credit.prepaid", state, project).saying(if is_prepaid { "on" } else { "off" })
+    note("credit.prepaid", state, project).detail(if is_prepaid { "on" } else { "off" })
 }
 
 pub(crate) fn note_credit(state: &State, command: &AddCredit) -> Note {
@@ -231,5 +231,5 @@ pub(crate) fn note_credit(state: &State, command: &AddCredit) -> Note {
     };
     let (amount, currency) = (command.amount.text(2), &state.prices.currency);
     let detail = format!("{amount} {currency} {kind} {}", command.note);
-    note("credit.add", state, command.project).saying(detail.trim_end())
+    note("credit.add", state, command.project).detail(detail.trim_end())
 }

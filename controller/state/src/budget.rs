@@ -273,7 +273,7 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
                 let (monthly, currency) = (monthly.text(2), &state.prices.currency);
                 let action = action.word();
                 let detail = format!("{percent}% of {monthly} {currency} in {month}: {action}");
-                account::note("budget.threshold", state, project).saying(detail)
+                account::note("budget.threshold", state, project).detail(detail)
             }
             _ => {
                 account.is_exhausted = true;
@@ -390,5 +390,5 @@ pub(crate) fn note_set(state: &State, project: ProjectId, budget: Option<Budget>
     for Threshold { percent, action } in budget.thresholds {
         detail += &format!(", {} at {percent}%", action.word());
     }
-    account::note("budget.set", state, project).saying(detail)
+    account::note("budget.set", state, project).detail(detail)
 }

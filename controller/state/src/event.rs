@@ -158,7 +158,7 @@ impl Note {
         self
     }
 
-    pub(crate) fn saying(mut self, detail: impl Into<String>) -> Self {
+    pub(crate) fn detail(mut self, detail: impl Into<String>) -> Self {
         self.detail = detail.into();
         self
     }

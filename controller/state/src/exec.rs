@@ -33,5 +33,5 @@ pub(crate) fn check(state: &mut State, command: &NoteExec) -> Result<Outcome, Re
 
 pub(crate) fn note(state: &State, command: &NoteExec) -> Note {
     Note::of_instance("instance.exec", state, command.project, command.instance)
-        .saying(&command.program)
+        .detail(&command.program)
 }

@@ -377,7 +377,7 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
     let name = image.map_or_else(String::new, |image| image.name().to_string());
     Note::new("image.delete", Kind::Image, command.image, name)
         .of(command.project)
-        .saying("all versions")
+        .detail("all versions")
 }
 
 fn remove(state: &mut State, id: ImageId) {

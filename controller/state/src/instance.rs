@@ -1,5 +1,5 @@
 //! The instance record and its states. `launch` creates instances, `power` changes their desired
-//! state, `observe` applies agents' reports, `resize` changes their size, and `life` enforces
+//! state, `observe` applies agents' reports, `resize` changes their size, and `lifecycle` enforces
 //! deadlines and finishes deletes.
 //!
 //! ```text
@@ -15,7 +15,7 @@
 
 pub(crate) mod command;
 pub mod launch;
-pub mod life;
+pub mod lifecycle;
 pub mod observe;
 pub mod power;
 pub mod resize;

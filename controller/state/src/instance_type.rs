@@ -161,7 +161,7 @@ pub(crate) fn note_create(_: &State, size: InstanceType, _: u64) -> Note {
         "{} vCPUs, {}, {} of disk",
         size.vcpus, size.memory, size.disk
     );
-    Note::new("type.create", Kind::InstanceType, &size.name, &size.name).saying(detail)
+    Note::new("type.create", Kind::InstanceType, &size.name, &size.name).detail(detail)
 }
 
 pub(crate) fn note_retired(_: &State, name: String, retired: bool) -> Note {

@@ -153,7 +153,7 @@ fn append(state: &mut State, mut document: Document) {
     };
     let note = Note::new("invoice.issue", Kind::Invoice, number, number);
     let notice = Notice::Invoice(number);
-    webhook::announce(state, project, note.of(project).saying(detail), &notice);
+    webhook::announce(state, project, note.of(project).detail(detail), &notice);
     state.derived.invoiced.insert((project, number.0));
     state.invoices.put(Invoice {
         hash: hash(&document),
@@ -273,7 +273,7 @@ fn note(action: &'static str, state: &State, number: InvoiceNumber) -> Note {
 }
 
 pub(crate) fn note_credit(state: &State, command: &CreditInvoice) -> Note {
-    note("invoice.credit", state, command.number).saying(&command.reason)
+    note("invoice.credit", state, command.number).detail(&command.reason)
 }
 
 pub(crate) fn note_paid(state: &State, number: InvoiceNumber, is_paid: bool) -> Note {

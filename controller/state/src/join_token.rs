@@ -266,5 +266,5 @@ fn note_joined(joined: &Joined) -> Note {
         Joined::Agent { node, name, .. } => Note::new("node.join", Kind::Node, node, name),
         Joined::Controller { member, name } => Note::new("member.join", Kind::Member, member, name),
     };
-    note.saying("by token")
+    note.detail("by token")
 }

@@ -234,7 +234,7 @@ pub(crate) fn note_create(_: &State, c: &CreatePrincipal) -> Note {
 pub(crate) fn note_role(state: &State, c: &SetRole) -> Note {
     Note::about::<Principal>("principal.role", state, &c.principal)
         .of(c.project)
-        .saying(c.role.map_or("role taken", |role| role.word()))
+        .detail(c.role.map_or("role taken", |role| role.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: PrincipalId) -> Note {

@@ -175,13 +175,13 @@ pub(crate) fn note_create(state: &State, c: &CreateSnapshot) -> Note {
         &c.name,
     )
     .of(c.image.project)
-    .saying(format!("of {}", name_of::<Instance>(state, &c.instance)))
+    .detail(format!("of {}", name_of::<Instance>(state, &c.instance)))
 }
 
 pub(crate) fn note_restore(state: &State, project: ProjectId, id: SnapshotId) -> Option<Note> {
     let instance = name_of::<Instance>(state, &state.snapshots.get(&id)?.instance);
     let note = Note::about::<Snapshot>("snapshot.restore", state, &id);
-    Some(note.of(project).saying(format!("to {instance}")))
+    Some(note.of(project).detail(format!("to {instance}")))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SnapshotId) -> Note {

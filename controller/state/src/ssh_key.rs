@@ -112,7 +112,7 @@ pub struct ImportSshKey {
 pub(crate) fn note_import(_: &State, c: &ImportSshKey) -> Note {
     Note::new("ssh_key.import", Kind::SshKey, c.id, &c.name)
         .of(c.project)
-        .saying(&c.fingerprint)
+        .detail(&c.fingerprint)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SshKeyId) -> Note {

@@ -243,7 +243,7 @@ pub(crate) fn note_create(state: &State, c: &CreateSubnet) -> Note {
     let network = name_of::<Network>(state, &c.network);
     Note::new("subnet.create", Kind::Subnet, c.id, &c.name)
         .of(c.project)
-        .saying(format!("{} in {network}", c.range))
+        .detail(format!("{} in {network}", c.range))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SubnetId) -> Note {

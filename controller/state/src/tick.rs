@@ -32,7 +32,7 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
             state.nodes.update(&seen.node, |node| node.prove(at));
         }
     }
-    instance::life::advance(state);
+    instance::lifecycle::advance(state);
     network::expire(state);
     request::expire(state);
     join_token::expire(state);

@@ -233,13 +233,13 @@ fn forget_debts(state: &mut State, node: NodeId) {
 
 fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     if instance.desired == DesiredState::Deleted {
-        instance::life::conclude_delete(&mut instance, true);
+        instance::lifecycle::conclude_delete(&mut instance, true);
         return instance::store(state, instance);
     }
     if instance.on_host_failure == HostFailurePolicy::Replace {
         // If a start superseded the stop, fencing the host does the rest.
         if (instance.desired, instance.state) == (DesiredState::Stopped, InstanceState::Stopping) {
-            instance::life::conclude_stop(&mut instance);
+            instance::lifecycle::conclude_stop(&mut instance);
             return instance::store(state, instance);
         }
         return instance::resize::meter_disk(state, &instance);
@@ -329,5 +329,5 @@ impl Allowance {
 }
 
 pub(crate) fn note_remove(state: &State, c: &RemoveNode) -> Note {
-    Note::about::<Node>("node.remove", state, &c.node).saying(if c.force { "forced" } else { "" })
+    Note::about::<Node>("node.remove", state, &c.node).detail(if c.force { "forced" } else { "" })
 }

@@ -105,7 +105,7 @@ pub(crate) fn note_upload(_: &State, command: &NoteUpload) -> Note {
     let digits = command.file.sha256.iter().map(|byte| format!("{byte:02x}"));
     Note::new("image.upload", Kind::Image, "", "")
         .of(command.project)
-        .saying(format!("sha256 {}", digits.collect::<String>()))
+        .detail(format!("sha256 {}", digits.collect::<String>()))
 }
 
 pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome, Refusal> {

@@ -68,5 +68,5 @@ pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<
 }
 
 pub(crate) fn note(_: &State, command: &RaiseClusterVersion) -> Note {
-    Note::new("cluster.upgrade", Kind::Member, "", "").saying(command.version.to_string())
+    Note::new("cluster.upgrade", Kind::Member, "", "").detail(command.version.to_string())
 }

@@ -174,7 +174,7 @@ pub(crate) fn record(state: &mut State, command: &RecordDelivery) -> Result<Outc
         }
         (error, _) => {
             state.deliveries.remove(&command.key);
-            let gave_up = |error| note("webhook.failed", state, webhook).saying(error);
+            let gave_up = |error| note("webhook.failed", state, webhook).detail(error);
             let gave_up = error.as_ref().map(gave_up);
             state.notes.extend(gave_up);
         }
@@ -270,5 +270,5 @@ pub(crate) fn note_test(state: &State, key: WebhookKey, _: ProjectId) -> Note {
 
 pub(crate) fn note_allow(_: &State, networks: Vec<IpPrefix>) -> Note {
     let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
-    Note::new("webhook.allow", Kind::Webhook, "", "").saying(networks.join(" "))
+    Note::new("webhook.allow", Kind::Webhook, "", "").detail(networks.join(" "))
 }

@@ -4,7 +4,7 @@
 mod fixture;
 
 use nube_state::command::PowerAction;
-use nube_state::instance::life;
+use nube_state::instance::lifecycle;
 use nube_state::{InstanceState, Network};
 use nube_types::limits::DELETED_KEPT_MS;
 use nube_types::{InstanceId, NodeId};
@@ -63,7 +63,7 @@ fn transitional_states_and_no_others_have_a_deadline() {
     for state in ALL {
         assert_eq!(
             state.is_transitional(),
-            life::deadline_ms(state).is_some(),
+            lifecycle::deadline_ms(state).is_some(),
             "{state:?}"
         );
         let cluster = cluster_in(state);
@@ -77,7 +77,7 @@ fn transitional_states_and_no_others_have_a_deadline() {
 #[test]
 fn ticks_alone_leave_every_transitional_state_at_its_deadline_and_not_before() {
     for state in ALL {
-        let Some(deadline) = life::deadline_ms(state) else {
+        let Some(deadline) = lifecycle::deadline_ms(state) else {
             continue;
         };
         let mut cluster = cluster_in(state);
@@ -112,7 +112,8 @@ fn delete_is_accepted_in_every_state_and_ends_by_ticks_alone() {
             let mut cluster = cluster_in(state);
             cluster.done(action(ID, PowerAction::Delete, force));
             cluster.done(action(ID, PowerAction::Delete, force));
-            let deadline = life::deadline_ms(InstanceState::Deleting).expect("deletes must end");
+            let deadline =
+                lifecycle::deadline_ms(InstanceState::Deleting).expect("deletes must end");
             cluster.pass(deadline);
             assert_eq!(
                 cluster.instance(ID).state,
@@ -149,7 +150,7 @@ fn delete_of_a_silent_host_ends_at_once_in_every_state() {
 fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
     let mut checked = 0;
     for state in ALL {
-        let Some(deadline) = life::deadline_ms(state) else {
+        let Some(deadline) = lifecycle::deadline_ms(state) else {
             continue;
         };
         if state == InstanceState::Deleting {
@@ -316,7 +317,8 @@ fn a_lost_host_leaves_no_state_without_an_end() {
                 nube_state::node::NodeUse::default()
             );
             delete(&mut cluster, 3);
-            cluster.pass(life::deadline_ms(InstanceState::Deleting).expect("deletes must end"));
+            cluster
+                .pass(lifecycle::deadline_ms(InstanceState::Deleting).expect("deletes must end"));
             assert_eq!(cluster.instance(ID).state, InstanceState::Deleted);
             assert!(nothing_runs(&cluster.state));
         }
@@ -327,7 +329,7 @@ fn a_lost_host_leaves_no_state_without_an_end() {
 #[test]
 fn a_replaced_instance_has_the_whole_time_on_its_new_host() {
     let other = NodeId(2);
-    let deadline = life::deadline_ms(InstanceState::Pending).expect("starts must end");
+    let deadline = lifecycle::deadline_ms(InstanceState::Pending).expect("starts must end");
     let running = fixture::launch_replaceable(ID, NODE);
     let mut cluster = cluster_in_with(InstanceState::Running, running);
     cluster.done(fixture::node(other, 1));

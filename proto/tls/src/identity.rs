@@ -1,6 +1,6 @@
 //! The certificate and key of a process, shared by all its connections. They can be
 //! renewed at any time: existing connections keep the old ones, and new ones use the
-//! new. `life` says when that is due.
+//! new. `lifetime` says when that is due.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

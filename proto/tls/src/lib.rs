@@ -1,14 +1,14 @@
 //! Mutual TLS: a certificate and key that can be renewed at any time, and the client side of
 //! connections. The controller has the server side and the authorization.
 //!
-//! Reading order: `identity` (certificate and key), `life` (when to renew them), `dial` (client
+//! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
 //! connections), `pin` (the first connection of a joining host), `request` (a new key), `files`
 //! (atomic file replacement).
 
 pub mod dial;
 pub mod files;
 pub mod identity;
-pub mod life;
+pub mod lifetime;
 pub mod pin;
 pub mod request;
 
@@ -19,7 +19,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use dial::Dialer;
 pub use identity::{Files, Identity};
-pub use life::Life;
+pub use lifetime::Life;
 pub use request::KeyRequest;
 
 /// Only controller certificates have this name. Clients verify it instead of the address, so no

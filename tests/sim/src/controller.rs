@@ -4,7 +4,7 @@
 pub mod billing;
 pub mod calls;
 pub mod leader;
-pub mod life;
+pub mod lifecycle;
 pub mod raft;
 pub mod sessions;
 

@@ -37,7 +37,7 @@ pub enum Next {
     /// Only publish the state.
     Rest,
     /// Plan again.
-    Look,
+    Inspect,
     /// The step that the record announces.
     Begin {
         verb: Verb,

@@ -41,7 +41,7 @@ struct ForkServer {
 
 /// A request to fork a shim. All numbers are descriptors in the agent.
 #[derive(Serialize, Deserialize)]
-struct Birth {
+struct ShimRequest {
     orders: Orders,
     stderr: RawFd,
     /// The pipe that receives the error number if the shim cannot start.
@@ -52,16 +52,16 @@ struct Birth {
 /// started, or with the error of the step that failed.
 pub(super) fn start(_launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> {
     let (mut failure, tell) = io::pipe()?;
-    let birth = Birth {
+    let request = ShimRequest {
         orders,
         stderr: stderr.as_raw_fd(),
         failure: tell.as_raw_fd(),
     };
     let mut fork_server = FORK_SERVER.lock().unwrap_or_else(PoisonError::into_inner);
     let known = fork_server.as_ref().ok_or(ErrorKind::NotConnected.into());
-    if known.and_then(|known| birth.send(&known.line)).is_err() {
+    if known.and_then(|known| request.send(&known.line)).is_err() {
         // There was no fork server yet, or it was killed.
-        birth.send(&fork_server.insert(ForkServer::start()?).line)?;
+        request.send(&fork_server.insert(ForkServer::start()?).line)?;
     }
     drop(fork_server);
     drop((stderr, tell));
@@ -101,10 +101,10 @@ impl Drop for ForkServer {
 /// Runs the hidden subcommand until the agent exits.
 #[must_use]
 pub fn run() -> ExitCode {
-    while let Ok((birth, files)) = receive() {
+    while let Ok((request, files)) = receive() {
         // SAFETY: this process has one thread, so the child may do whatever it wants.
         match unsafe { libc::fork() } {
-            0 => return birth.begin(files),
+            0 => return request.begin(files),
             -1 => {
                 let number = io::Error::last_os_error()
                     .raw_os_error()
@@ -124,7 +124,7 @@ pub fn run() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn receive() -> io::Result<(Birth, Vec<OwnedFd>)> {
+fn receive() -> io::Result<(ShimRequest, Vec<OwnedFd>)> {
     let mut text = vec![0; MESSAGE_BYTES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -140,7 +140,7 @@ fn receive() -> io::Result<(Birth, Vec<OwnedFd>)> {
     Ok((serde_json::from_slice(&text[..received.bytes])?, files))
 }
 
-impl Birth {
+impl ShimRequest {
     fn numbers(&self) -> Vec<RawFd> {
         let mut numbers = self.orders.files();
         numbers.extend([self.stderr, self.failure]);

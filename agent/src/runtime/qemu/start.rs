@@ -34,12 +34,12 @@ impl Qemu {
         if let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await {
             // Taking its identity costs the guest a second of CPU time, which must not take a
             // minute on a busy host. After a crash here, the next agent resets the weight.
-            let hurry = |is_urgent| host.cgroups.hurry(&instance.hex(), is_urgent);
-            hurry(true).map_err(fault("set CPU weight"))?;
+            let boost = |is_urgent| host.cgroups.boost(&instance.hex(), is_urgent);
+            boost(true).map_err(fault("set CPU weight"))?;
             let resumed = self
                 .resume(record, &snapshot, &context, Arc::clone(&lock))
                 .await;
-            hurry(false).map_err(fault("set CPU weight"))?;
+            boost(false).map_err(fault("set CPU weight"))?;
             match resumed {
                 Ok(spawned) => return Ok(spawned.watch(context)),
                 Err(error) => tracing::warn!(%instance, %error, "cannot resume; booting instead"),

@@ -23,8 +23,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::manifest::{Checked, MANIFEST, Manifest};
-use crate::commands::image::args::ImportOptions;
 use crate::commands::App;
+use crate::commands::image::args::ImportOptions;
 use crate::output::progress::{Meter, Progress, warn};
 
 /// A dry run needs no cluster, so it waits only briefly for one.

@@ -9,8 +9,8 @@ use nube_proto::v1::{
     SetVatRateRequest, VatCategory,
 };
 
-use crate::commands::invoice::args as args;
 use crate::commands::App;
+use crate::commands::invoice::args;
 use crate::output::table::Fields;
 
 const PAYMENT_DAYS: u32 = 14;

@@ -4,8 +4,8 @@ use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
 
 use super::{Token, enroll, json, who};
-use crate::commands::join::args::Join;
 use crate::commands::App;
+use crate::commands::join::args::Join;
 use crate::commands::system::{self, Service};
 
 pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {

@@ -8,8 +8,8 @@ use nube_client::error::{Context, Error, Result};
 use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
 use super::{Host, output};
-use crate::commands::up::args::Down;
 use crate::commands::App;
+use crate::commands::up::args::Down;
 use crate::confirm;
 use crate::output::progress::{Progress, Track};
 

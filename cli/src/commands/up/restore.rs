@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
 use super::{decide, describe, keep, output};
-use crate::commands::cluster::args::Restore;
 use crate::commands::App;
+use crate::commands::cluster::args::Restore;
 use crate::output::progress::{Progress, Track};
 use crate::output::table::Fields;
 

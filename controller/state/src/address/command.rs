@@ -48,13 +48,13 @@ pub(crate) fn note_allocate(state: &State, c: &AllocateAddress) -> Note {
     let given = given.map(|given| Ipv4Addr::from(given.address).to_string());
     Note::new("address.allocate", Kind::Address, c.id, &c.name)
         .of(c.project)
-        .saying(given.unwrap_or_default())
+        .detail(given.unwrap_or_default())
 }
 
 pub(crate) fn note_associate(state: &State, c: &AssociateAddress) -> Note {
     Note::about::<Address>("address.associate", state, &c.address)
         .of(c.project)
-        .saying(format!("with {}", name_of::<Instance>(state, &c.instance)))
+        .detail(format!("with {}", name_of::<Instance>(state, &c.instance)))
 }
 
 pub(crate) fn note_disassociate(state: &State, project: ProjectId, id: AddressId) -> Note {

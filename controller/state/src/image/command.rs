@@ -68,7 +68,7 @@ pub struct RegisterImage {
 pub(crate) fn note_register(_: &State, c: &RegisterImage) -> Note {
     Note::new("image.register", Kind::Image, c.id, &c.name)
         .of(c.project)
-        .saying(&c.version)
+        .detail(&c.version)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: ImageId) -> Note {

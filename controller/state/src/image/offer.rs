@@ -134,7 +134,7 @@ pub(crate) fn note(state: &State, command: &OfferImage) -> Note {
     let with = command.with.as_ref().map(|name| format!("with {name}"));
     Note::new(action, Kind::Image, command.image, name)
         .of(command.project)
-        .saying(with.unwrap_or_default())
+        .detail(with.unwrap_or_default())
 }
 
 impl OfferImage {

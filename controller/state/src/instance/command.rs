@@ -157,7 +157,7 @@ pub(crate) fn note_launch(_: &State, c: &LaunchInstances) -> Option<Note> {
     let first = c.instances.first()?;
     let detail = format!("{} × {}", c.instances.len(), c.instance_type);
     let note = Note::new("instance.launch", Kind::Instance, first.id, &first.name);
-    Some(note.of(c.project).saying(detail))
+    Some(note.of(c.project).detail(detail))
 }
 
 pub(crate) fn note_change(state: &State, c: &ChangeInstance) -> Note {
@@ -167,7 +167,7 @@ pub(crate) fn note_change(state: &State, c: &ChangeInstance) -> Note {
         PowerAction::Reboot => "instance.reboot",
         PowerAction::Delete => "instance.delete",
     };
-    Note::of_instance(action, state, c.project, c.instance).saying(if c.force {
+    Note::of_instance(action, state, c.project, c.instance).detail(if c.force {
         "forced"
     } else {
         ""

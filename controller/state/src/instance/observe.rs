@@ -100,7 +100,7 @@ fn observe(state: &mut State, mut instance: Instance, observed: &Observed) {
 
 fn see_deleting(instance: &mut Instance, observed: &Observed) {
     if observed.state == InstanceState::Deleted {
-        instance::life::conclude_delete(instance, true);
+        instance::lifecycle::conclude_delete(instance, true);
     } else if observed.state == InstanceState::Failed {
         instance.reason = bounded(&observed.reason);
     }

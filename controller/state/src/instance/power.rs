@@ -84,7 +84,7 @@ fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) 
     instance.stage = InstanceStage::None;
     instance.reason = reason;
     if trust::is_stranded(state, &instance) {
-        instance::life::conclude_stop(&mut instance);
+        instance::lifecycle::conclude_stop(&mut instance);
     }
     instance::store(state, instance);
 }
@@ -131,7 +131,7 @@ fn delete(state: &mut State, mut instance: Instance) {
         instance.state = InstanceState::Deleting;
     } else {
         let nothing_left = trust::is_stranded(state, &instance);
-        instance::life::conclude_delete(&mut instance, nothing_left);
+        instance::lifecycle::conclude_delete(&mut instance, nothing_left);
     }
     instance::store(state, instance);
 }

@@ -104,7 +104,7 @@ pub(crate) fn note(state: &State, command: &ResizeInstance) -> Note {
         .chain(disk)
         .collect();
     Note::of_instance("instance.resize", state, command.project, command.instance)
-        .saying(sizes.join(", "))
+        .detail(sizes.join(", "))
 }
 
 pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outcome, Refusal> {

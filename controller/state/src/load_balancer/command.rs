@@ -78,7 +78,7 @@ pub(crate) fn note_create(_: &State, c: &CreateLoadBalancer) -> Note {
     let ports: Vec<_> = c.listeners.iter().map(|one| one.port.to_string()).collect();
     Note::new("load_balancer.create", Kind::LoadBalancer, c.id, &c.name)
         .of(c.project)
-        .saying(format!("listens on {}", ports.join(" ")))
+        .detail(format!("listens on {}", ports.join(" ")))
 }
 
 pub(crate) fn note_drain(state: &State, c: &SetTargetDraining) -> Note {
@@ -86,7 +86,7 @@ pub(crate) fn note_drain(state: &State, c: &SetTargetDraining) -> Note {
     let change = if c.draining { "drains" } else { "is back" };
     Note::about::<LoadBalancer>("load_balancer.drain", state, &c.load_balancer)
         .of(c.project)
-        .saying(format!("{target} {change}"))
+        .detail(format!("{target} {change}"))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: LoadBalancerId) -> Note {

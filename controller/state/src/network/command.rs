@@ -28,7 +28,7 @@ pub struct CreateNetwork {
 pub(crate) fn note_create(_: &State, c: &CreateNetwork) -> Note {
     Note::new("network.create", Kind::Network, c.id, &c.name)
         .of(c.project)
-        .saying(c.range.to_string())
+        .detail(c.range.to_string())
 }
 
 pub(crate) fn note_gateway(
@@ -39,7 +39,7 @@ pub(crate) fn note_gateway(
 ) -> Note {
     Note::about::<Network>("network.gateway", state, &id)
         .of(project)
-        .saying(if attached { "attached" } else { "detached" })
+        .detail(if attached { "attached" } else { "detached" })
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: NetworkId) -> Note {

@@ -41,5 +41,5 @@ pub(crate) fn note_labels(state: &State, c: &SetNodeLabels) -> Note {
     let set = c.set.iter().map(|(key, value)| format!("{key}={value}"));
     let removed = c.remove.iter().map(|key| format!("{key}-"));
     let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
-    Note::about::<Node>("node.label", state, &c.node).saying(detail)
+    Note::about::<Node>("node.label", state, &c.node).detail(detail)
 }

@@ -75,5 +75,5 @@ pub(crate) fn note(state: &State, id: NodeId, _: Overcommit) -> Option<Note> {
         node.disk_overcommit_percent(),
     );
     let detail = format!("CPU {vcpus}%, disk {disk}%");
-    Some(Note::about::<Node>("node.overcommit", state, &id).saying(detail))
+    Some(Note::about::<Node>("node.overcommit", state, &id).detail(detail))
 }

@@ -40,7 +40,7 @@ pub(crate) fn note_create(_: &State, c: &CreateProject) -> Note {
 pub(crate) fn note_quota(state: &State, id: ProjectId, quota: Quota) -> Note {
     Note::about::<Project>("project.quota", state, &id)
         .of(id)
-        .saying(quota_text(&quota))
+        .detail(quota_text(&quota))
 }
 
 fn quota_text(quota: &Quota) -> String {
@@ -65,7 +65,7 @@ pub(crate) fn note_isolation(state: &State, c: &SetProjectIsolation) -> Note {
     let binding = if c.binding { ", binding" } else { "" };
     Note::about::<Project>("project.isolation", state, &c.project)
         .of(c.project)
-        .saying(format!("{} at least{binding}", c.min.word()))
+        .detail(format!("{} at least{binding}", c.min.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: ProjectId) -> Note {

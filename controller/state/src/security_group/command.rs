@@ -37,7 +37,7 @@ pub(crate) fn note_create(_: &State, c: &CreateSecurityGroup) -> Note {
 }
 
 pub(crate) fn note_add_rule(state: &State, c: &AddSecurityRule) -> Note {
-    note_rule(state, c.project, c.group).saying(format!("added {}", rule_text(&c.rule)))
+    note_rule(state, c.project, c.group).detail(format!("added {}", rule_text(&c.rule)))
 }
 
 pub(crate) fn note_remove_rule(
@@ -46,7 +46,7 @@ pub(crate) fn note_remove_rule(
     id: SecurityGroupId,
     rule: SecurityRuleId,
 ) -> Note {
-    note_rule(state, project, id).saying(format!("removed {rule}"))
+    note_rule(state, project, id).detail(format!("removed {rule}"))
 }
 
 fn note_rule(state: &State, project: ProjectId, id: SecurityGroupId) -> Note {
@@ -95,7 +95,7 @@ pub(crate) fn note_of_instance(
         true => "default".to_owned(),
         false => texts.join(" "),
     };
-    Note::of_instance("instance.security_groups", state, project, id).saying(detail)
+    Note::of_instance("instance.security_groups", state, project, id).detail(detail)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SecurityGroupId) -> Note {

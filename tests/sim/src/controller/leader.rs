@@ -15,7 +15,7 @@ use nube_types::{NetworkId, NodeId, ProjectId, TimestampMs};
 use rand::Rng;
 
 use super::Waiter;
-use super::life::CHECK_MEMBERS_MS;
+use super::lifecycle::CHECK_MEMBERS_MS;
 use crate::world::{Event, World};
 
 /// The project that exists in every new cluster.
