@@ -2,7 +2,7 @@
 
 use nube_billing::invoice::Credit;
 use nube_state::budget::{Action, credit_left, in_force};
-use nube_state::command::PowerAction;
+use nube_state::command::{PowerAction, Tick};
 use nube_state::{Command, DesiredState, InstanceState, Reason, Refusal, account, codec};
 use nube_types::{ImageId, InstanceId, Nanos};
 
@@ -85,6 +85,32 @@ fn a_lower_budget_waives_nothing_and_a_higher_one_lifts_the_limit() {
     cluster.at(33);
     assert_eq!(cluster.enforce(), 1);
     assert_eq!(cluster.spent(NOVEMBER), cents(3_000));
+}
+
+#[test]
+fn raising_a_limit_takes_the_waiver_back_up_to_the_new_one() {
+    let mut cluster = cloud();
+    cluster.done(hard_limit(10));
+    cluster.run(VM);
+    cluster.at(13);
+    assert_eq!(cluster.enforce(), 1);
+    for (euros, spent) in [(10, 1_000), (12, 1_200), (5, 1_200), (20, 1_300)] {
+        cluster.done(hard_limit(euros));
+        assert_eq!(cluster.spent(NOVEMBER), cents(spent), "{euros}");
+    }
+}
+
+#[test]
+fn after_an_outage_a_limit_waits_for_the_hosts_heartbeat() {
+    let mut cluster = cloud();
+    cluster.done(hard_limit(10));
+    cluster.run(VM);
+    cluster.now_ms = 13 * crate::HOUR_MS;
+    cluster.done(Command::Tick(Tick { seen: Vec::new() }));
+    assert_eq!(cluster.enforce(), 0);
+    cluster.at(13);
+    assert_eq!(cluster.enforce(), 1);
+    assert_eq!(cluster.spent(NOVEMBER), cents(1_000));
 }
 
 #[test]

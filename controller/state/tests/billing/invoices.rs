@@ -174,6 +174,18 @@ fn credit_notes_never_exceed_their_invoice() {
 }
 
 #[test]
+fn a_reissue_stays_paid_only_if_the_same_amount_is_due() {
+    let mut cluster = invoiced();
+    cluster.done(Command::SetInvoicePaid(InvoiceNumber(1), true));
+    cluster.done(credit_note(1, None, true));
+    cluster.done(Command::SetBuyer(PROJECT, Box::new(party("DE"))));
+    cluster.done(credit_note(3, None, true));
+    let all = cluster.state.invoices.iter();
+    let paid: Vec<_> = all.map(|invoice| invoice.paid_at.is_some()).collect();
+    assert_eq!(paid, [true, false, true, false, false]);
+}
+
+#[test]
 fn a_reissue_has_the_new_details_and_uses_the_same_credit_once() {
     let mut cluster = invoiced();
     cluster.done(Command::SetBuyer(PROJECT, Box::new(party("DE"))));
