@@ -90,9 +90,7 @@ pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runw
         let left = limit.saturating_sub(budget::spent(state, project, month));
         Some((strongest.action, left, false))
     });
-    if of_credit.or(of_budget).is_none() {
-        return None;
-    }
+    of_credit.or(of_budget)?;
     let Nanos(hourly) = hourly_cost(state, project, more);
     let limits = of_credit.into_iter().chain(of_budget);
     let limits = limits.map(|(limit, Nanos(left), is_credit)| {

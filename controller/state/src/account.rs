@@ -209,7 +209,8 @@ pub(crate) fn note_seller(_: &State, seller: &Seller) -> Note {
     Note::new("invoice.seller", Kind::Invoice, "", "").detail(&seller.party.name)
 }
 
-pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: Box<Party>) -> Note {
+pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: impl AsRef<Party>) -> Note {
+    let buyer = buyer.as_ref();
     let detail = format!("{}, {} {}", buyer.name, buyer.country, buyer.vat_id);
     note("invoice.buyer", state, project).detail(detail.trim_end())
 }
