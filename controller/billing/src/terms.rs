@@ -16,7 +16,7 @@ pub const BASIS_POINTS: u32 = 10_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Rules {
-    /// By resource.
+    /// Keyed by resource name. A resource without an entry has only its plain price.
     #[n(0)]
     pub terms: BTreeMap<String, Terms>,
     /// In basis points.

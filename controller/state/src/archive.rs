@@ -29,7 +29,7 @@ const EVENT_FILES_PER_DAY: usize = 128;
 /// The record of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Archive {
-    /// From 1.
+    /// Counts from 1 without gaps, in the order in which the files were recorded.
     #[n(0)]
     pub number: u64,
     #[n(1)]

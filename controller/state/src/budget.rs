@@ -55,7 +55,7 @@ pub struct Budget {
     /// After discounts, without VAT and credit.
     #[n(0)]
     pub monthly: Nanos,
-    /// Ascending.
+    /// Sorted by percent and then by action, without duplicates.
     #[n(1)]
     pub thresholds: Vec<Threshold>,
 }

@@ -16,7 +16,7 @@ use crate::auth::Caller;
 use crate::wire::convert::{billing, invoice as convert};
 use crate::wire::{field, page, status};
 
-/// About 1.5 MiB.
+/// About 1.5 MiB, well below the limit of one message.
 const EXPORT_ROWS_PER_PAGE: usize = 10_000;
 
 pub fn number(text: &str) -> Result<InvoiceNumber, Status> {

@@ -16,7 +16,7 @@ use super::rows::Rows;
 use super::{DELAY_MS_MAX, PROJECTS, ms};
 use crate::measurement::{Aim, Measurement};
 
-/// Per instance.
+/// Runs of each instance, each of which is one usage row.
 const RUNS: u32 = 10;
 const ROUNDS: u64 = 3;
 /// Of the time per row. Deeper trees and more cache misses still count as linear growth.

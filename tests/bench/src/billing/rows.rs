@@ -20,9 +20,9 @@ const STRIDE: u64 = 7_919;
 pub struct Rows {
     pub month: UtcMonth,
     pub projects: Range<u64>,
-    /// Per project.
+    /// The number of instances in each project.
     pub instances: u64,
-    /// Per instance.
+    /// The number of runs of each instance, each of which is one usage row.
     pub runs: u32,
 }
 
