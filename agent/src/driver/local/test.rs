@@ -179,14 +179,17 @@ fn micro_image() -> (ImageSpec, ImageFiles) {
     (image, files)
 }
 
+/// Only ends a test that hangs. On a slow, busy host, an emulated boot takes more than a minute.
+const LIMIT: Duration = Duration::from_secs(300);
+
 async fn next_end(ends: &mut mpsc::Receiver<GuestEnded>) -> GuestEnded {
-    tokio::time::timeout(Duration::from_secs(30), ends.recv())
+    tokio::time::timeout(LIMIT, ends.recv())
         .await
         .expect("in time")
         .expect("an end")
 }
 
-async fn banner(driver: &LocalDriver, instance: InstanceId, within: Duration) -> String {
+async fn banner(driver: &LocalDriver, instance: InstanceId) -> String {
     let began = Instant::now();
     loop {
         if let Ok(mut stream) = driver.connect(instance, 22).await {
@@ -196,7 +199,7 @@ async fn banner(driver: &LocalDriver, instance: InstanceId, within: Duration) ->
                 return String::from_utf8_lossy(&bytes[..count]).into_owned();
             }
         }
-        if began.elapsed() > within {
+        if began.elapsed() > LIMIT {
             let log = driver.serial_log(instance, 4000).await.expect("log");
             panic!("no banner; serial log: {}", String::from_utf8_lossy(&log));
         }
@@ -535,7 +538,7 @@ async fn a_real_guest_boots_answers_and_powers_off() {
     let began = Instant::now();
     let run = driver.start(first.instance).await.expect("started");
     println!("start to QMP: {:?}", began.elapsed());
-    let handshake = banner(&driver, first.instance, Duration::from_secs(60)).await;
+    let handshake = banner(&driver, first.instance).await;
     println!("start to banner {handshake:?}: {:?}", began.elapsed());
     assert!(handshake.starts_with("SSH-2.0-"));
     let log = driver
@@ -564,7 +567,7 @@ async fn a_real_guest_boots_answers_and_powers_off() {
     assert_eq!(unexplained, Vec::<String>::new());
     let expected = Recovered::Running(Box::new(first.clone()), run.clone());
     assert_eq!(found, vec![expected]);
-    banner(&driver, first.instance, Duration::from_secs(10)).await;
+    banner(&driver, first.instance).await;
     console::a_root_shell_answers(&driver, first.instance).await;
 
     let began = Instant::now();

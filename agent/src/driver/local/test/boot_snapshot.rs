@@ -19,16 +19,15 @@ async fn a_guest_resumes_from_a_boot_snapshot_or_boots() {
         driver.prepare(spec, &files).await.expect("prepared");
         let began = Instant::now();
         let run = driver.start(spec.instance).await.expect("started");
-        banner(&driver, spec.instance, Duration::from_secs(60)).await;
+        banner(&driver, spec.instance).await;
         println!("start to banner: {:?}", began.elapsed());
         run.resumed
     };
     assert!(!start(&specs[0]).await, "there is no boot snapshot yet");
     let made = async || {
-        for _ in 0..600 {
-            if are_ready(&driver.qemu.snapshots) {
-                break;
-            }
+        let began = Instant::now();
+        while !are_ready(&driver.qemu.snapshots) {
+            assert!(began.elapsed() < LIMIT, "no boot snapshot was built");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };

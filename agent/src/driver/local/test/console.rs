@@ -13,9 +13,6 @@ const ECHO: &[u8] = &[
 /// Sends 0 to 255 on COM1, for ever, as fast as it can.
 const FLOOD: &[u8] = &[0xba, 0xf8, 0x03, 0xee, 0xfe, 0xc0, 0xeb, 0xfb];
 
-/// Only a test that hangs reaches it.
-const LIMIT: Duration = Duration::from_secs(240);
-
 fn boot_sector(directory: &Path, program: &[u8]) -> (ImageSpec, ImageFiles) {
     let (image, files) = empty_image(directory);
     let mut disk = vec![0; 1 << 20];
