@@ -46,9 +46,8 @@ pub fn run(args: &Args) -> Result<()> {
     let root = workspace::root()?;
     let target = env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     build(&root, &args.profile)?;
-    // For its profile `dev`, cargo uses the directory `debug`.
     let directory = match args.profile.as_str() {
-        "dev" => "debug",
+        "dev" | "test" => "debug",
         other => other,
     };
     let sources = Sources {
@@ -70,8 +69,13 @@ fn build(root: &Path, profile: &str) -> Result<()> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
     command.args(["build", "--locked", "--profile", profile]);
-    for package in ["nube-cli", "nube-controller", "nube-agent"] {
-        command.args(["--package", package]);
+    if profile == "test" {
+        // Gives the libraries the features that they have in the tests, so nothing is rebuilt.
+        command.arg("--workspace");
+        command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
+    } else {
+        let packages = ["nube-cli", "nube-controller", "nube-agent"];
+        command.args(packages.iter().flat_map(|name| ["--package", name]));
     }
     process::run(command.current_dir(root))
 }

@@ -41,7 +41,7 @@ pub fn run(args: &Args) -> Result<()> {
         cargo.args(["--profile", "sim"]);
         "sim/sim"
     } else {
-        cargo.args(["--config", "tests/sim/fast.toml"]);
+        cargo.args(["--profile", "test"]);
         "debug/sim"
     };
     process::run(&mut cargo)?;

@@ -2,7 +2,7 @@
 //!
 //! Each host is a VM under QEMU's emulator. Its CPU has AMD-V, so the host has a working
 //! `/dev/kvm` on any build machine. The tests need root, QEMU, mmdebstrap, a Debian
-//! mirror, and the package from `cargo xtask deb --profile dev`.
+//! mirror, and the package from `cargo xtask deb --profile test`.
 //!
 //! | Variable | Effect |
 //! |---|---|

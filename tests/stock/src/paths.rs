@@ -38,7 +38,7 @@ pub fn package() -> Result<PathBuf> {
     };
     ensure!(
         path.is_file(),
-        "{} is missing: run `cargo xtask deb --profile dev`, or set NUBE_PACKAGE",
+        "{} is missing: run `cargo xtask deb --profile test`, or set NUBE_PACKAGE",
         path.display()
     );
     Ok(path)

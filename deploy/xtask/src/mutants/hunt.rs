@@ -28,7 +28,7 @@ pub fn hunt(tree: &Path, build: &Path, mutant: &Mutant, count: u64) -> Result<Op
             // These are the arguments of `cargo xtask sim`, so that its compiled
             // libraries can be used here.
             compile.args(["build", "--locked", "--workspace", "--bin", "sim"]);
-            compile.args(["--config", "tests/sim/fast.toml"]);
+            compile.args(["--profile", "test"]);
             crate::process::capture(&mut compile)?;
             simulate(build, count)
         }
