@@ -22,8 +22,8 @@ use crate::replica::view::View;
 use crate::wire::status;
 use crate::wire::stream::{BoxStream, chunks};
 
-/// Decoded files that a reader keeps beyond those of its current project. Each takes about 1 MiB.
-const CACHED_FILES: usize = 32;
+/// Decoded files that a reader keeps beyond those of its current project. Each takes about 256 KiB.
+const CACHED_FILES: usize = 128;
 
 #[must_use]
 pub fn blob_of(bytes: &[u8]) -> Blob {

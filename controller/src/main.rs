@@ -10,6 +10,10 @@ use nube_controller::{config, server};
 use nube_telemetry::log;
 use nube_telemetry::trace::Exporter;
 
+/// glibc's allocator slows down badly when millions of rows are freed, as in closing a month.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// One replica of Nube's control plane.
 #[derive(Parser)]
 #[command(name = "cloud-controller", version = nube_os::version::text(), about)]

@@ -19,8 +19,9 @@ use crate::state::State;
 use crate::table::Record;
 use crate::{closing, version};
 
-/// Dropping this many takes about 20 ms, which other writes have to wait.
-const ROWS_PER_FILE: usize = 2_048;
+/// Other writes wait while this many are dropped, and a bill decodes whole files.
+const ROWS_PER_FILE: usize = 512;
+const EVENTS_PER_FILE: usize = 2_048;
 /// Bounds the search for one file's rows.
 const SUBJECTS_PER_FILE: usize = 100_000;
 /// Bounds the disk space that a flood of events takes. The rest is dropped, as `event` describes.
@@ -158,7 +159,7 @@ pub fn plan(state: &State) -> Option<Batch> {
 fn next_events(state: &State) -> Option<(Contents, Dropped)> {
     let sealed_until = books::sealed_until(state);
     let is_crowded = state.events.len() > EVENTS_MAX / 2;
-    let oldest = state.events.iter().take(ROWS_PER_FILE);
+    let oldest = state.events.iter().take(EVENTS_PER_FILE);
     let old: Vec<_> = oldest
         .take_while(|event| is_crowded || event.at < sealed_until)
         .collect();

@@ -29,6 +29,10 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
+/// The controller's, because some parts measure its state machine in this process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(name = "nube-bench", about = "Run one Nube benchmark")]
 struct Args {

@@ -11,6 +11,9 @@ use nube_sim::scenario::Scenario;
 use nube_sim::simulate::{Manner, simulate};
 use nube_sim::{report, seeds};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// One seed in this many is run again in another process.
 const AGAIN_EVERY: u64 = 100;
 

@@ -101,7 +101,7 @@ fn archived_usage_gives_the_same_answers() {
 
     let files = archive_all(&mut cluster);
     let state = &cluster.state;
-    assert_eq!(archive::usage_since(state, NOVEMBER.start()).count(), 2);
+    assert_eq!(archive::usage_since(state, NOVEMBER.start()).count(), 5);
     assert_eq!(archive::usage_since(state, DECEMBER.start()).count(), 0);
     // The last runs of the instance, its disk and the image stay.
     assert_eq!((state.usage.len(), state.transitions.len()), (3, 5));

@@ -132,7 +132,7 @@ impl World {
             return;
         }
         if let Some(message) = message.message {
-            self.hub(agent, HubInput::Said(link, message));
+            self.hub(agent, HubInput::Received(link, message));
         }
     }
 
