@@ -135,6 +135,14 @@ impl FromStr for UtcDay {
     }
 }
 
+/// In whole seconds, as `2026-11-30T23:59:59Z`.
+#[must_use]
+pub fn rfc3339(time: TimestampMs) -> String {
+    let (day, second) = (UtcDay::from(time), time.seconds() % 86_400);
+    let (hour, minute) = (second / 3600, second / 60 % 60);
+    format!("{day}T{hour:02}:{minute:02}:{:02}Z", second % 60)
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

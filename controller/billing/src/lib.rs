@@ -33,7 +33,7 @@ pub mod subject;
 pub mod terms;
 pub mod verify;
 
-pub use day::UtcDay;
+pub use day::{UtcDay, rfc3339};
 pub use explain::{ExplainError, Explanation, Step, explain};
 pub use interval::{EndReason, UsageInterval};
 pub use line::{LineId, LinePart, RatedLine, SubjectTotal, TrafficRow, total, totals_by_subject};

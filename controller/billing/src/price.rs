@@ -139,9 +139,7 @@ pub enum PriceError {
 }
 
 fn instant(ms: u64) -> String {
-    let (day, second) = (crate::UtcDay::from(TimestampMs(ms)), ms / 1000 % 86_400);
-    let (hour, minute) = (second / 3600, second / 60 % 60);
-    format!("{day} {hour:02}:{minute:02}:{:02}Z", second % 60)
+    crate::rfc3339(TimestampMs(ms)).replace('T', " ")
 }
 
 /// All past, current and announced prices, in one currency.

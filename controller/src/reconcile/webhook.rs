@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use nube_billing::UtcDay;
+use nube_billing::rfc3339;
 use nube_state::webhook::{self, Delivery, Notice, RecordDelivery};
 use nube_state::{Command, State, account, books};
-use nube_types::TimestampMs;
 use nube_types::limits::{TICK_MS, WEBHOOK_URL_BYTES_MAX};
 use nube_types::net::{IpPrefix, is_public};
 use reqwest::Url;
@@ -73,7 +72,7 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
     data["project_id"] = project.to_string().into();
     data["project_name"] = account::project_name(state, project).into();
     data["currency"] = state.prices.currency.as_str().into();
-    let body = json!({ "type": kind, "timestamp": iso(delivery.created_at), "data": data });
+    let body = json!({ "type": kind, "timestamp": rfc3339(delivery.created_at), "data": data });
     let url = state.webhooks.get(&webhook).map(|it| it.spec.url.clone());
     Message {
         url: url.unwrap_or_default(),
@@ -115,12 +114,6 @@ fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) 
         Notice::CreditExhausted => ("credit.exhausted", json!({})),
         Notice::Test => ("webhook.test", json!({})),
     }
-}
-
-fn iso(time: TimestampMs) -> String {
-    let (day, second) = (UtcDay::from(time), time.seconds() % 86_400);
-    let (hour, minute) = (second / 3600, second / 60 % 60);
-    format!("{day}T{hour:02}:{minute:02}:{:02}Z", second % 60)
 }
 
 fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {

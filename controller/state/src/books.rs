@@ -30,6 +30,9 @@ pub struct Books {
     /// An operator has allowed the months up to this one to close without further checks.
     #[n(5)]
     pub confirmed: Option<UtcMonth>,
+    /// Earlier months predate invoices, and close only on request.
+    #[n(6)]
+    pub upgraded_in: Option<UtcMonth>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -58,6 +61,7 @@ pub fn of(state: &State) -> &Books {
         sealed: None,
         closing: None,
         confirmed: None,
+        upgraded_in: None,
     };
     state.books.get(&0).unwrap_or(&DEFAULTS)
 }

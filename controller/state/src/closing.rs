@@ -20,7 +20,7 @@ use crate::event::Note;
 use crate::node::Node;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{budget, invoice, ledger, usage, version};
+use crate::{account, budget, invoice, ledger, usage, version};
 
 /// The minimum charge of a run is not known until this long after its start.
 const GRACE_MS: u64 = MINIMUM_SECONDS_MAX as u64 * 1000;
@@ -74,6 +74,9 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
     if overdue_ms < GRACE_MS || books::of(state).confirmed >= Some(month) {
         return None;
     }
+    if Some(month) < books::of(state).upgraded_in {
+        return Some("it ended before the upgrade that introduced invoices".to_owned());
+    }
     if overdue_ms > AUTOMATIC_MS {
         return Some("it ended more than 62 days ago by the cluster's clock".to_owned());
     }
@@ -81,6 +84,14 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
     let is_unproven = unproven(state, month.end()).next().is_some();
     (is_unproven && !has_waited)
         .then(|| "a host with running instances has not reported since it ended".to_owned())
+}
+
+/// Called when invoices become available. The operator has had no chance to set a seller yet.
+pub(crate) fn hold_past_months(state: &mut State) {
+    let month = UtcMonth::of(state.time);
+    if books::first_open(state) < month {
+        books::update(state, |books| books.upgraded_in = Some(month));
+    }
 }
 
 /// The next commands, to be proposed in order. Invoicing reads the whole ledger.
@@ -179,7 +190,8 @@ pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcom
         return Err(stale());
     }
     for (project, items) in &command.statements {
-        invoice::issue(state, (*project, month), items, None);
+        let credit = account::of(state, *project).credit;
+        invoice::issue(state, (*project, month), items, credit, None);
     }
     let last = command.statements.keys().next_back().copied();
     let closing = match command.is_last {

@@ -122,18 +122,19 @@ pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Docum
     })
 }
 
-/// Issues an invoice, and takes from the project's credit.
+/// Issues an invoice, and takes up to `credit` from the project's account.
 pub(crate) fn issue(
     state: &mut State,
     (project, month): (ProjectId, UtcMonth),
     items: &[Item],
+    credit: Credit,
     corrects: Option<Correction>,
 ) {
     let mut document = Document {
         corrects,
         ..blank(state, project, month)
     };
-    document.fill(items, account::of(state, project).credit);
+    document.fill(items, credit);
     state.accounts.update(&project, |account| {
         account.credit = without(account.credit, document.credit_used());
         account.months.retain(|open, _| *open > month);
@@ -247,7 +248,18 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
     let number = state.invoices.len() as u64;
     if command.reissue {
         let period = (original.project, original.month);
-        issue(state, period, &original.items(), Some(correction(false)));
+        // What the tenant has already paid must not be taken from newer credit as well.
+        let credit = match paid_at {
+            Some(_) => original.credit_used(),
+            None => account::of(state, original.project).credit,
+        };
+        issue(
+            state,
+            period,
+            &original.items(),
+            credit,
+            Some(correction(false)),
+        );
         state.invoices.update(&(number + 1), |again| {
             again.paid_at = paid_at.filter(|_| again.document.due() == original.due());
         });

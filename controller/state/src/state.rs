@@ -319,7 +319,6 @@ pub struct InitCluster {
     /// The project `default`.
     #[n(1)]
     pub project: ProjectId,
-    /// Its network.
     #[n(2)]
     pub network: NetworkId,
     /// Whether the price book includes addresses, traffic and storage. False in clusters of the

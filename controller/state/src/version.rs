@@ -58,6 +58,9 @@ pub fn needed(command: &Command) -> u32 {
 }
 
 pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<Outcome, Refusal> {
+    if of(state) < BILLING && command.version >= BILLING {
+        crate::closing::hold_past_months(state);
+    }
     if command.version > of(state)
         && let Some(cluster) = &mut state.cluster
     {

@@ -107,6 +107,31 @@ fn with_a_clock_a_year_ahead_only_confirmed_months_close() {
 }
 
 #[test]
+fn months_before_the_upgrade_wait_for_the_operator() {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.at(217);
+    cluster.done(fixture::raise_version(1));
+    let why = closing::blocked(&cluster.state, 2 * HOUR_MS).expect("blocked");
+    assert!(why.contains("before the upgrade"), "{why}");
+    cluster.done(Command::ConfirmMonth(NOVEMBER));
+    cluster.close();
+    cluster.at(961);
+    let seal = Command::SealMonth(DECEMBER);
+    assert_eq!(closing::plan(&cluster.state, 0), [seal]);
+}
+
+#[test]
+fn the_forecast_of_a_steady_project_is_its_invoice() {
+    let mut cluster = cloud();
+    cluster.run(VM);
+    cluster.at(10);
+    let forecast = Ledger::live(&cluster.state, PROJECT).forecast();
+    cluster.at(217);
+    cluster.close();
+    assert_eq!([forecast, cluster.document(1).net()], [cents(21_600); 2]);
+}
+
+#[test]
 fn two_leaders_invoice_many_projects_once_each_in_one_chain() {
     let mut cluster = priced_cloud();
     for id in 2..172 {
@@ -183,6 +208,19 @@ fn a_reissue_stays_paid_only_if_the_same_amount_is_due() {
     let all = cluster.state.invoices.iter();
     let paid: Vec<_> = all.map(|invoice| invoice.paid_at.is_some()).collect();
     assert_eq!(paid, [true, false, true, false, false]);
+}
+
+#[test]
+fn reissuing_a_paid_invoice_leaves_newer_credit_alone() {
+    let mut cluster = invoiced();
+    cluster.done(Command::SetInvoicePaid(InvoiceNumber(1), true));
+    cluster.done(credit(cents(5_000), false));
+    cluster.done(credit_note(1, None, true));
+    cluster.assert_invoice(3, &[21_600], [21_600, 4_968, 1_000, 25_568]);
+    let left = account::of(&cluster.state, PROJECT).credit.paid;
+    assert_eq!(left, cents(5_000));
+    let again = cluster.state.invoices.get(&3).expect("issued");
+    assert!(again.paid_at.is_some());
 }
 
 #[test]

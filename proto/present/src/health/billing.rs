@@ -19,12 +19,19 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
     };
     let month = &details.open_month;
     let invoices = match details.closing_blocked.as_str() {
+        "" if details.seller.is_none() => {
+            let found = format!("{month} is open; set `invoice seller` before it ends");
+            Check::ok("bill", "invoices", found)
+        }
         "" => Check::ok("bill", "invoices", format!("{month} is open")),
         cause => Check::warn(
             "bill",
             "invoices",
             format!("{month} is not closed: {cause}"),
-            format!("if the cluster's clock is right, run `cloudctl invoice close {month}`"),
+            format!(
+                "start or remove silent hosts, and check the clock and the seller; \
+                 `cloudctl invoice close {month}` then invoices it, which cannot be undone"
+            ),
         ),
     };
     vec![prices, invoices]

@@ -32,28 +32,59 @@ impl Cluster {
         let (file, secret) = (cluster.file("backup.nube"), cluster.file("cluster.secret"));
         backup(&file)?;
         fs::write(&secret, year.secret.text())?;
-        let program = Path::new(cluster.cloud.command(&[])?.get_program()).to_owned();
-        let program = program.with_file_name("cloud-controller");
-        let mut restore = Command::new(&program);
+        let mut restore = Command::new(cluster.program()?);
         restore.args(["restore", "--backup", &file, "--cluster-secret", &secret]);
         restore.args(["--base-port", &cluster.cloud.base_port().to_string()]);
         restore.args(["--controllers", &CONTROLLERS.to_string(), "--nodes", "0"]);
         restore.args(["--memory-mib-per-node", "1024", "--vcpus-per-node", "1"]);
         restore.args(["--underlay", "127.0.0.1", "--dir"]);
         nube_harness::run(restore.arg(&cluster.dir))?.ok()?;
+        cluster.start()?;
+        Ok(cluster)
+    }
+
+    fn program(&self) -> Result<PathBuf> {
+        let cloudctl = self.cloud.command(&[])?;
+        Ok(Path::new(cloudctl.get_program()).with_file_name("cloud-controller"))
+    }
+
+    fn home(&self, id: u16) -> PathBuf {
+        self.dir.join(format!("controller-{id}"))
+    }
+
+    fn start(&mut self) -> Result<()> {
         for id in 1..=CONTROLLERS {
-            let home = cluster.dir.join(format!("controller-{id}"));
+            let home = self.home(id);
             let log = File::create(home.join("log"))?;
-            let mut run = Command::new(&program);
+            let mut run = Command::new(self.program()?);
             run.args(["run", "--config"]);
             run.arg(home.join("controller.toml")).stdin(Stdio::null());
             run.stdout(log.try_clone()?).stderr(log);
-            cluster.controllers.push(run.spawn()?);
+            self.controllers.push(run.spawn()?);
         }
         nube_harness::eventually("the cluster answers", crate::PATIENCE, || {
-            cluster.ctl(&["whoami"])
-        })?;
-        Ok(cluster)
+            self.ctl(&["whoami"]).map(drop)
+        })
+    }
+
+    /// Restarts the controllers with a directory of files each. Only the first has any files.
+    pub fn separate(&mut self) -> Result<()> {
+        while let Some(mut child) = self.controllers.pop() {
+            child.kill()?;
+            child.wait()?;
+        }
+        for id in 1..=CONTROLLERS {
+            let path = self.home(id).join("controller.toml");
+            let text = fs::read_to_string(&path)?;
+            fs::write(&path, text.replace("\"../images\"", "\"images\""))?;
+        }
+        fs::rename(self.dir.join("images"), self.home(1).join("images"))?;
+        self.start()
+    }
+
+    /// A controller's own directory, after [`Self::separate`].
+    pub fn archive_of(&self, id: u16) -> PathBuf {
+        self.home(id).join("images/sha256")
     }
 
     /// The path of a scratch file.

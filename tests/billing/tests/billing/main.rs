@@ -18,7 +18,7 @@ use nube_billing::UtcMonth;
 use nube_harness::eventually;
 use nube_types::TimestampMs;
 
-use crate::cluster::{Cluster, keep, number, text};
+use crate::cluster::{CONTROLLERS, Cluster, keep, number, text};
 use crate::model::Model;
 use crate::python::Python;
 use crate::year::{HOUR_MS, MONTHS, Year};
@@ -66,14 +66,29 @@ fn verify(cluster: &Cluster, documents: usize) -> Result<()> {
     Ok(())
 }
 
-/// The controllers of a test share one directory, so no intact copy is left.
-fn damaged_archive_is_reported(cluster: &Cluster, year: &Year) -> Result<()> {
-    let first = year.state.archives.iter().next().context("no archive")?;
-    let name = hex::encode(first.file.sha256);
-    let path = cluster.archive().join(&name);
-    let mut bytes = fs::read(&path)?;
-    *bytes.last_mut().context("an empty file")? ^= 1;
-    fs::write(&path, bytes)?;
+fn archive_is_copied_and_repaired(cluster: &mut Cluster, year: &Year) -> Result<()> {
+    cluster.separate()?;
+    let mut names = year.state.archives.iter();
+    let name = hex::encode(names.next().context("no archive")?.file.sha256);
+    eventually("the others fetch the files", 2 * PATIENCE, || {
+        let count = |id| anyhow::Ok(fs::read_dir(cluster.archive_of(id))?.count());
+        ensure!([count(2)?, count(3)?] == [count(1)?; 2], "some are missing");
+        ensure!((2..=3).all(|id| cluster.archive_of(id).join(&name).exists()));
+        Ok(())
+    })?;
+    let path = |id| cluster.archive_of(id).join(&name);
+    let intact = fs::read(path(1))?;
+    let mut damaged = intact.clone();
+    *damaged.last_mut().context("an empty file")? ^= 1;
+
+    fs::write(path(1), &damaged)?;
+    let first = cluster.config(1, None)?;
+    let month = year.first.to_string();
+    let bill = ["bill", "report", "--all-projects", "--month", &month];
+    cluster.try_as(&first, &bill)?.ok()?;
+    ensure!(fs::read(path(1))? == intact, "the copy was not replaced");
+
+    (1..=CONTROLLERS).try_for_each(|id| fs::write(path(id), &damaged))?;
     let error = cluster.try_ctl(&["bill", "verify"])?.refused(1)?;
     ensure!(
         error.contains(&name) && error.contains("damaged"),
@@ -110,13 +125,13 @@ fn a_year_of_ledger_invoices_and_offline_checks_agrees() -> Result<()> {
     reports::focus_adds_up(&cluster, &year, &all)?;
     verify(&cluster, all.len())?;
 
-    let copy = Cluster::restore(&year, |file| {
+    let mut copy = Cluster::restore(&year, |file| {
         cluster.ctl(&["cluster", "backup", file]).map(drop)
     })?;
     drop(cluster);
     verify(&copy, all.len())?;
     assert_eq!(documents::list(&copy)?, all);
-    damaged_archive_is_reported(&copy, &year)
+    archive_is_copied_and_repaired(&mut copy, &year)
 }
 
 #[test]

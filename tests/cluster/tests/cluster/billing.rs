@@ -183,6 +183,15 @@ fn a_tenant_sees_only_its_own_discount(cloud: &Cloud, book: &str) -> Result<()> 
 }
 
 #[test]
+fn the_currency_is_chosen_at_setup() -> Result<()> {
+    let cloud = Cloud::empty(ONE)?;
+    cloud.start_with(&["--currency", "pln"])?;
+    let book = ctl(&cloud, "price show")?;
+    assert!(book.contains("currency = \"PLN\""), "{book}");
+    Ok(())
+}
+
+#[test]
 fn a_large_type_is_launched_overcommitted_and_retired() -> Result<()> {
     let cloud = up()?;
     cloud.import("micro")?;
