@@ -6,7 +6,6 @@ pub mod cgroup;
 pub mod changes;
 pub mod clock;
 pub mod copy;
-pub mod durable;
 pub mod fingerprint;
 mod kvm;
 pub mod link;

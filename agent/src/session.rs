@@ -40,7 +40,7 @@ pub enum LinkEvent {
     /// The session is open; messages for the controller go here.
     Up(mpsc::Sender<AgentMessage>),
     /// A message from the controller.
-    Said(controller_message::Message),
+    Received(controller_message::Message),
     Down,
 }
 
@@ -145,9 +145,9 @@ impl HubTask {
                 self.links.remove(&link);
                 HubInput::LinkDown(link)
             }
-            LinkEvent::Said(message) => {
+            LinkEvent::Received(message) => {
                 self.count(link, &message);
-                HubInput::Said(link, message)
+                HubInput::Received(link, message)
             }
         };
         self.hub.handle(self.clock.now_ms(), input)

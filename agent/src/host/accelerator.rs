@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use nube_os::durable;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::{durable, kvm};
+use super::kvm;
 
 /// Both stages take milliseconds where KVM works, and seconds on a host that is booting.
 const CHILD_DEADLINE: Duration = Duration::from_secs(15);

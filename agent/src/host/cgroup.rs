@@ -28,7 +28,7 @@ const CPU_OVERHEAD_US: u64 = 25_000;
 const CPU_SHARES: u32 = 1024;
 const CPU_WEIGHT: u32 = 100;
 /// Weight multiplier for a boosted instance.
-const HURRY: u32 = 8;
+const BOOST: u32 = 8;
 /// `cpuacct` only does accounting. In version 2 it is part of `cpu`.
 const CONTROLLERS: [&str; 5] = ["memory", "cpu", "pids", "io", "cpuacct"];
 /// The controllers without which no guest starts, in each version.
@@ -150,7 +150,7 @@ impl Cgroups {
 
     /// Boosts the instance's CPU weight, or resets it.
     pub fn boost(&self, instance: &str, is_boosted: bool) -> io::Result<()> {
-        let times = if is_boosted { HURRY } else { 1 };
+        let times = if is_boosted { BOOST } else { 1 };
         for (controller, tree) in self.trees() {
             let (file, share) = match controller {
                 "cpu" => ("cpu.shares", CPU_SHARES),

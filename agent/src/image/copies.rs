@@ -7,11 +7,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::pin::Pin;
 
+use nube_os::durable;
 use rustix::fs::{AtFlags, CWD, FallocateFlags};
 
 use super::{BlobSource, Cache, Error, Images, header};
 use crate::guest::{DiskFormat, ImageSpec};
-use crate::host::durable;
 
 pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
 

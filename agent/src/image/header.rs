@@ -19,7 +19,7 @@ pub fn inspect(format: DiskFormat, head: &[u8]) -> Result<(), Refused> {
         DiskFormat::Raw => Ok(()),
         // Only the magic number is checked here; the archive is unpacked in isolation.
         DiskFormat::Rootfs if nube_disk::format::is_archive(head) => Ok(()),
-        DiskFormat::Rootfs => Err(Refused::Archive("it is no tar archive")),
+        DiskFormat::Rootfs => Err(Refused::Archive("it is not a tar archive")),
         DiskFormat::Cd if nube_disk::format::is_cd(head) => Ok(()),
         DiskFormat::Cd => Err(Refused::Unknown),
         DiskFormat::Qcow2 => match qcow2::inspect(head)? {

@@ -10,9 +10,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nube_os::durable;
 use serde::{Deserialize, Serialize};
 
-use crate::host::durable;
 use crate::network::wireguard::key::{PrivateKey, PublicKeys};
 
 /// How long a key is used. It only authenticates: WireGuard's session keys last two minutes. The

@@ -11,13 +11,13 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nube_os::durable;
 use nube_proto::agent::v1::{InstanceTraffic, TrafficReport};
 use nube_types::{InstanceId, PlacementEpoch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::rules::meter::{self as rules, Reading};
-use crate::host::durable;
 use crate::host::namespace::Namespace;
 use crate::host::nft::{self, Standing};
 

@@ -171,7 +171,7 @@ pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
 /// Validates a host's overlay address and WireGuard keys.
 pub fn host(wire: &OverlayHost) -> Result<(Ipv4Addr, PublicKeys), String> {
     let key = |field: &str, bytes: &[u8]| {
-        let wrong = |_| format!("hosts.{field}: {} bytes are no key", bytes.len());
+        let wrong = |_| format!("hosts.{field}: {} bytes are not a key", bytes.len());
         bytes.try_into().map_err(wrong)
     };
     let address = wire.address.parse();
@@ -188,7 +188,7 @@ pub fn host(wire: &OverlayHost) -> Result<(Ipv4Addr, PublicKeys), String> {
 
 fn id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, String> {
     text.parse()
-        .map_err(|_| format!("{field}: `{}` is no id", text.escape_debug()))
+        .map_err(|_| format!("{field}: `{}` is not an ID", text.escape_debug()))
 }
 
 fn name(text: &str) -> Result<Name, String> {
@@ -197,7 +197,7 @@ fn name(text: &str) -> Result<Name, String> {
 
 fn address<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, String> {
     text.parse()
-        .map_err(|_| format!("{field}: `{}` is no address", text.escape_debug()))
+        .map_err(|_| format!("{field}: `{}` is not an address", text.escape_debug()))
 }
 
 fn subnets(wire: &DesiredNetwork) -> Result<Vec<SubnetSpec>, String> {

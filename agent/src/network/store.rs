@@ -6,10 +6,9 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use nube_os::durable;
 use nube_proto::agent::v1::DesiredNetworks;
 use prost::Message;
-
-use crate::host::durable;
 
 /// The directory `data_dir/networks`, for this user only.
 #[derive(Debug, Clone)]

@@ -15,13 +15,14 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use nube_os::durable;
 use nube_types::net::Ipv4Prefix;
 use serde::{Deserialize, Serialize};
 
 use super::firewall;
 use crate::host::link::{Links, get_sysctl, set_sysctl};
 use crate::host::namespace::Namespace;
-use crate::host::{durable, namespace, nft};
+use crate::host::{namespace, nft};
 
 /// Outside any cluster's directory, because several testbeds share the saved setting.
 const STATE: &str = "/run/nube/testbed";

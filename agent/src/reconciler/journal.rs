@@ -10,9 +10,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use nube_os::durable;
 use nube_types::InstanceId;
 
-use crate::host::durable;
 use crate::reconciler::instance::record::Record;
 
 #[derive(Debug, thiserror::Error)]

@@ -158,13 +158,13 @@ async fn read<R: AsyncRead + Unpin>(
 ) {
     while let Ok(Some(line)) = lines.next().await {
         let is_heard = match said(&line) {
-            Some(Said::Answer(number, result)) => {
+            Some(Incoming::Answer(number, result)) => {
                 if let Some(answer) = lock(&answers).remove(&number) {
                     let _ = answer.send(result);
                 }
                 true
             }
-            Some(Said::Event(event)) => events.send(event).await.is_ok(),
+            Some(Incoming::Event(event)) => events.send(event).await.is_ok(),
             None => true,
         };
         if !is_heard {
@@ -177,17 +177,17 @@ async fn read<R: AsyncRead + Unpin>(
 }
 
 #[derive(Debug)]
-pub(crate) enum Said {
+pub(crate) enum Incoming {
     Answer(u64, Result<Value, String>),
     Event(Event),
 }
 
 /// Parses one line. `None` for invalid JSON and for events that the agent ignores.
-pub(crate) fn said(line: &[u8]) -> Option<Said> {
+pub(crate) fn said(line: &[u8]) -> Option<Incoming> {
     let message: Value = serde_json::from_slice(line).ok()?;
     match message["id"].as_u64() {
-        Some(number) => Some(Said::Answer(number, result(&message))),
-        None => event(&message).map(Said::Event),
+        Some(number) => Some(Incoming::Answer(number, result(&message))),
+        None => event(&message).map(Incoming::Event),
     }
 }
 

@@ -10,11 +10,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use nube_os::durable;
 use nube_types::{InstanceId, PlacementEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::guest::{GuestSpec, ImageFiles};
-use crate::host::durable;
 
 /// 2: each placement has a disk of its own.
 const VERSION: u32 = 2;

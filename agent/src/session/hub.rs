@@ -28,7 +28,7 @@ pub enum HubInput<'a> {
     /// A session has opened, and only the agent's `Hello` has been sent.
     LinkUp(LinkId),
     LinkDown(LinkId),
-    Said(LinkId, Message),
+    Received(LinkId, Message),
     /// The state to report has changed.
     View(&'a View),
     /// A message for the leader. Dropped if there is none.
@@ -137,7 +137,7 @@ impl Hub {
                 );
             }
             HubInput::LinkDown(link) => self.forget_link(link),
-            HubInput::Said(link, message) => self.said(now_ms, link, message),
+            HubInput::Received(link, message) => self.said(now_ms, link, message),
             HubInput::View(view) => self.view.clone_from(view),
             HubInput::Tell(said) => {
                 let send = |link| HubOutput::Send(link, message(*said));

@@ -161,7 +161,7 @@ async fn exchange<D: Driver>(
                 };
                 shared.streams.clone().open(client, open);
             }
-            Some(message) => tell(shared, link, LinkEvent::Said(message)).await?,
+            Some(message) => tell(shared, link, LinkEvent::Received(message)).await?,
             // A newer controller may send messages that this agent does not know.
             None => tracing::debug!(%controller, "skipped an unknown message"),
         }

@@ -4,7 +4,7 @@ mod lease;
 
 use nube_proto::agent::v1::controller_message::Message;
 use nube_proto::agent::v1::{
-    Desired, DesiredInstance, Leadership as Said, ObservedInstance, Report, ReportAck,
+    Desired, DesiredInstance, Leadership, ObservedInstance, Report, ReportAck,
 };
 use nube_proto::v1::{DesiredState, InstanceState};
 use nube_types::InstanceId;
@@ -53,7 +53,7 @@ impl Controller {
 
     async fn says(&self, message: Message) {
         self.to_hub
-            .send((self.link, LinkEvent::Said(message)))
+            .send((self.link, LinkEvent::Received(message)))
             .await
             .expect("hub");
     }
@@ -64,7 +64,7 @@ impl Controller {
 
     async fn claims(&self, leader: bool, term: u64, controllers: &[&str]) {
         let member_id = self.link as u64 + 1;
-        self.says(Message::Leadership(Said {
+        self.says(Message::Leadership(Leadership {
             member_id,
             leader,
             term,

@@ -21,7 +21,8 @@ pub fn view(style: Style, checks: &[Check]) -> String {
         };
         table.row([
             Value::new(check.verdict.word(), tone),
-            check.area.into(),
+            // Programs read `cell` from the JSON.
+            check.area.replace("cell", "cluster").into(),
             check.name.as_str().into(),
             check.found.as_str().into(),
         ]);

@@ -422,9 +422,9 @@ fn archives(canary: &str) -> Vec<File> {
         (
             "an absolute name",
             with("/etc/cron.d/x"),
-            "`/etc/cron.d/x`, which is no plain",
+            "`/etc/cron.d/x`, which is not a plain",
         ),
-        ("a name with ..", with(".."), "`..`, which is no plain"),
+        ("a name with ..", with(".."), "`..`, which is not a plain"),
         ("a link", one(b'2', &craft::octal(0)), "it holds links"),
         (
             "a device",

@@ -39,7 +39,7 @@ struct UnderWay {
 
 enum Event {
     LeaderView,
-    Said(Box<AgentMessage>),
+    Received(Box<AgentMessage>),
     Proposed(Proposed),
     Confirmed(bool),
     Over,
@@ -89,7 +89,7 @@ impl Session {
         let mut event = Event::LeaderView;
         loop {
             check_current(&context.views.now(), self.node, self.installation)?;
-            if let Event::Said(said) = &event
+            if let Event::Received(said) = &event
                 && let Some(nube_proto::agent::v1::agent_message::Message::Hello(hello)) =
                     &said.message
             {
@@ -103,7 +103,7 @@ impl Session {
                 self.perform(output, number, &mut under_way)?;
             }
             event = tokio::select! {
-                message = up.message() => message?.map_or(Event::Over, |m| Event::Said(Box::new(m))),
+                message = up.message() => message?.map_or(Event::Over, |m| Event::Received(Box::new(m))),
                 proposed = ended(&mut under_way.proposal) => Event::Proposed(proposed),
                 confirmed = ended(&mut under_way.confirmation) => Event::Confirmed(confirmed),
                 goes_on = views.changed() => or_over(goes_on),
@@ -123,7 +123,7 @@ impl Session {
         };
         Some(match event {
             Event::LeaderView => agent_session.handle(controller_view, Input::LeaderView),
-            Event::Said(message) => agent_session.handle(controller_view, Input::Up(message)),
+            Event::Received(message) => agent_session.handle(controller_view, Input::Up(message)),
             Event::Proposed(proposed) => {
                 agent_session.handle(controller_view, Input::Proposed(proposed))
             }

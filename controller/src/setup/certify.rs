@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use nube_tls::files::{PUBLIC, SECRET, replace};
+use nube_os::durable::{PUBLIC, SECRET, replace};
 use nube_tls::{Files, Identity};
 use nube_types::NodeId;
 

@@ -52,7 +52,7 @@ pub enum Refused {
     #[error("the archive is refused: {0}")]
     Archive(&'static str),
     /// The name of an archive member would lead out of the folder where it is unpacked.
-    #[error("the archive holds `{0}`, which is no plain file name")]
+    #[error("the archive holds `{0}`, which is not a plain file name")]
     MemberName(String),
     /// The kind of descriptor, and what is wrong with it.
     #[error("the {0} descriptor {1}")]

@@ -1,5 +1,6 @@
-//! Read-only checks of the local machine, and helpers for running programs.
+//! Read-only checks of the local machine, atomic file writes, and helpers for running programs.
 
+pub mod durable;
 pub mod firewall;
 pub mod needs;
 pub mod problem;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use nube_os::durable::{self, PUBLIC, SECRET};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject;
@@ -13,7 +14,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::files::{self, PUBLIC, SECRET};
 use crate::{Error, Life, provider};
 
 /// A new key is kept in a file with this ending until its certificate is in place.
@@ -67,10 +67,10 @@ impl Identity {
             private_key(key_pem.as_bytes(), what)?,
         )?;
         let files = &self.files;
-        let next = files::beside(&files.key, NEXT);
+        let next = files.key.with_added_extension(NEXT);
         write(&next, key_pem.as_bytes(), SECRET)?;
         write(&files.certificate, certificate_pem.as_bytes(), PUBLIC)?;
-        files::rename(&next, &files.key).map_err(|source| fault("write", &files.key, source))?;
+        durable::rename(&next, &files.key).map_err(|source| fault("write", &files.key, source))?;
         self.current.store(Arc::new(current));
         Ok(())
     }
@@ -130,7 +130,7 @@ fn stored(files: &Files, ca: &CertificateDer<'static>) -> Result<Current, Error>
         let key = private_key(&read(path)?, &path.display().to_string())?;
         Current::new(own.clone(), ca.clone(), key)
     };
-    let next = files::beside(&files.key, NEXT);
+    let next = files.key.with_added_extension(NEXT);
     match with(&files.key) {
         Ok(current) => Ok(current),
         Err(error) if !next.exists() => Err(error),
@@ -138,7 +138,7 @@ fn stored(files: &Files, ca: &CertificateDer<'static>) -> Result<Current, Error>
         // Do the last step again.
         Err(_) => {
             let current = with(&next)?;
-            files::rename(&next, &files.key)
+            durable::rename(&next, &files.key)
                 .map_err(|source| fault("write", &files.key, source))?;
             Ok(current)
         }
@@ -171,7 +171,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
-    files::replace(path, bytes, mode).map_err(|source| fault("write", path, source))
+    durable::replace(path, bytes, mode).map_err(|source| fault("write", path, source))
 }
 
 #[cfg(test)]
@@ -247,7 +247,7 @@ mod test {
         let dir = tempfile::tempdir().expect("a directory");
         let files = files(dir.path(), &pair());
         let new = pair();
-        let next = files::beside(&files.key, NEXT);
+        let next = files.key.with_added_extension(NEXT);
         // Crash before the certificate was written: the old pair counts, and the
         // waiting key does not.
         std::fs::write(&next, &new.key).expect("written");

@@ -2,11 +2,9 @@
 //! connections. The controller has the server side and the authorization.
 //!
 //! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
-//! connections), `pin` (the first connection of a joining host), `request` (a new key), `files`
-//! (atomic file replacement).
+//! connections), `pin` (the first connection of a joining host), `request` (a new key).
 
 pub mod dial;
-pub mod files;
 pub mod identity;
 pub mod lifetime;
 pub mod pin;

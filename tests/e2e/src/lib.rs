@@ -59,9 +59,9 @@ impl Probe {
     }
 
     /// Starts the probe in a guest without waiting for it.
-    pub fn begin(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<Begun> {
+    pub fn begin(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<Background> {
         let login = ["ssh", guest, "--", "./probe"];
-        Begun::new(&mut cloud.command(&[&login, args].concat())?)
+        Background::new(&mut cloud.command(&[&login, args].concat())?)
     }
 
     /// Starts the probe detached from the SSH session. Its output goes to the guest's file `said`.
@@ -72,9 +72,9 @@ impl Probe {
     }
 }
 
-pub struct Begun(Child);
+pub struct Background(Child);
 
-impl Begun {
+impl Background {
     pub fn new(command: &mut Command) -> anyhow::Result<Self> {
         let command = command.stdin(Stdio::null()).stdout(Stdio::piped());
         Ok(Self(command.spawn()?))

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Context;
 use nube_harness::run;
 
-use crate::{Begun, Probe};
+use crate::{Background, Probe};
 
 pub struct Outsider {
     name: String,
@@ -40,10 +40,10 @@ impl Outsider {
     }
 
     /// Starts the probe in the namespace.
-    pub fn begin(&self, probe: &Probe, args: &[&str]) -> anyhow::Result<Begun> {
+    pub fn begin(&self, probe: &Probe, args: &[&str]) -> anyhow::Result<Background> {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name]);
-        Begun::new(command.arg(probe.path()).args(args))
+        Background::new(command.arg(probe.path()).args(args))
     }
 }
 

@@ -123,7 +123,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         package: "nube-tls",
-        may_know: &["nube-types"],
+        may_know: &["nube-types", "nube-os"],
         must_not_reach: NO_REPLICA,
     },
     Crate {

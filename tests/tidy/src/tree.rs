@@ -10,7 +10,6 @@ use anyhow::{Context, Result, ensure};
 pub struct TextFile {
     /// Path from the root, with `/`.
     pub path: String,
-    /// Its content.
     pub text: String,
 }
 

@@ -13,6 +13,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use nube_disk::records::Stream;
+use nube_os::durable;
 use nube_proto::application;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -23,7 +24,6 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 
 use super::{attributes, disk, root};
-use crate::host::durable;
 
 /// The hidden subcommand that unpacks. Its standard input is the archive, and its standard
 /// output is the file with the file system.

@@ -11,8 +11,10 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use nube_os::durable;
+
 use crate::host::copy::copy;
-use crate::host::{durable, settled};
+use crate::host::settled;
 
 pub const MAKER: &str = "/sbin/mkfs.ext4";
 pub const LOOPS: &str = "/dev/loop-control";

@@ -155,9 +155,9 @@ pub(super) struct Copier {
 }
 
 /// Removes the job from QEMU if the caller stops waiting for it.
-struct Begun(Option<Arc<Qmp>>);
+struct JobGuard(Option<Arc<Qmp>>);
 
-impl Drop for Begun {
+impl Drop for JobGuard {
     fn drop(&mut self) {
         if let Some(control) = self.0.take() {
             tokio::spawn(async move { clear(&control).await });
@@ -175,7 +175,7 @@ async fn copy(
     guest: Option<Guest>,
 ) -> Result<DiskUse, DriverError> {
     clear(control).await;
-    let mut begun = Begun(Some(Arc::clone(control)));
+    let mut begun = JobGuard(Some(Arc::clone(control)));
     let done = run_job(control, file, guest).await;
     clear(control).await;
     begun.0.take();

@@ -8,8 +8,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
+use nube_os::durable;
+
 use crate::guest::DiskFormat;
-use crate::host::durable;
 
 const MAGIC: [u8; 4] = *b"QFI\xfb";
 const CLUSTER_BITS: u32 = 16;
@@ -26,7 +27,7 @@ const COMPRESSION_TYPE: u64 = 1 << 3;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The image's file is not qcow2, or refers to other files.
-    #[error("the image's disk is no self-contained qcow2 file")]
+    #[error("the image's disk is not a self-contained qcow2 file")]
     BadBase,
     /// The guest would see a truncated file system.
     #[error("a disk of {disk_mib} MiB is smaller than the image's {base_mib} MiB")]

@@ -6,8 +6,9 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
+use nube_os::durable;
+
 use crate::error::DriverError;
-use crate::host::durable;
 
 /// The firmware program, which all guests share.
 pub const PROGRAM: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";

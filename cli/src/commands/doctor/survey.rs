@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nube_client::error::Result;
 use nube_client::{Client, Link};
-use nube_present::health::cluster::{Answer, Said};
+use nube_present::health::cluster::{Answer, Reply};
 use nube_present::health::load::Load;
 use nube_proto::v1::GetClusterRequest;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -46,7 +46,7 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
 
 /// Whether all responding controllers were observed at a common log index.
 fn have_met(answers: &[Answer]) -> bool {
-    let said: Vec<&Said> = answers
+    let said: Vec<&Reply> = answers
         .iter()
         .filter_map(|a| a.said.as_ref().ok())
         .collect();
@@ -73,7 +73,7 @@ fn merge((older, newer): (Answer, Answer)) -> Answer {
     }
 }
 
-async fn ask(channel: Link) -> std::result::Result<Said, String> {
+async fn ask(channel: Link) -> std::result::Result<Reply, String> {
     let begun = Instant::now();
     let mut service = ClusterServiceClient::new(channel);
     let call = service.get_cluster(GetClusterRequest { stale: true });
@@ -90,7 +90,7 @@ async fn ask(channel: Link) -> std::result::Result<Said, String> {
     let skew_ms = date.and_then(|date| skew_ms(date, took));
     let cluster = answer.into_inner();
     let hashes = BTreeMap::from([(cluster.applied_index, cluster.state_hash.clone())]);
-    Ok(Said {
+    Ok(Reply {
         cluster,
         hashes,
         skew_ms,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nube_os::needs::Missing;
-use nube_present::health::cluster::{Answer, Said};
+use nube_present::health::cluster::{Answer, Reply};
 use nube_present::health::load::Load;
 use nube_present::health::{Check, Verdict, cluster, json, load, worst};
 use nube_proto::v1::{InstanceState, MemberRole, NodeState};
@@ -27,7 +27,7 @@ fn answer(id: u64) -> Answer {
     let hashes = BTreeMap::from([(43, cluster.state_hash.clone())]);
     Answer {
         address: format!("127.0.0.1:710{id}"),
-        said: Ok(Said {
+        said: Ok(Reply {
             cluster,
             hashes,
             skew_ms: Some(-200),
@@ -36,7 +36,7 @@ fn answer(id: u64) -> Answer {
     }
 }
 
-fn said(answer: &mut Answer) -> &mut Said {
+fn said(answer: &mut Answer) -> &mut Reply {
     answer.said.as_mut().expect("it answered")
 }
 

@@ -223,6 +223,7 @@ pub struct Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// A virtual machine with its own kernel and devices.
+    #[value(alias = "vm")]
     Machine,
     /// A container that shares the host's kernel: smaller and faster to start.
     Container,

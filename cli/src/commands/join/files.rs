@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use nube_client::error::{Context, Error, Result};
+use nube_os::durable::{PUBLIC, SECRET, replace};
 use nube_proto::v1::JoinResponse;
 use nube_tls::KeyRequest;
-use nube_tls::files::{PUBLIC, SECRET, replace};
 use serde::Serialize;
 
 use crate::commands::join::args::Join;

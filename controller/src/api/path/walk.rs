@@ -142,7 +142,7 @@ impl<'a> Walk<'a> {
             }
             To::Internet(_) => Ok(()),
             To::Service(address) | To::Nobody(address) => {
-                let detail = format!("{address} is no elastic address of this project");
+                let detail = format!("{address} is not an elastic address of this project");
                 self.no(STAGE, detail, "that address is not in use here")
             }
         }

@@ -17,7 +17,7 @@ pub fn application(process: Process) -> Result<Application> {
     }
     let stop_signal = process.stop_signal;
     if !stop_signal.is_empty() && application::signal(&stop_signal).is_none() {
-        let text = format!("the image wants to be stopped by `{stop_signal}`, which is no signal");
+        let text = format!("the image's stop signal, `{stop_signal}`, is not a signal");
         return Err(Error::failed(text).hint("build it with a STOPSIGNAL such as SIGTERM"));
     }
     let ports = process.exposed_ports.unwrap_or_default();

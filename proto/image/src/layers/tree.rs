@@ -101,7 +101,7 @@ impl Tree {
                 let found = found.ok_or_else(|| {
                     let (path, target) = (shown(path), shown(&target));
                     Error::failed(format!(
-                        "`{path}` is a hard link to `{target}`, which is no file"
+                        "`{path}` is a hard link to `{target}`, which is not a file"
                     ))
                 })?;
                 (found.kind.clone(), found.content)

@@ -23,12 +23,12 @@ pub struct Answer {
     /// As in `client.toml`.
     pub address: String,
     /// Its report, or why the query failed.
-    pub said: Result<Said, String>,
+    pub said: Result<Reply, String>,
 }
 
 /// A controller's report about itself.
 #[derive(Debug, Clone)]
-pub struct Said {
+pub struct Reply {
     /// Its most recent local view.
     pub cluster: Cluster,
     /// State hashes by log index, from all rounds.
@@ -52,7 +52,7 @@ pub fn can_read(answers: &[Answer]) -> bool {
     said(answers).any(|said| said.cluster.leader_id != 0)
 }
 
-fn said(answers: &[Answer]) -> impl Iterator<Item = &Said> {
+fn said(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
     answers
         .iter()
         .filter_map(|answer| answer.said.as_ref().ok())
@@ -242,7 +242,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
 pub fn margin(voters: usize, good: usize) -> Check {
     let name = "quorum";
     let majority = voters / 2 + 1;
-    let found = format!("{good} of {voters} controllers are well, {majority} are needed");
+    let found = format!("{good} of {voters} controllers are healthy, {majority} are needed");
     match good.checked_sub(majority) {
         None => {
             let todo = "writes have stopped: bring controllers back, or restore a backup";

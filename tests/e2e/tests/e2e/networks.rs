@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_e2e::outsider::Outsider;
-use nube_e2e::{Begun, Probe};
+use nube_e2e::{Background, Probe};
 use nube_harness::{Cloud, Size, eventually, micro_image, run};
 
 const SIZE: Size = Size {
@@ -101,11 +101,11 @@ impl Tenant<'_> {
     }
 
     /// Starts counting frames of this kind in the second guest.
-    fn listen(&self, kind: &str) -> anyhow::Result<Begun> {
+    fn listen(&self, kind: &str) -> anyhow::Result<Background> {
         let marker = format!("nube-spoof-{kind}");
         let login = ["--project", self.project, "ssh", "two", "--", "./probe"];
         let listen = ["listen", "eth0", LISTEN_S, &marker];
-        Begun::new(&mut self.cloud.command(&[&login[..], &listen].concat())?)
+        Background::new(&mut self.cloud.command(&[&login[..], &listen].concat())?)
     }
 
     fn ipv6(&self, guest: &str) -> anyhow::Result<String> {
@@ -245,7 +245,7 @@ fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result
     Ok(())
 }
 
-fn received(listener: Begun) -> anyhow::Result<u64> {
+fn received(listener: Background) -> anyhow::Result<u64> {
     let text = listener.answer()?;
     text.parse().with_context(|| format!("received: {text}"))
 }

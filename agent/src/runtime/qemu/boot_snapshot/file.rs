@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 
+use nube_os::durable;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::ids::Mark;
 use super::{BootSnapshot, memory_file, reopen, seal};
-use crate::host::durable;
 
 const PAGE: usize = 4096;
 /// Disk budget for all snapshots. The least recently used ones are evicted.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nube_os::durable;
 use nube_proto::machine;
 use nube_types::PlacementEpoch;
 use serde_json::json;
@@ -21,7 +22,6 @@ use super::builder::{DEVICE_URI, device_channel, leave_memory};
 use super::{BootSnapshot, BootSnapshots, Key, ids, is_disk_untouched, key, reopen};
 use crate::error::DriverError;
 use crate::guest::GuestSpec;
-use crate::host::durable;
 use crate::runtime::qemu::overlay;
 use crate::sandbox::Settings;
 use crate::sandbox::console::buffer::Buffer;
