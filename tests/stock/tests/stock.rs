@@ -13,10 +13,18 @@ const ONLINE: Hardware = Hardware {
 #[test]
 fn debian_12_follows_the_install_guide() -> Result<()> {
     let mut test = Scenario::start()?;
-    let host = &mut test.host("h1", Release::Debian12, Hardware::default())?;
-    test.require("copy the images", host, guide::seed_images)?;
-    test.require("guide: the first host", host, guide::first_host)?;
+    let host = &mut debian_12(&mut test)?;
     first_instances(&mut test, host)?;
+    test.finish()
+}
+
+#[test]
+#[ignore = "long: each check takes up to two minutes under emulation"]
+fn debian_12_survives_changes_to_the_host() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut debian_12(&mut test)?;
+    first_instances(&mut test, host)?;
+    slow_checks(&mut test, host);
     test.check("second init", host, init::second_run_changes_nothing);
     test.check("nft flush", host, firewall::flush_keeps_the_host_closed);
     test.check("FORWARD DROP", host, firewall::forward_drop_is_diagnosed);
@@ -33,6 +41,7 @@ fn debian_13_follows_the_install_guide() -> Result<()> {
     let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
     test.require("guide: the first host", host, guide::first_host)?;
     first_instances(&mut test, host)?;
+    slow_checks(&mut test, host);
     test.check("Docker", host, firewall::works_beside_docker);
     test.check("ufw", host, firewall::works_beside_ufw);
     test.finish()
@@ -69,6 +78,7 @@ fn a_cluster_survives_faults_and_grows() -> Result<()> {
     });
     test.require("init finishes", h1, |h1| h1.run(command))?;
     first_instances(&mut test, h1)?;
+    slow_checks(&mut test, h1);
     test.check("doctor --launch", h1, guests::doctor_launches_and_cleans_up);
     test.check(
         "snapshot, clone",
@@ -109,17 +119,27 @@ fn second_host(test: &mut Scenario, h1: &mut Host, h2: &mut Host) -> Result<()> 
     Ok(())
 }
 
+fn debian_12(test: &mut Scenario) -> Result<Host> {
+    let mut host = test.host("h1", Release::Debian12, Hardware::default())?;
+    test.require("copy the images", &mut host, guide::seed_images)?;
+    test.require("guide: the first host", &mut host, guide::first_host)?;
+    Ok(host)
+}
+
 /// The guide's first instances, and what must be true of them on every release.
 fn first_instances(test: &mut Scenario, host: &mut Host) -> Result<()> {
     test.require("guide: the first instances", host, guide::first_instances)?;
     test.check("KVM", host, guests::vm_runs_under_kvm);
     test.check("vhost-net", host, guests::vm_uses_vhost_net);
     test.check("clock", host, |host| guests::clock_is_correct(host, VM));
-    test.check("boot snapshot", host, guests::resumed_vm_has_correct_clock);
     test.check("container memory", host, containers::memory_is_limited);
     test.require("start an outside server", host, outside::start)?;
     test.check("DNS and NAT", host, firewall::guests_reach_the_outside);
-    test.check("doctor", host, guests::doctor_passes);
     test.check("bill", host, guests::bill_is_exact);
     Ok(())
+}
+
+fn slow_checks(test: &mut Scenario, host: &mut Host) {
+    test.check("boot snapshot", host, guests::resumed_vm_has_correct_clock);
+    test.check("doctor", host, guests::doctor_passes);
 }

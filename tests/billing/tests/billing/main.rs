@@ -83,8 +83,8 @@ fn archive_is_copied_and_repaired(cluster: &mut Cluster, year: &Year) -> Result<
 
     fs::write(path(1), &damaged)?;
     let first = cluster.config(1, None)?;
-    let month = year.first.to_string();
-    let bill = ["bill", "report", "--all-projects", "--month", &month];
+    let day = year.first.first_day().to_string();
+    let bill = ["bill", "report", "--all-projects", "--from", &day];
     cluster.try_as(&first, &bill)?.ok()?;
     ensure!(fs::read(path(1))? == intact, "the copy was not replaced");
 

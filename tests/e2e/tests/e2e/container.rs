@@ -221,6 +221,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: exhausts each limit in turn"]
 fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let greedy_shim = shim(&launch(&cloud, "greedy", &[])?)?;

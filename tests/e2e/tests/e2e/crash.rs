@@ -105,6 +105,7 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: boots every VM twice"]
 fn everything_dies_at_once() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let (kept, lost) = (

@@ -94,6 +94,7 @@ fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds boot snapshots repeatedly"]
 fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

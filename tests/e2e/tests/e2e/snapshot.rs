@@ -51,6 +51,7 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: boots a VM several times"]
 fn a_guest_that_is_off_has_the_disk_at_its_next_start() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("web")?;
