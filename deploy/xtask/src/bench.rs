@@ -24,7 +24,7 @@ pub struct Args {
     /// Benchmarks to run [default: all]
     #[arg(value_enum)]
     parts: Vec<Name>,
-    /// Fewer and shorter rounds: about 7 minutes instead of 30
+    /// Fewer and shorter rounds
     #[arg(long)]
     quick: bool,
     /// Also write the results as JSON

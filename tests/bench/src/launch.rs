@@ -113,11 +113,18 @@ fn client_start(cloud: &Cloud) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64() * 1e3)
 }
 
+/// A full boot, as the baseline has.
+fn launch(name: &str) -> [&str; 5] {
+    ["launch", "micro", "--cold", "--name", name]
+}
+
 /// Launches a VM on each host so that no timed launch downloads the image, and records one QEMU
 /// command line.
 fn warm_up(cloud: &Cloud) -> anyhow::Result<Recipe> {
-    let record = cloud.launch("warm-1")?;
-    cloud.launch("warm-2")?;
+    for name in ["warm-1", "warm-2"] {
+        cloud.ctl(&launch(name))?;
+    }
+    let record = cloud.json(&["show", "warm-1"])?;
     let id = record["id"].as_str().context("an id")?;
     let disk_mib = record["disk_mib"].as_str().context("a disk")?.parse()?;
     let recipe = Recipe::of(guest_of(id)?.pid, disk_mib)?;
@@ -128,7 +135,7 @@ fn warm_up(cloud: &Cloud) -> anyhow::Result<Recipe> {
 
 /// Launches a VM and returns each stage that `cloudctl` printed, with its time in seconds.
 fn through_cloud(cloud: &Cloud, name: &str) -> anyhow::Result<Vec<(String, f64)>> {
-    let mut command = cloud.command(&["launch", "micro", "--name", name])?;
+    let mut command = cloud.command(&launch(name))?;
     let begun = Instant::now();
     let mut child = command
         .stdin(Stdio::null())

@@ -142,11 +142,8 @@ impl Recipe {
                     format!("{name},file={}", dir.join(file).display())
                 }
                 "-chardev" => {
-                    let id = if argument.contains("id=serial") {
-                        "serial"
-                    } else {
-                        "qmp"
-                    };
+                    let id = argument.split(',').find_map(|it| it.strip_prefix("id="));
+                    let id = id.unwrap_or_default();
                     let path = dir.join(format!("{id}.sock"));
                     format!("socket,id={id},path={},server=on,wait=off", path.display())
                 }
