@@ -152,7 +152,7 @@ impl Config {
     fn check(&self) -> Result<(), String> {
         Name::new(&self.name).map_err(|e| format!("name: {e}"))?;
         Name::new(&self.zone).map_err(|e| format!("zone: {e}"))?;
-        label::check(&self.labels).map_err(|e| format!("labels: {e}"))?;
+        label::check_node(&self.labels).map_err(|e| format!("labels: {e}"))?;
         if self.controllers.is_empty() {
             return Err("controllers: at least one `host:port` is needed".to_owned());
         }

@@ -9,7 +9,7 @@ pub mod local;
 pub mod simulated;
 pub mod starts;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -33,6 +33,25 @@ pub enum Recovered {
     Prepared(Box<GuestSpec>),
     /// The instance runs, and the driver watches its process again.
     Running(Box<GuestSpec>, Run),
+}
+
+/// Whether a guest's keys are final.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeysInstalled {
+    Finally,
+    /// cloud-init may still add the keys that the instance started with.
+    ForNow,
+}
+
+/// One measurement of a running instance. Pairs are read and written, or received and sent; they
+/// and the CPU time are totals since some earlier point. `None` if they could not be read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    pub cpu: std::time::Duration,
+    pub memory_bytes: u64,
+    pub disk_used_bytes: u64,
+    pub disk_bytes: Option<[u64; 2]>,
+    pub network_bytes: Option<[u64; 2]>,
 }
 
 /// Runs instances on this host. Every method is idempotent.
@@ -166,6 +185,20 @@ pub trait Driver: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), DriverError>> + Send {
         let _ = (instance, epoch, disk_mib);
         std::future::ready(Ok(()))
+    }
+
+    /// Updates the SSH keys of a running guest. The error is for the instance's owner.
+    fn install_keys(
+        &self,
+        spec: &GuestSpec,
+    ) -> impl Future<Output = Result<KeysInstalled, String>> + Send {
+        let _ = spec;
+        std::future::ready(Err("not supported by this driver".to_owned()))
+    }
+
+    /// Measures the running instances. One that is busy with another operation may be missing.
+    fn counters(&self) -> impl Future<Output = BTreeMap<InstanceId, Counters>> + Send {
+        std::future::ready(BTreeMap::new())
     }
 
     /// The guests that are paused because the host's disk is full.

@@ -1,5 +1,6 @@
 //! The specification of an instance, and the seed data that its guest reads.
 
+pub mod keys;
 pub mod seed;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -45,6 +46,8 @@ pub struct GuestSpec {
     /// It was placed with hardware isolation or KVM as a condition, and is never emulated.
     #[serde(default)]
     pub requires_kvm: bool,
+    #[serde(default)]
+    pub login: keys::Login,
 }
 
 /// Files of an image, by SHA-256 in lower-case hexadecimal.

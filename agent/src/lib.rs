@@ -21,6 +21,7 @@ pub mod halt;
 pub mod health;
 pub mod host;
 pub mod image;
+mod keys;
 pub mod log;
 pub mod metrics;
 pub mod network;

@@ -42,7 +42,7 @@ use crate::sandbox::{Fence, Settings, fencer};
 use crate::session::blobs::Controllers;
 use crate::session::roster::{self, Roster};
 use crate::session::tls::Tls;
-use crate::session::{HubTask, Networking, link, renew};
+use crate::session::{Channels, HubTask, link, renew};
 use crate::stream::Streams;
 
 /// Capacity of the channels between tasks.
@@ -174,6 +174,16 @@ async fn overlay_address(config: &Config) -> Option<Ipv4Addr> {
     None
 }
 
+fn image_cache(
+    config: &Config,
+    facts: &Fingerprint,
+    controllers: &Controllers,
+) -> anyhow::Result<Arc<Cache<Controllers>>> {
+    let space = config.image_cache_mib(facts.disk_mib) << 20;
+    let images = Cache::open(&config.data_dir, space, controllers.clone());
+    Ok(Arc::new(images.context("cannot open the image cache")?))
+}
+
 async fn serve<D: Driver>(
     config: Config,
     driver: D,
@@ -185,14 +195,9 @@ async fn serve<D: Driver>(
     let (networks, health) = real_host.unzip();
     let tls = Tls::load(&config).context("cannot load this node's certificate and key")?;
     let journal = Journal::open(&config.data_dir)?;
-    let agent_epoch = journal.next_agent_epoch()?;
-    let obeyed_term = journal.leader_term()?;
-    let driver = Arc::new(driver);
-    let controllers = Controllers::new();
-    let space = config.image_cache_mib(facts.disk_mib) << 20;
-    let images = Cache::open(&config.data_dir, space, controllers.clone())
-        .context("cannot open the image cache")?;
-    let images = Arc::new(images);
+    let (agent_epoch, obeyed_term) = (journal.next_agent_epoch()?, journal.leader_term()?);
+    let (driver, controllers) = (Arc::new(driver), Controllers::new());
+    let images = image_cache(&config, facts, &controllers)?;
     let (reconciler, view) = Reconciler::recover(
         driver.clone(),
         Arc::clone(&images),
@@ -208,6 +213,9 @@ async fn serve<D: Driver>(
     let (desired, requested) = watch::channel(None);
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
     let (handshake, keys) = watch::channel(None);
+    let mut tasks = JoinSet::new();
+    let (changed_keys, key_task) = crate::keys::task(driver.clone(), view.clone(), tell.clone());
+    tasks.spawn(key_task);
     let network_task = networks.map(|networks| networks.task(&config, requested, tell, handshake));
     let hub = HubTask::new(
         agent_epoch,
@@ -216,7 +224,11 @@ async fn serve<D: Driver>(
         roster,
         view.clone(),
         to_reconciler,
-        Networking { desired, said },
+        Channels {
+            desired,
+            keys: changed_keys,
+            said,
+        },
         Clock::BootTime,
     );
     crate::exporter::start(&config, view.clone());
@@ -232,7 +244,7 @@ async fn serve<D: Driver>(
         controllers: controllers.clone(),
         streams: Arc::new(Streams::new(driver, images)),
     });
-    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(&shared.streams).sample());
     network_task.map(|task| tasks.spawn(task.run()));
     health.map(|health| tasks.spawn(health.run(hello)));
     tasks.spawn(reconciler.run(for_reconciler));

@@ -57,6 +57,12 @@ pub trait Runtime: Send + Sync {
     /// See `Driver::await_turn`.
     async fn await_turn(&self, _spec: &GuestSpec, _files: &ImageFiles) {}
 
+    /// The file of this placement's disk.
+    fn disk_file(&self, spec: &GuestSpec) -> std::path::PathBuf;
+
+    /// Bytes read from and written to the disk in this run, if they can be read now.
+    async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]>;
+
     /// Creates the disk of this placement, unless it exists.
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError>;
 

@@ -29,6 +29,7 @@ use crate::host::clock::Clock;
 use crate::log::chain;
 use crate::metrics;
 use crate::reconciler::Event;
+use crate::reconciler::instance::Desire;
 use crate::reconciler::journal::Journal;
 use crate::reconciler::report::View;
 use hub::{Hub, HubInput, HubOutput, TICK_MS};
@@ -44,12 +45,13 @@ pub enum LinkEvent {
     Down,
 }
 
-/// Channels between the hub and the network task.
+/// Channels between the hub and the tasks for networks and SSH keys.
 #[derive(Debug)]
-pub struct Networking {
+pub struct Channels {
     /// The leader's latest list; `None` before the first.
     pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// Traffic and health reports for the leader. They are periodic, so they are dropped while
+    pub keys: watch::Sender<crate::keys::Changed>,
+    /// Reports for the leader. They are periodic, so they are dropped while
     /// there is no leader.
     pub said: mpsc::Receiver<agent_message::Message>,
 }
@@ -61,7 +63,7 @@ pub struct HubTask {
     journal: Journal,
     view: watch::Receiver<View>,
     reconciler: mpsc::Sender<Event>,
-    networks: Networking,
+    channels: Channels,
     clock: Clock,
 }
 
@@ -74,7 +76,7 @@ impl HubTask {
         roster: Roster,
         view: watch::Receiver<View>,
         reconciler: mpsc::Sender<Event>,
-        networks: Networking,
+        channels: Channels,
         clock: Clock,
     ) -> Self {
         let seen = view.borrow().clone();
@@ -84,7 +86,7 @@ impl HubTask {
             journal,
             view,
             reconciler,
-            networks,
+            channels,
             clock,
         }
     }
@@ -99,7 +101,7 @@ impl HubTask {
                     Some(event) => Some(event),
                     None => return,
                 },
-                Some(said) = self.networks.said.recv() => {
+                Some(said) = self.channels.said.recv() => {
                     for output in self.hub.handle(self.clock.now_ms(), HubInput::Tell(Box::new(said))) {
                         self.carry_out(output).await;
                     }
@@ -160,6 +162,11 @@ impl HubTask {
                 desired_list,
                 fence_epoch,
             } => {
+                let changed = desired_list.iter().filter_map(|it| match &it.desire {
+                    Desire::Running(spec) if spec.login.version > 0 => Some(Arc::clone(spec)),
+                    _ => None,
+                });
+                self.channels.keys.send_replace(changed.collect());
                 let event = Event::Desired {
                     desired_list,
                     fence_epoch,
@@ -168,7 +175,7 @@ impl HubTask {
             }
             HubOutput::Networks(networks) => {
                 // There is no receiver when guests are simulated.
-                let _ = self.networks.desired.send(Some(networks));
+                let _ = self.channels.desired.send(Some(networks));
             }
             HubOutput::Lease(held) => self.tell(Event::Lease(held)).await,
             HubOutput::Told(ids) => self.tell(Event::Told(ids)).await,
@@ -190,7 +197,9 @@ impl HubTask {
     /// would not have read the heartbeat, and a dead session reconnects.
     fn send(&self, link: LinkId, message: AgentMessage) {
         let counter = match &message.message {
-            Some(agent_message::Message::Report(_)) => &metrics::events().reports_sent,
+            Some(agent_message::Message::Report(_) | agent_message::Message::Keys(_)) => {
+                &metrics::events().reports_sent
+            }
             Some(agent_message::Message::Traffic(_) | agent_message::Message::Health(_)) => {
                 &metrics::events().network_reports_sent
             }

@@ -1,10 +1,11 @@
 //! Serves the byte streams that a controller requests: a tunnel to a guest's TCP port, its serial
-//! console or log (`serial`), a command (`exec`), or a disk copy or image prefetch (`disk`). The
+//! console or log (`serial`), a command (`exec`), usage (`metrics`), or a disk copy or image prefetch (`disk`). The
 //! agent calls back with `Attach`. The first message reports whether the stream could be opened.
 //! Bytes then flow both ways, and either side may close its half first.
 
 mod disk;
 mod exec;
+mod metrics;
 mod serial;
 
 use std::sync::Arc;
@@ -65,6 +66,7 @@ pub struct Streams<D> {
     /// Commands cost more than other streams, so they have an additional limit.
     execs: Shares<InstanceId>,
     disks: disk::Copies,
+    sampler: metrics::Sampler,
 }
 
 impl<D: Driver> Streams<D> {
@@ -72,9 +74,15 @@ impl<D: Driver> Streams<D> {
         Self {
             driver,
             disks: disk::Copies::new(copies),
+            sampler: metrics::Sampler::default(),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
         }
+    }
+
+    /// Records the history of the instances' usage, forever.
+    pub async fn sample(self: Arc<Self>) {
+        self.sampler.run(&*self.driver).await;
     }
 
     /// Serves a request in the background, on the controller that asked.
@@ -167,6 +175,10 @@ impl<D: Driver> Streams<D> {
                 Ok(Target::Files(Box::new(convert::image(*image)?)))
             }
             Some(open_stream::Kind::Grow(grow)) => Ok(Target::Grow(id, *grow)),
+            Some(open_stream::Kind::Metrics(asked)) => {
+                let report = self.sampler.report(&*self.driver, asked).await;
+                Ok(Target::Log(prost::Message::encode_to_vec(&report).into()))
+            }
             None => Err("this agent does not know this kind of stream".to_owned()),
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, ValueEnum};
-use nube_types::{Mib, Nanos};
+use nube_types::{Labels, Mib, Nanos, label};
 
 use crate::commands::Command;
 use crate::complete;
@@ -118,6 +118,29 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<u64>() {
         Ok(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
         _ => Err("seconds, 1 to 86400".to_owned()),
+    }
+}
+
+/// The seconds of a whole number with the unit s, m, h or d.
+pub fn parse_span(text: &str) -> Option<u64> {
+    let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let (count, unit) = units
+        .into_iter()
+        .find_map(|(letter, unit)| Some((text.strip_suffix(letter)?, unit)))?;
+    count.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+// No doc comment: clap would show it instead of the subcommand's help.
+#[derive(Debug, Args)]
+pub struct Filter {
+    /// Only those that have this label; repeat for several.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    labels: Vec<Labels>,
+}
+
+impl Filter {
+    pub fn labels(self) -> Labels {
+        self.labels.into_iter().flatten().collect()
     }
 }
 

@@ -1,17 +1,29 @@
 //! Builds the API client from the flags and the current context.
 
+use std::path::Path;
+
 use nube_client::error::Result;
 use nube_client::{Client, Options};
 use nube_present::text::escape;
 
 use crate::args::Global;
-use crate::config::{Credentials, Locations, named};
+use crate::config::{Credentials, Locations, Profile, named};
 use crate::files::read_text;
 
 /// Builds the client without connecting.
 pub fn open(global: &Global) -> Result<Client> {
-    let profile = Locations::of(global)?.read()?;
-    let ca_pem = read_text(&profile.ca)?;
+    let locations = Locations::of(global)?;
+    let profile = locations.read()?;
+    with(
+        global,
+        locations.config_dir(),
+        &profile,
+        read_text(&profile.ca)?,
+    )
+}
+
+/// Builds the client for a profile that is in `dir`.
+pub fn with(global: &Global, dir: &Path, profile: &Profile, ca_pem: String) -> Result<Client> {
     let credentials = match profile.credentials()? {
         Credentials::Certificate { cert, key } => nube_client::Credentials::Certificate {
             cert_pem: read_text(&cert)?,
@@ -21,6 +33,7 @@ pub fn open(global: &Global) -> Result<Client> {
     };
     Client::open(Options {
         endpoints: &profile.endpoints,
+        discovery: (profile.discover != Some(false)).then(|| dir.join("controllers")),
         ca_pem,
         credentials,
         project: named(&global.project).or(named(&profile.project)),

@@ -49,13 +49,16 @@ mod instance;
 mod instance_type;
 mod invoice;
 mod join;
+mod label;
 mod launch;
 pub(crate) mod load_balancer;
+mod login;
 mod logs;
 mod member;
 mod network;
 mod node;
 mod path;
+mod port_forward;
 mod preview;
 mod price;
 mod principal;
@@ -71,8 +74,10 @@ mod status;
 mod subnet;
 mod system;
 mod terminal;
+mod top;
 mod tunnel;
 mod up;
+mod update;
 mod watch;
 mod webhook;
 mod whoami;
@@ -82,6 +87,7 @@ use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 
+use self::instance::PowerAction::{Delete, Reboot, Start, Stop};
 use crate::args::{Cli, Global};
 use crate::config::Locations;
 use crate::names;
@@ -91,9 +97,12 @@ use crate::output::Output;
 pub const TOPICS: [(&str, &str); 9] = [
     (
         "Instance",
-        "launch list show start stop reboot resize clone delete identity type",
+        "launch list show start stop reboot resize rename update rebuild clone delete label top identity type",
     ),
-    ("Guest access", "ssh scp exec cp console logs ssh-key"),
+    (
+        "Guest access",
+        "ssh scp exec cp console logs port-forward ssh-key ssh-config inventory",
+    ),
     ("Image", "image snapshot"),
     (
         "Network",
@@ -103,7 +112,7 @@ pub const TOPICS: [(&str, &str); 9] = [
     ("Project", "project principal access-key whoami"),
     ("Diagnostic", "status doctor why explain events watch"),
     ("Cluster", "init join up down node cluster"),
-    ("Client", "context completion man"),
+    ("Client", "login context completion man"),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -129,9 +138,14 @@ pub enum Command {
     /// Shut instances down and boot them again on the same host.
     Reboot(instance::args::ForceChange),
     Resize(instance::args::Resize),
+    Rename(update::Rename),
+    Update(update::Update),
+    Rebuild(update::Rebuild),
+    Label(label::Label),
+    Top(top::Top),
     /// Delete instances and their disks.
     ///
-    /// Accepted in every state, and overrides any other request. Billing ends
+    /// Accepted in every state unless the instance is protected. Billing ends
     /// when the request is committed.
     #[command(visible_alias = "rm")]
     Delete(instance::args::Change),
@@ -141,6 +155,10 @@ pub enum Command {
     Console(instance::args::Console),
     Scp(ssh::args::Scp),
     Logs(instance::args::Logs),
+    PortForward(port_forward::PortForward),
+    SshConfig(ssh::config::SshConfig),
+    Inventory(ssh::inventory::Inventory),
+    Login(login::Login),
     Why(event::args::Why),
     Explain(event::args::Explain),
     Events(event::args::Events),
@@ -285,18 +303,19 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Identity(args) => identity::run(app, args).await?,
         Command::List(args) => instance::list(app, args).await?,
         Command::Show(args) => instance::show(app, args).await?,
-        Command::Start(args) => {
-            instance::change(app, instance::PowerAction::Start, args, false).await?
-        }
-        Command::Delete(args) => {
-            instance::change(app, instance::PowerAction::Delete, args, false).await?
-        }
-        Command::Stop(args) => {
-            instance::change(app, instance::PowerAction::Stop, args.change, args.force).await?;
-        }
-        Command::Reboot(args) => {
-            instance::change(app, instance::PowerAction::Reboot, args.change, args.force).await?;
-        }
+        Command::Start(args) => instance::change(app, Start, args, false).await?,
+        Command::Delete(args) => instance::change(app, Delete, args, false).await?,
+        Command::Stop(args) => instance::change(app, Stop, args.change, args.force).await?,
+        Command::Reboot(args) => instance::change(app, Reboot, args.change, args.force).await?,
+        Command::Rename(args) => update::rename(app, args).await?,
+        Command::Update(args) => update::update(app, args).await?,
+        Command::Rebuild(args) => update::rebuild(app, args).await?,
+        Command::Label(args) => label::run(app, args).await?,
+        Command::Top(args) => top::run(app, args).await?,
+        Command::PortForward(args) => port_forward::run(app, args).await?,
+        Command::SshConfig(args) => ssh::config::run(app, args).await?,
+        Command::Inventory(args) => ssh::inventory::run(app, args).await?,
+        Command::Login(args) => login::run(app, args).await?,
         Command::Resize(args) => resize::run(app, args).await?,
         Command::Console(args) => console::run(app, args).await?,
         Command::Logs(args) => logs::run(app, args).await?,

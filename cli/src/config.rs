@@ -10,6 +10,7 @@
 //! a wrong guess could delete resources in the wrong cluster.
 
 mod contexts;
+pub mod credentials_file;
 mod profile;
 
 use std::ffi::OsString;
@@ -19,7 +20,8 @@ use crate::args::Global;
 use nube_client::error::{Context, Error, Exit, Result};
 
 pub use contexts::{Contexts, LOCAL, check_name as check_context_name};
-pub use profile::{Credentials, Profile, check_endpoint, read_token};
+pub use nube_client::discovery::check_endpoint;
+pub use profile::{Credentials, Profile, Secret, check_token, read_token};
 
 /// Paths that follow from flags and environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,8 +106,8 @@ impl Locations {
                     format!("no cluster is configured: {what} does not exist"),
                 )
                 .hint(
-                    "`cloudctl init` or `up` creates one on this host; `cloudctl context add` \
-                     names another one, --config and --dir point at its client.toml",
+                    "`cloudctl init` or `up` creates one on this host; `cloudctl login FILE` \
+                     uses another one, --config and --dir point at its client.toml",
                 ));
             }
             Some(text) => text,
@@ -132,7 +134,15 @@ impl Locations {
         }
     }
 
-    fn config_dir(&self) -> &Path {
+    /// The flags that select the same cluster, whatever the current context is then.
+    pub fn flags(&self) -> [OsString; 2] {
+        match &self.context {
+            Some(context) => ["--context".into(), context.into()],
+            None => ["--config".into(), self.config.clone().into()],
+        }
+    }
+
+    pub fn config_dir(&self) -> &Path {
         self.config.parent().unwrap_or(Path::new("/"))
     }
 }

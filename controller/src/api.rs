@@ -16,8 +16,10 @@ pub mod instance;
 pub mod instance_type;
 pub mod invoice;
 pub mod join;
+mod label;
 pub mod launch;
 pub mod load_balancer;
+mod metrics;
 pub mod mutate;
 pub mod network;
 pub mod node;
@@ -35,6 +37,7 @@ pub mod snapshot;
 pub mod ssh_key;
 pub mod stream;
 pub mod subnet;
+mod update;
 mod upload;
 mod user_data;
 pub mod watch;
@@ -67,6 +70,8 @@ pub fn routes(context: &SharedContext) -> Routes {
         image: image_service_server::ImageServiceServer,
         snapshot: snapshot_service_server::SnapshotServiceServer,
         ssh_key: ssh_key_service_server::SshKeyServiceServer,
+        label: label_service_server::LabelServiceServer,
+        metrics: metrics_service_server::MetricsServiceServer,
         project: project_service_server::ProjectServiceServer,
         network: network_service_server::NetworkServiceServer,
         subnet: subnet_service_server::SubnetServiceServer,

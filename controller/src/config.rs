@@ -59,8 +59,24 @@ pub struct Config {
     /// A bucket for the image files of all controllers, instead of `image_dir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_bucket: Option<Bucket>,
+    /// Further DNS names and IP addresses under which clients reach this controller.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub api_names: Vec<String>,
+    /// The operator's own certificate, for clients that dial one of its names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_certificate: Option<ApiCertificate>,
     /// The initial members, including this one. Ignored once the members table is populated.
     pub members: Vec<Member>,
+}
+
+/// Files that are read again when they change.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ApiCertificate {
+    /// The certificate, followed by any intermediate ones (PEM).
+    pub chain: PathBuf,
+    /// Its private key (PEM).
+    pub key: PathBuf,
 }
 
 /// One controller of the cluster.
@@ -98,6 +114,17 @@ impl Config {
         let bucket = config.image_bucket.as_mut();
         if let Some(file) = bucket.and_then(|bucket| bucket.credentials.as_mut()) {
             *file = base.join(&*file);
+        }
+        if let Some(own) = &mut config.api_certificate {
+            (own.chain, own.key) = (base.join(&own.chain), base.join(&own.key));
+        }
+        for name in &config.api_names {
+            let host = name.strip_prefix("*.").unwrap_or(name);
+            anyhow::ensure!(
+                rustls::pki_types::ServerName::try_from(host).is_ok(),
+                "api_names: `{}` is not a DNS name or an IP address; give it without scheme and port",
+                name.escape_debug()
+            );
         }
         config.cluster_id_bytes()?;
         anyhow::ensure!(

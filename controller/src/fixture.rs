@@ -172,6 +172,7 @@ impl Town {
             address: None,
             security_groups: groups.to_vec(),
             image_named: None,
+            options: None,
         }));
         self.seen(id, InstanceState::Running);
         id

@@ -314,16 +314,21 @@ fn serve(
         let serving = tonic_health::ServingStatus::Serving;
         health.set_service_status("", serving).await;
     });
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(nube_proto::DESCRIPTORS)
-        .build_v1()?;
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(nube_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            // Lets generic clients show the details of errors.
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+    };
     let router = builder()
         // The first layer is the outermost.
         .layer(Observe)
         .layer(Authorise(Arc::clone(&context)))
         .add_routes(api::routes(&context))
         .add_service(health_service)
-        .add_service(reflection)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
         .add_service(api::watch::Service(Arc::clone(&context)))
         .add_service(bounded!(
             context,

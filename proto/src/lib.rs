@@ -47,3 +47,6 @@ include!(concat!(env!("OUT_DIR"), "/watched.rs"));
 
 /// The `FileDescriptorSet` of all proto files, for gRPC reflection and for JSON.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Response metadata with the `host:port` of every controller, separated by commas.
+pub const CONTROLLERS_METADATA: &str = "x-nube-controllers";

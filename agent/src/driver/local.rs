@@ -10,6 +10,8 @@
 //! Each instance has a lock that orders its operations. Instances wait for each other only
 //! where they change the host's network. Dropping the driver leaves them running.
 
+mod keys;
+mod measure;
 mod prepare;
 mod recover;
 mod remove;
@@ -32,7 +34,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::starts::Starts;
-use super::{Driver, Recovered};
+use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
 use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
@@ -393,6 +395,14 @@ impl Driver for LocalDriver {
             written.map_err(|error| DriverError::host("grow disk", error))?;
         }
         Ok(())
+    }
+
+    async fn install_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+        self.update_keys(spec).await
+    }
+
+    async fn counters(&self) -> BTreeMap<InstanceId, Counters> {
+        self.measure().await
     }
 
     fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {

@@ -2,7 +2,7 @@
 //! faults. They have no process, disk or network, and do not survive the agent. It reports its name
 //! as `simulated`, never as `qemu`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use super::{Driver, Recovered};
+use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::process::Run;
@@ -197,6 +197,22 @@ impl Driver for SimulatedDriver {
         self.check(instance)?;
         let cause = "it is simulated: it has no serial port";
         Err(DriverError::host("open console", cause))
+    }
+
+    async fn install_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+        let mut guests = lock(&self.guests);
+        let guest = guests
+            .get_mut(&spec.instance)
+            .ok_or("it is not on this host")?;
+        guest.spec = spec.clone();
+        Ok(KeysInstalled::Finally)
+    }
+
+    /// Simulated guests use nothing.
+    async fn counters(&self) -> BTreeMap<InstanceId, Counters> {
+        let guests = lock(&self.guests);
+        let running = guests.iter().filter(|(_, guest)| guest.run.is_some());
+        running.map(|(id, _)| (*id, Counters::default())).collect()
     }
 
     fn ended(&self) -> mpsc::Receiver<GuestEnded> {

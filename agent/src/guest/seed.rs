@@ -9,7 +9,7 @@ use std::io::{self, Cursor, Write};
 use nube_types::net::{GATEWAY_V6, RESOLVER};
 use serde_json::{Value, json};
 
-use crate::guest::{GuestSpec, PortSpec, domain_of};
+use crate::guest::{GuestSpec, PortSpec, domain_of, keys};
 
 /// Fresh random bytes per start: a clone must not share its parent's.
 const ENTROPY_BYTES: usize = 64;
@@ -57,10 +57,14 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
 }
 
 fn meta_data(spec: &GuestSpec) -> String {
-    format!(
+    let mut text = format!(
         "instance-id: {}\nlocal-hostname: {}\n",
         spec.instance, spec.hostname
-    )
+    );
+    if spec.login.version > 0 {
+        text += &format!("keys-version: {}\n", spec.login.version);
+    }
+    text
 }
 
 fn network(port: &PortSpec) -> String {
@@ -129,7 +133,7 @@ pub(crate) fn cloud_texts(spec: &GuestSpec) -> [String; 3] {
     [
         cloud_meta_data(spec),
         cloud_network(&spec.port),
-        cloud_vendor_data(Some(&spec.ssh_host_private_key)),
+        cloud_vendor_data(spec, Some(&spec.ssh_host_private_key)),
     ]
 }
 
@@ -191,10 +195,13 @@ fn cloud_network_unnamed(port: &PortSpec) -> String {
 }
 
 /// Vendor data for cloud-init, because user-data belongs to the tenant: the host key that the
-/// control plane published, and a boothook that runs first at each boot.
-pub(crate) fn cloud_vendor_data(ssh_host_private_key: Option<&str>) -> String {
-    let hook = json!({ "type": "text/cloud-boothook", "content": MACHINE_ID });
-    let mut parts = vec![hook];
+/// control plane published, and boothooks that run at each boot, before the SSH server.
+pub(crate) fn cloud_vendor_data(spec: &GuestSpec, ssh_host_private_key: Option<&str>) -> String {
+    let hook = |script: &str| json!({ "type": "text/cloud-boothook", "content": script });
+    let mut parts = vec![
+        hook(MACHINE_ID),
+        hook(&keys::script(spec, keys::When::Boot)),
+    ];
     if let Some(key) = ssh_host_private_key {
         let mut text = "#cloud-config\nssh_deletekeys: true\nssh_keys:\n".to_owned();
         text.push_str("  ed25519_private: |\n");
@@ -253,6 +260,7 @@ mod test {
             cold: false,
             without_token: false,
             requires_kvm: false,
+            login: crate::guest::keys::Login::default(),
         }
     }
 
@@ -350,7 +358,9 @@ mod test {
         let vendor_data = String::from_utf8(read("vendor-data")).expect("utf-8");
         let parts = vendor_data.strip_prefix("#cloud-config-archive\n");
         let parts: Value = serde_json::from_str(parts.expect("an archive")).expect("JSON");
-        let config = parts[1]["content"].as_str().expect("a text");
+        assert_eq!(parts[1]["type"], "text/cloud-boothook");
+        assert_eq!(parts[1]["content"], keys::script(&spec(), keys::When::Boot));
+        let config = parts[2]["content"].as_str().expect("a text");
         assert!(config.contains("  ed25519_private: |\n    -----BEGIN\n    abc\n"));
     }
 }

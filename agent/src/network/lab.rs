@@ -339,6 +339,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

@@ -14,6 +14,7 @@ use nube_types::limits::{
 };
 use nube_types::{InstanceId, Name, PlacementEpoch};
 
+use crate::guest::keys::Login;
 use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec};
 use crate::network::spec::mac;
 use crate::reconciler::instance::{Desire, DesiredInstance, Version};
@@ -94,7 +95,9 @@ fn guest(
     let image_wire = spec.image.ok_or("no image was named")?;
     let metadata_only = image_wire.datasource() == Datasource::Ec2;
     let without_token = image_wire.datasource() == Datasource::NocloudNet;
+    let login = login(&image_wire, spec.key_changes.unwrap_or_default())?;
     Ok(GuestSpec {
+        login,
         instance,
         epoch,
         hostname: hostname.as_str().to_owned(),
@@ -111,6 +114,26 @@ fn guest(
         cold: spec.cold,
         without_token,
         requires_kvm: spec.requires_kvm,
+    })
+}
+
+fn login(image: &Image, changes: v1::KeyChanges) -> Result<Login, String> {
+    let base64 = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
+    // An empty marker would match every key.
+    let is_marker = |key: &String| !key.is_empty() && key.bytes().all(base64);
+    if !changes
+        .removed
+        .keys()
+        .chain(&changes.revoked)
+        .all(is_marker)
+    {
+        return Err("a removed SSH key is not base64 text".to_owned());
+    }
+    Ok(Login {
+        user: image.user.clone(),
+        version: changes.version,
+        removed: changes.removed,
+        revoked: changes.revoked,
     })
 }
 

@@ -106,8 +106,24 @@ impl Runtime for Containers {
         }
     }
 
+    fn disk_file(&self, spec: &GuestSpec) -> std::path::PathBuf {
+        self.host
+            .directory(spec.instance)
+            .container_disk(spec.epoch)
+    }
+
+    /// From the loop device, which counts in sectors of 512 bytes.
+    async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]> {
+        let mounted = freeze::disk_of(&live.run, &self.host.boot_id).ok()?;
+        let device = rustix::fs::fstat(mounted).ok()?.st_dev;
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let text = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+        let bytes = |at| Some(text.split_whitespace().nth(at)?.parse::<u64>().ok()? * 512);
+        Some([bytes(2)?, bytes(6)?])
+    }
+
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
-        let (path, mib) = (self.disk_path(record), record.spec.disk_mib);
+        let (path, mib) = (self.disk_file(&record.spec), record.spec.disk_mib);
         let blanks = self.host.config.instances_dir.with_file_name("blank-disks");
         blocking("create disk", move || disk::ensure(&path, mib, &blanks)).await
     }
@@ -123,7 +139,7 @@ impl Runtime for Containers {
     }
 
     async fn grow_stopped_disk(&self, record: &Record) -> Result<(), DriverError> {
-        let (path, mib) = (self.disk_path(record), record.spec.disk_mib);
+        let (path, mib) = (self.disk_file(&record.spec), record.spec.disk_mib);
         blocking("grow disk", move || grow::resting(&path, mib)).await
     }
 
@@ -133,7 +149,7 @@ impl Runtime for Containers {
         live: &Live,
         disk_mib: u64,
     ) -> Result<(), DriverError> {
-        let path = self.disk_path(record);
+        let path = self.disk_file(&record.spec);
         let mounted = freeze::disk_of(&live.run, &self.host.boot_id).map_err(fault("grow disk"))?;
         blocking("grow disk", move || {
             grow::running(&path, &mounted, disk_mib)
@@ -197,13 +213,6 @@ impl Runtime for Containers {
     ) -> Result<DiskCopy, DriverError> {
         drop(locked);
         self.archive(record, relock, space).await
-    }
-}
-
-impl Containers {
-    fn disk_path(&self, record: &Record) -> std::path::PathBuf {
-        let directory = self.host.directory(record.spec.instance);
-        directory.container_disk(record.spec.epoch)
     }
 }
 

@@ -122,9 +122,30 @@ impl Runtime for Qemu {
         self.await_snapshot(spec, files).await;
     }
 
+    fn disk_file(&self, spec: &GuestSpec) -> std::path::PathBuf {
+        self.host.directory(spec.instance).overlay(spec.epoch)
+    }
+
+    async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]> {
+        let disks = live
+            .control()
+            .await
+            .ok()?
+            .ask("query-blockstats")
+            .await
+            .ok()?;
+        let is_root = |disk: &&serde_json::Value| {
+            disk["qdev"]
+                .as_str()
+                .is_some_and(|path| path.contains("disk0"))
+        };
+        let stats = &disks.as_array()?.iter().find(is_root)?["stats"];
+        Some([stats["rd_bytes"].as_u64()?, stats["wr_bytes"].as_u64()?])
+    }
+
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
         let spec = &record.spec;
-        let path = self.host.directory(spec.instance).overlay(spec.epoch);
+        let path = self.disk_file(spec);
         overlay::ensure(&path, spec.disk_mib, &record.disk, spec.image.disk_format)
             .map_err(|error| DriverError::host("create disk", error))
     }

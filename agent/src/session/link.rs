@@ -168,10 +168,14 @@ async fn exchange<D: Driver>(
     }
 }
 
-/// A client with the protocol's message limit.
+/// The desired state of a host is one message, and each instance adds up to 100 KiB of keys and
+/// user-data to it.
+const DESIRED_BYTES_MAX: usize = 1 << 30;
+
+/// A client with the protocol's message limits.
 pub fn client(channel: Channel) -> AgentServiceClient<Channel> {
     AgentServiceClient::new(channel)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(DESIRED_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 

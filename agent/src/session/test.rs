@@ -125,7 +125,8 @@ impl Rig {
             roster,
             seen,
             to_reconciler,
-            Networking {
+            Channels {
+                keys: watch::Sender::default(),
                 desired: watch::channel(None).0,
                 said: mpsc::channel(1).1,
             },

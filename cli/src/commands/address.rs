@@ -30,8 +30,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 AddressServiceClient.allocate_address(request)
             )?
         }
-        Verb::List => {
-            let request = ListAddressesRequest::default();
+        Verb::List(filter) => {
+            let request = ListAddressesRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list addresses", AddressServiceClient.list_addresses(request) -> addresses);
             return app
                 .output
@@ -174,6 +177,7 @@ fn details(held: &Address) -> String {
         "price",
         format!("{price} {} per hour until it is released", held.currency),
     );
+    fields.add("labels", super::label::text(&held.labels));
     fields.add("created", time(held.created_at_ms));
     fields.render()
 }

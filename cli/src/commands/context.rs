@@ -240,6 +240,7 @@ fn add(mut contexts: Contexts, args: Add, global: &Global) -> Result<Contexts> {
         token_file: args.token_file.map(found).transpose()?,
         project: named(&global.project).map(str::to_owned),
         output: global.output,
+        discover: None,
     };
     if let Some(file) = &profile.token_file {
         read_token(file)?;

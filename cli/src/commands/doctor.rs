@@ -128,6 +128,14 @@ fn drop_own_problems(load: &mut nube_present::health::load::Load) {
 }
 
 async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Check> {
+    // A tenant may not inspect the cluster. Any error shows up in the checks below.
+    let me = tokio::time::timeout(survey::SILENT, super::whoami::get(client)).await;
+    if let Ok(Ok(me)) = me
+        && me.cell_role() == nube_proto::v1::AccessRole::Unspecified
+    {
+        let found = format!("accepts {} in project {}", me.actor, me.project_name);
+        return vec![Check::ok("cell", "API", found)];
+    }
     let answers = survey::controllers(client).await;
     let mut checks = nube_present::health::cluster::check(&answers);
     if !nube_present::health::cluster::can_read(&answers) {

@@ -17,6 +17,7 @@ use nube_proto::v1::{
     CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, Firmware, GetImageRequest,
     Image, ListImagesRequest, ListImagesResponse, UserDataSupport,
 };
+use nube_types::Labels;
 
 use self::args::{Image as Verb, ImportOptions};
 use super::{App, snapshot};
@@ -42,7 +43,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Import { .. } => Ok(()),
         Verb::Build { request, version } => {
             // Check that the cluster responds before a build that takes minutes.
-            list_all(&client).await?;
+            list_all(&client, Labels::new()).await?;
             let options = ImportOptions {
                 version,
                 ..ImportOptions::default()
@@ -54,8 +55,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             file,
             format,
         } => export::run(&client, get(&client, image).await?, file, format).await,
-        Verb::List => {
-            let all = list_all(&client).await?;
+        Verb::List(filter) => {
+            let all = list_all(&client, filter.labels()).await?;
             app.output.message(&all, |style| table(style, &all.images))
         }
         Verb::Show { image } => {
@@ -114,25 +115,12 @@ pub async fn get(client: &Client, image: String) -> Result<Image> {
     client.call("show image", get).await
 }
 
-async fn list_all(client: &Client) -> Result<ListImagesResponse> {
-    let mut merged = ListImagesResponse::default();
-    loop {
-        let request = ListImagesRequest {
-            page_size: nube_types::limits::PAGE_SIZE_MAX,
-            page_token: std::mem::take(&mut merged.next_page_token),
-        };
-        let list = |channel| {
-            let request = request.clone();
-            async move { ImageServiceClient::new(channel).list_images(request).await }
-        };
-        let page = client.call("list images", list).await?;
-        merged.images.extend(page.images);
-        merged.revision = page.revision;
-        merged.next_page_token = page.next_page_token;
-        if merged.next_page_token.is_empty() {
-            return Ok(merged);
-        }
-    }
+async fn list_all(client: &Client, labels: Labels) -> Result<ListImagesResponse> {
+    let request = ListImagesRequest {
+        labels,
+        ..Default::default()
+    };
+    Ok(pages!(client, "list images", ImageServiceClient.list_images(request) -> images))
 }
 
 async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -> Result<()> {
@@ -267,6 +255,7 @@ fn details(i: &Image) -> String {
     }
     fields.add("stored", stored);
     fields.add("shared", offer::details(i));
+    fields.add("labels", super::label::text(&i.labels));
     fields.add("created", time(i.created_at_ms));
     fields.render()
 }

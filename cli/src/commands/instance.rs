@@ -11,11 +11,11 @@ use nube_present::text::{age, enum_word, kind_word, mib, money, or_dash, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     ChangeInstanceRequest, DesiredState, GetInstanceRequest, HostFailurePolicy, Instance,
-    InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse,
+    InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse, SshKeyState,
 };
 
 use self::args::{Change, List, Order, Show};
-use super::App;
+use super::{App, label};
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
@@ -78,30 +78,12 @@ pub async fn list_all(
     labels: std::collections::BTreeMap<String, String>,
     include_deleted: bool,
 ) -> Result<ListInstancesResponse> {
-    let mut merged = ListInstancesResponse::default();
-    loop {
-        let request = ListInstancesRequest {
-            page_size: nube_types::limits::PAGE_SIZE_MAX,
-            page_token: std::mem::take(&mut merged.next_page_token),
-            labels: labels.clone(),
-            include_deleted,
-        };
-        let list = |channel| {
-            let request = request.clone();
-            async move {
-                InstanceServiceClient::new(channel)
-                    .list_instances(request)
-                    .await
-            }
-        };
-        let page = client.call("list", list).await?;
-        merged.instances.extend(page.instances);
-        merged.revision = page.revision;
-        merged.next_page_token = page.next_page_token;
-        if merged.next_page_token.is_empty() {
-            return Ok(merged);
-        }
-    }
+    let request = ListInstancesRequest {
+        labels,
+        include_deleted,
+        ..Default::default()
+    };
+    Ok(pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances))
 }
 
 pub async fn show(app: &App, args: Show) -> Result<()> {
@@ -176,7 +158,7 @@ pub async fn ask(
     client.call(action.verb(), change).await
 }
 
-async fn settle(
+pub async fn settle(
     client: &Client,
     action: PowerAction,
     instances: &mut [Instance],
@@ -230,7 +212,7 @@ pub fn list_table(style: Style, instances: &[Instance], now_ms: u64) -> String {
             instance.vcpus.to_string().into(),
             mib(instance.memory_mib).into(),
             mib(instance.disk_mib).into(),
-            or_dash(&labels(instance)).into(),
+            or_dash(&label::text(&instance.labels)).into(),
             or_dash(&instance.network_name).into(),
             or_dash(&instance.elastic_address).into(),
             or_dash(&kind_word(instance.kind())).into(),
@@ -244,11 +226,6 @@ pub fn list_table(style: Style, instances: &[Instance], now_ms: u64) -> String {
     text
 }
 
-fn labels(instance: &Instance) -> String {
-    let pairs = instance.labels.iter().map(|(k, v)| format!("{k}={v}"));
-    pairs.collect::<Vec<_>>().join(",")
-}
-
 fn user_data_line(i: &Instance) -> String {
     use nube_proto::v1::UserDataState::{Failed, Unspecified};
     let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
@@ -260,7 +237,7 @@ fn user_data_line(i: &Instance) -> String {
     }
 }
 
-fn details(i: &Instance) -> String {
+pub fn details(i: &Instance) -> String {
     let mut fields = Fields::default();
     fields.add("name", &i.name);
     fields.add("id", &i.id);
@@ -300,9 +277,29 @@ fn details(i: &Instance) -> String {
     fields.add("mac", &i.mac_address);
     fields.add("login user", &i.user);
     fields.add("ssh keys", i.ssh_key_ids.join(", "));
+    if !matches!(
+        i.ssh_key_state(),
+        SshKeyState::Unspecified | SshKeyState::Current
+    ) {
+        fields.add("key update", super::ssh_key::installed::state(i));
+    }
     fields.add("host key", &i.ssh_host_key_fingerprint);
     fields.add("user-data", user_data_line(i));
-    fields.add("labels", labels(i));
+    fields.add("labels", label::text(&i.labels));
+    fields.add(
+        "protection",
+        if i.delete_protection {
+            "cannot be deleted or rebuilt"
+        } else {
+            ""
+        },
+    );
+    if i.expires_at_ms > 0 {
+        fields.add(
+            "expires",
+            format!("{}, and is then deleted", time(i.expires_at_ms)),
+        );
+    }
     fields.add("created", time(i.created_at_ms));
     fields.add("changed", time(i.state_changed_at_ms));
     let generations = format!("{} desired, {} applied", i.generation, i.applied_generation);

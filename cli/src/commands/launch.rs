@@ -5,7 +5,7 @@
 //! placed on NODE ─► image ─► prepare ─► boot ─► running ─► ssh answers
 //! ```
 
-mod user_data;
+pub mod user_data;
 
 use std::time::Duration;
 
@@ -163,6 +163,10 @@ fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
         security_groups: args.security_groups,
         cold: args.cold,
         kind: kind.into(),
+        disk_mib: args.disk.unwrap_or_default(),
+        delete_protection: args.protect,
+        expires_at_ms: args.expires.unwrap_or_default().at_ms,
+        expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
     })
 }
 
@@ -197,7 +201,7 @@ async fn follow(
     if goal == Wait::Ssh && now.kind() != InstanceKind::Application {
         track.doing("waiting for ssh");
         tokio::select! {
-            answer = tunnel::wait_for_ssh(client, &now) => answer?,
+            answer = tunnel::wait_for_ssh(client, &now, &track) => answer?,
             error = wait::while_running(client, &now) => return Err(error),
         }
         track.done("ssh answers");

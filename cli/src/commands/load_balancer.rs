@@ -27,8 +27,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 LoadBalancerServiceClient.create_load_balancer(request)
             )?
         }
-        Verb::List => {
-            let request = ListLoadBalancersRequest::default();
+        Verb::List(filter) => {
+            let request = ListLoadBalancersRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list load balancers", LoadBalancerServiceClient.list_load_balancers(request) -> load_balancers);
             let balancers = &all.load_balancers;
             return app.output.message(&all, |style| table(style, balancers));
@@ -153,6 +156,7 @@ fn details(style: Style, one: &LoadBalancer) -> String {
             check.port, check.interval_seconds, check.threshold
         ),
     );
+    fields.add("labels", super::label::text(&one.labels));
     fields.add("created", time(one.created_at_ms));
     let mut table = Table::new(style, &["TARGET", "ADDRESS", "STATE", "REASON", "+ID"]);
     for target in &one.targets {

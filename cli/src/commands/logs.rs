@@ -16,9 +16,22 @@ pub async fn run(app: &App, args: Logs) -> Result<()> {
     if args.follow {
         return follow::run(&client, args).await;
     }
+    let bytes = read(&client, &args.instance, args.bytes).await?;
+    if bytes.is_empty() {
+        eprintln!("the serial log is empty so far");
+        return Ok(());
+    }
+    if args.raw {
+        return output::print_bytes(&bytes);
+    }
+    output::print(&plain::plain(&bytes))
+}
+
+/// The newest bytes of the serial log.
+pub async fn read(client: &nube_client::Client, instance: &str, bytes_max: u64) -> Result<Vec<u8>> {
     let request = ReadSerialLogRequest {
-        instance: args.instance,
-        bytes_max: args.bytes,
+        instance: instance.to_owned(),
+        bytes_max,
         follow: false,
     };
     // Buffer the whole log within one attempt, so that a retry does not print anything twice.
@@ -37,13 +50,5 @@ pub async fn run(app: &App, args: Logs) -> Result<()> {
             Ok(tonic::Response::new(bytes))
         }
     };
-    let bytes: Vec<u8> = client.call("logs", read).await?;
-    if bytes.is_empty() {
-        eprintln!("the serial log is empty so far");
-        return Ok(());
-    }
-    if args.raw {
-        return output::print_bytes(&bytes);
-    }
-    output::print(&plain::plain(&bytes))
+    client.call("logs", read).await
 }

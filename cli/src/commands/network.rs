@@ -40,8 +40,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             )?;
             app.output.message(&made, |style| details(style, &made))
         }
-        Verb::List => {
-            let request = ListNetworksRequest::default();
+        Verb::List(filter) => {
+            let request = ListNetworksRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list networks", NetworkServiceClient.list_networks(request) -> networks);
             app.output
                 .message(&all, |style| table(style, &all.networks))
@@ -163,6 +166,7 @@ fn details(style: Style, network: &Network) -> String {
     fields.add("ipv6", &network.ipv6_cidr);
     fields.add("number", network.number.to_string());
     fields.add("mtu", network.mtu.to_string());
+    fields.add("labels", super::label::text(&network.labels));
     fields.add("created", time(network.created_at_ms));
     format!(
         "{}\n{}",

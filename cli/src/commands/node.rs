@@ -3,7 +3,7 @@
 pub mod args;
 
 use nube_client::Client;
-use nube_client::error::{Error, Result};
+use nube_client::error::Result;
 use nube_present::text::{enum_word, escape, gib_of, or_dash, plural, time};
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::{
@@ -11,7 +11,8 @@ use nube_proto::v1::{
     NodeCeiling, NodeState, RemoveNodeRequest, SetNodeLabelsRequest, SetNodeOvercommitRequest,
 };
 
-use self::args::{LabelEdit, Node as Verb};
+use self::args::Node as Verb;
+use super::label::LabelEdit;
 use super::{App, member};
 use crate::args::Confirm;
 use crate::confirm;
@@ -138,25 +139,13 @@ async fn remove(
 }
 
 async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<Node> {
-    let mut request = SetNodeLabelsRequest {
+    let (labels, remove) = super::label::merge(edits)?;
+    let request = SetNodeLabelsRequest {
         request_id: client.request_id(),
         node,
-        ..SetNodeLabelsRequest::default()
+        labels,
+        remove,
     };
-    for edit in edits {
-        match edit {
-            LabelEdit::Set(labels) => request.labels.extend(labels),
-            LabelEdit::Remove(key) => request.remove.push(key),
-        }
-    }
-    // Setting and removing the same label is ambiguous.
-    if let Some(key) = request
-        .remove
-        .iter()
-        .find(|k| request.labels.contains_key(*k))
-    {
-        return Err(Error::usage(format!("`{key}` is both set and removed")));
-    }
     call!(client, "label", NodeServiceClient.set_node_labels(request))
 }
 

@@ -3,18 +3,20 @@
 pub mod args;
 
 use nube_client::Client;
-use nube_client::error::Result;
-use nube_present::text::{amount_mib, escape, gib_of, time};
+use nube_client::error::{Context, Error, Result};
+use nube_present::text::{amount_mib, escape, gib_of, shell_word, time};
 use nube_proto::v1::project_service_client::ProjectServiceClient;
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
-    ListProjectsRequest, Project, Quota, SetProjectIsolationRequest, SetProjectQuotaRequest,
+    ListProjectsRequest, OnboardProjectRequest, Project, Quota, SetProjectIsolationRequest,
+    SetProjectQuotaRequest,
 };
 
-use self::args::{Isolation, Project as Verb, Quota as Flags, UNLIMITED};
+use self::args::{Isolation, Onboard, Project as Verb, Quota as Flags, UNLIMITED};
 use super::App;
-use crate::confirm;
+use crate::config::credentials_file::CredentialsFile;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -25,8 +27,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output
                 .message(&project, |style| details(style, &project))
         }
-        Verb::List => {
-            let request = ListProjectsRequest::default();
+        Verb::Onboard(args) => onboard(app, &client, args).await,
+        Verb::List(filter) => {
+            let request = ListProjectsRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list projects", ProjectServiceClient.list_projects(request) -> projects);
             app.output
                 .message(&all, |style| table(style, &all.projects))
@@ -104,6 +110,59 @@ async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project>
         true => set(client, &project, flags).await,
         false => Ok(project),
     }
+}
+
+async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
+    let ca = files::read_text(&app.locations()?.read()?.ca)?;
+    let quota = args.quota.over(None);
+    let is_partial = quota.is_none() && !args.quota.is_empty();
+    client.allow_mutations(if is_partial { 2 } else { 1 })?;
+    nube_types::Name::general(&args.name).map_err(|rule| Error::usage(format!("NAME: {rule}")))?;
+    // Reserve the file first, because the secret cannot be requested twice.
+    let file = args
+        .out
+        .unwrap_or_else(|| format!("{}.toml", args.name).into());
+    let file =
+        files::Reserved::take(file).map_err(|it| it.hint("--out FILE names another file"))?;
+    let request = OnboardProjectRequest {
+        request_id: client.request_id(),
+        name: args.name,
+        user: args.user,
+        quota,
+        ttl_seconds: args.ttl.as_secs(),
+    };
+    let mut made = call!(
+        client,
+        "onboard",
+        ProjectServiceClient.onboard_project(request)
+    )?;
+    let project = made.project.clone().unwrap_or_default();
+    if !args.endpoints.is_empty() {
+        made.controllers = args.endpoints;
+    }
+    let credentials = CredentialsFile {
+        endpoints: made.controllers.clone(),
+        project: project.name.clone(),
+        // Only the file gets it, so that it cannot end up in a log of this output.
+        token: std::mem::take(&mut made.token),
+        ca,
+    };
+    let file = file.fill(credentials.text().context("the credentials")?.as_bytes())?;
+    if is_partial {
+        made.project = Some(set(client, &project, &args.quota).await?);
+    }
+    let user = made
+        .access_key
+        .as_ref()
+        .map_or("", |key| &key.principal_name);
+    let (name, user) = (escape(&project.name), escape(user));
+    let file = shell_word(&file.display().to_string());
+    app.output.message(&made, |_| {
+        format!(
+            "created project {name} with its admin {user}\n\
+             send {file} to {user} privately, who then runs: cloudctl login {file}\n"
+        )
+    })
 }
 
 async fn set(client: &Client, project: &Project, flags: &Flags) -> Result<Project> {
@@ -269,6 +328,7 @@ fn details(style: Style, project: &Project) -> String {
     fields.add("name", &project.name);
     fields.add("id", &project.id);
     fields.add("isolation", isolation(project));
+    fields.add("labels", super::label::text(&project.labels));
     fields.add("created", time(project.created_at_ms));
     fields.add("revision", project.revision.to_string());
     format!("{}\n{}", fields.render(), quota_table(style, project))
@@ -281,6 +341,7 @@ mod test {
     fn sample(name: &str) -> Project {
         Project {
             id: "p-0000000000000007".into(),
+            labels: nube_types::Labels::new(),
             name: name.into(),
             quota: Some(Quota {
                 instances: 10,

@@ -33,8 +33,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 SecurityGroupServiceClient.create_security_group(request)
             )?
         }
-        Verb::List => {
-            let request = ListSecurityGroupsRequest::default();
+        Verb::List(filter) => {
+            let request = ListSecurityGroupsRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list security groups", SecurityGroupServiceClient.list_security_groups(request) -> security_groups);
             let groups = &all.security_groups;
             return app.output.message(&all, |style| table(style, groups));
@@ -209,6 +212,7 @@ fn details(style: Style, group: &SecurityGroup) -> String {
     fields.add("name", &group.name);
     fields.add("id", &group.id);
     fields.add("instances", group.instances.to_string());
+    fields.add("labels", super::label::text(&group.labels));
     fields.add("created", time(group.created_at_ms));
     let header = ["RULE", "DIRECTION", "PROTOCOL", "PORTS", "PEER"];
     let mut table = Table::new(style, &header);

@@ -37,8 +37,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let restored = restore(&client, snapshot).await?;
             return tell(app, &client, restored, wait.then_some(wait_timeout)).await;
         }
-        Verb::List => {
-            let request = ListSnapshotsRequest::default();
+        Verb::List(filter) => {
+            let request = ListSnapshotsRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = pages!(client, "list snapshots", SnapshotServiceClient.list_snapshots(request) -> snapshots);
             return app
                 .output
@@ -196,6 +199,7 @@ fn details(snapshot: &Snapshot) -> String {
     let stored = format!("{}, {price} a month", amount_mib(file_mib(snapshot)));
     fields.add("stored", stored);
     fields.add("copy", explained(snapshot.disk_use()));
+    fields.add("labels", super::label::text(&snapshot.labels));
     fields.add("created", time(snapshot.created_at_ms));
     fields.render()
 }

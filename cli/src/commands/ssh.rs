@@ -8,6 +8,8 @@
 //! instance id. The choice of cluster is passed in the environment.
 
 pub mod args;
+pub mod config;
+pub mod inventory;
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -15,18 +17,29 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use nube_client::error::{Context, Error, Result};
-use nube_present::text::{enum_word, escape};
-use nube_proto::v1::{Instance, InstanceState};
+use nube_present::text::escape;
+use nube_proto::v1::Instance;
 use nube_types::{InstanceId, SshKeyId};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::args::{Login, Ssh};
+use super::tunnel::waiting::check_state;
 use super::{App, instance};
 use crate::files;
 
 /// OpenSSH's exit code for its own errors.
 const SSH_FAILED: u8 = 255;
+
+/// Accept only the key in the given known_hosts file.
+const HOST_KEY_OPTIONS: [&str; 6] = [
+    "StrictHostKeyChecking=yes",
+    "GlobalKnownHostsFile=/dev/null",
+    "HostKeyAlgorithms=ssh-ed25519",
+    "VerifyHostKeyDNS=no",
+    "UpdateHostKeys=no",
+    "CheckHostIP=no",
+];
 
 /// Returns the exit code of the remote command.
 pub async fn run(app: &App, args: Ssh) -> Result<u8> {
@@ -150,19 +163,6 @@ impl Session {
     }
 }
 
-fn check_state(instance: &Instance) -> Result<()> {
-    use InstanceState::{Pending, Running, Starting};
-    if matches!(instance.state(), Pending | Starting | Running) {
-        return Ok(());
-    }
-    let state = enum_word(instance.state().as_str_name(), "INSTANCE_STATE");
-    let error = Error::failed(format!("`{}` is {state}", instance.name));
-    Err(match instance.reason.as_str() {
-        "" => error.hint(format!("`cloudctl start {} --wait`", instance.name)),
-        reason => error.detail(reason),
-    })
-}
-
 /// Builds `<instance-id> <algorithm> <base64>`, validated so that the server cannot inject lines.
 fn known_hosts_line(id: InstanceId, instance: &Instance) -> Result<String> {
     let refuse = || Error::failed(format!("the cluster has no usable host key for `{id}`"));
@@ -204,20 +204,14 @@ fn options(
     known_hosts: &Path,
     identities_only: bool,
 ) -> Vec<String> {
-    let mut options: Vec<String> = [
-        "StrictHostKeyChecking=yes",
-        "GlobalKnownHostsFile=/dev/null",
-        "HostKeyAlgorithms=ssh-ed25519",
-        "VerifyHostKeyDNS=no",
-        "UpdateHostKeys=no",
-        "CheckHostIP=no",
+    let private = [
         "ControlMaster=no",
         "ControlPath=none",
         "ForwardAgent=no",
         "LogLevel=ERROR",
-    ]
-    .map(str::to_owned)
-    .into();
+    ];
+    let options = HOST_KEY_OPTIONS.into_iter().chain(private);
+    let mut options: Vec<String> = options.map(str::to_owned).collect();
     options.push(format!("UserKnownHostsFile={}", known_hosts.display()));
     options.push(format!("HostKeyAlias={id}"));
     options.push(format!("ProxyCommand={proxy}"));

@@ -1,6 +1,7 @@
 //! The `ssh-key` commands.
 
 pub mod args;
+pub mod installed;
 pub mod public;
 
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use nube_proto::v1::{
     DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
     GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
 };
-use nube_types::SshKeyId;
+use nube_types::{Labels, SshKeyId};
 
 use self::args::SshKey as Verb;
 use super::App;
@@ -26,8 +27,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
         Verb::Import { name, file } => import_file(app, &name, &file).await,
         Verb::Generate { name, out } => generate(app, name, out).await,
-        Verb::List => {
-            let all = list_all(&app.client()?).await?;
+        Verb::Attach(change) => installed::change(app, change, None).await,
+        Verb::Detach { change, force } => installed::change(app, change, Some(force)).await,
+        Verb::Revoke { key, wait } => installed::revoke(app, key, wait).await,
+        Verb::Status(filter) => installed::status(app, filter.labels()).await,
+        Verb::List(filter) => {
+            let all = list_all(&app.client()?, filter.labels()).await?;
             app.output
                 .message(&all, |style| table(style, &all.ssh_keys))
         }
@@ -157,29 +162,12 @@ impl Place {
     }
 }
 
-async fn list_all(client: &Client) -> Result<ListSshKeysResponse> {
-    let mut merged = ListSshKeysResponse::default();
-    loop {
-        let request = ListSshKeysRequest {
-            page_size: nube_types::limits::PAGE_SIZE_MAX,
-            page_token: std::mem::take(&mut merged.next_page_token),
-        };
-        let list = |channel| {
-            let request = request.clone();
-            async move {
-                SshKeyServiceClient::new(channel)
-                    .list_ssh_keys(request)
-                    .await
-            }
-        };
-        let page = client.call("list ssh keys", list).await?;
-        merged.ssh_keys.extend(page.ssh_keys);
-        merged.revision = page.revision;
-        merged.next_page_token = page.next_page_token;
-        if merged.next_page_token.is_empty() {
-            return Ok(merged);
-        }
-    }
+async fn list_all(client: &Client, labels: Labels) -> Result<ListSshKeysResponse> {
+    let request = ListSshKeysRequest {
+        labels,
+        ..Default::default()
+    };
+    Ok(pages!(client, "list ssh keys", SshKeyServiceClient.list_ssh_keys(request) -> ssh_keys))
 }
 
 async fn get(client: &Client, ssh_key: String) -> Result<SshKey> {
@@ -236,6 +224,7 @@ fn details(key: &SshKey) -> String {
     fields.add("algorithm", &key.algorithm);
     fields.add("fingerprint", &key.fingerprint);
     fields.add("public key", &key.public_key);
+    fields.add("labels", super::label::text(&key.labels));
     fields.add("created", time(key.created_at_ms));
     fields.render()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nube_client::error::Result;
+use nube_client::error::{Exit, Result};
 use nube_os::version::release;
 use nube_present::json::value;
 use nube_present::text::{enum_word, escape, plural, time};
@@ -15,22 +15,35 @@ use crate::output::table::Style;
 pub async fn run(app: &App) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
-    let cluster = cluster::get_from_all(&client).await?;
-    let nodes = node::list_all(&client).await?.nodes;
+    let cluster = match cluster::get_from_all(&client).await {
+        // A tenant sees only its project. Invalid credentials fail in the next call.
+        Err(error) if error.exit() == Exit::Forbidden => None,
+        cluster => Some(cluster?),
+    };
     let instances = instance::list_all(&client, BTreeMap::new(), false).await?;
     let bill = bill::get(&client, Default::default()).await?;
     let states = by_state(&instances.instances);
-    let listed: Result<Vec<_>, _> = nodes.iter().map(value).collect();
-    let answer = json!({
-        "cluster": value(&cluster)?,
-        "nodes": listed?,
+    let mut answer = json!({
         "instances_by_state": states,
-        "to_upgrade": to_upgrade(&cluster, &nodes),
         "bill": {
             "currency": bill.currency,
             "as_of_ms": bill.as_of_ms.to_string(),
             "total_nanos": bill.total_nanos.to_string(),
         },
+    });
+    let Some(cluster) = cluster else {
+        return app
+            .output
+            .value(&answer, |style| project(style, &states, &bill));
+    };
+    let nodes = node::list_all(&client).await?.nodes;
+    let listed: Result<Vec<_>, _> = nodes.iter().map(value).collect();
+    answer = json!({
+        "cluster": value(&cluster)?,
+        "nodes": listed?,
+        "instances_by_state": states,
+        "to_upgrade": to_upgrade(&cluster, &nodes),
+        "bill": answer["bill"],
     });
     let view = |style| view(style, &cluster, &nodes, &states, &bill);
     app.output.value(&answer, view)
@@ -52,6 +65,16 @@ fn view(
     states: &BTreeMap<String, usize>,
     bill: &Bill,
 ) -> String {
+    format!(
+        "{}\n{}\n{}{}",
+        cluster::members(style, cluster),
+        node::table(style, nodes),
+        project(style, states, bill),
+        upgrade(cluster, nodes),
+    )
+}
+
+fn project(style: Style, states: &BTreeMap<String, usize>, bill: &Bill) -> String {
     let counts: Vec<_> = states
         .iter()
         .map(|(word, n)| format!("{n} {word}"))
@@ -67,12 +90,7 @@ fn view(
         escape(&bill.currency),
         time(bill.as_of_ms)
     );
-    format!(
-        "{}\n{}\n{instances}\n{bill}\n{}",
-        cluster::members(style, cluster),
-        node::table(style, nodes),
-        upgrade(cluster, nodes),
-    )
+    format!("{instances}\n{bill}\n")
 }
 
 /// The controllers and agents that are older than the newest component, including this program.

@@ -32,8 +32,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 SubnetServiceClient.create_subnet(request)
             )?)
         }
-        Verb::List { place } => {
+        Verb::List { place, filter } => {
             let request = ListSubnetsRequest {
+                labels: filter.labels(),
                 network: place.network.unwrap_or_default(),
             };
             let all = call!(

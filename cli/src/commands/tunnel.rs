@@ -1,10 +1,12 @@
 //! The byte stream to a guest's port, through a controller and the guest's
 //! host. `tunnel` is what OpenSSH runs as its ProxyCommand.
 
+pub mod waiting;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::error::{Context, Error, Exit, Result, reason_of};
 use nube_client::{Client, Link};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
@@ -16,19 +18,22 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use self::waiting::Boot;
 use super::App;
 use crate::commands::ssh::args::Tunnel;
+use crate::output::progress::Track;
 
 /// Bytes per message: small enough for low latency, large enough for throughput. The API accepts
 /// 256 KiB.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Messages in flight; the stream's flow control does the rest.
 const QUEUE: usize = 8;
-/// Time to reach the guest's host, in addition to the time that the guest may take.
-const WAY_MAX: Duration = Duration::from_secs(10);
+/// Time to reach the guest's host, in addition to the time that the guest may take. It exceeds the
+/// controller's, so that a silent host is not taken for a silent controller.
+const WAY_MAX: Duration = Duration::from_secs(15);
 /// How long one attempt waits for the guest to accept. Each attempt looks up the guest's host
 /// again.
-const SSH_WAIT_MS: u32 = 20_000;
+const SSH_WAIT_MS: u32 = 10_000;
 /// A busy emulated guest may delay its banner after accepting.
 const BANNER_WAIT: Duration = Duration::from_secs(15);
 /// Limit on the lines that a server may send before its banner (RFC 4253 4.2).
@@ -41,26 +46,32 @@ pub struct Open {
 }
 
 pub async fn run(app: &App, args: Tunnel) -> Result<()> {
-    let target = TunnelOpen {
-        instance: args.instance,
-        port: args.port.into(),
-        wait_ms: args.wait_ms,
-        knock: false,
-    };
-    let open = open(&app.client()?, target).await?;
+    let wait = Duration::from_millis(args.wait_ms.into());
+    let open = waiting::connect(&app.client()?, &args.instance, args.port, wait).await?;
     splice(open, tokio::io::stdin(), tokio::io::stdout()).await
 }
 
-/// Opens a tunnel at any controller. Nothing has been sent to the guest until
-/// this succeeds, so trying elsewhere is safe.
-async fn open(client: &Client, target: TunnelOpen) -> Result<Open> {
+/// Opens a tunnel at any controller. Nothing has been sent to the guest until this succeeds, so
+/// trying elsewhere is safe. The inner error is the host's: the guest did not accept in time.
+pub async fn open(
+    client: &Client,
+    target: TunnelOpen,
+) -> Result<std::result::Result<Open, String>> {
     let wait = Duration::from_millis(target.wait_ms.into());
     let first = TunnelRequest {
         message: Some(tunnel_request::Message::Open(target)),
     };
     let attempt = |channel| {
         let first = first.clone();
-        async move { open_once(InstanceServiceClient::new(channel), first).await }
+        async move {
+            match open_once(InstanceServiceClient::new(channel), first).await {
+                // Every controller would get the same answer.
+                Err(status) if reason_of(&status) == "GUEST_UNREACHABLE" => {
+                    Ok(tonic::Response::new(Err(status.message().to_owned())))
+                }
+                opened => Ok(opened?.map(Ok)),
+            }
+        }
     };
     client.call_slow("tunnel", wait + WAY_MAX, attempt).await
 }
@@ -114,8 +125,8 @@ pub async fn splice(
     let down = async {
         while let Some(message) = from_guest.message().await.map_err(broken)? {
             if let Some(tunnel_response::Message::Data(data)) = message.message {
-                output.write_all(&data).await.context("standard output")?;
-                output.flush().await.context("standard output")?;
+                output.write_all(&data).await.context("tunnel")?;
+                output.flush().await.context("tunnel")?;
             }
         }
         Ok(())
@@ -126,13 +137,18 @@ pub async fn splice(
 }
 
 /// Returns when the guest's SSH server is ready for a login.
-pub async fn wait_for_ssh(client: &Client, instance: &Instance) -> Result<()> {
+pub async fn wait_for_ssh(client: &Client, instance: &Instance, track: &Track<'_>) -> Result<()> {
+    let mut boot = Boot::default();
     loop {
         match ssh_answers(client, instance).await {
             Ok(true) => return Ok(()),
-            Ok(false) => {}
+            Ok(false) => {
+                if let Some(line) = boot.news(client, instance).await {
+                    track.done(&line);
+                }
+            }
             Err(error) if error.exit() == Exit::NotFound => return Err(error),
-            // The port is not open yet, or the connection broke. The caller's time limit ends
+            // The connection broke. The caller's time limit ends
             // this loop, not a single failure.
             Err(_) => {}
         }
@@ -151,7 +167,9 @@ async fn ssh_answers(client: &Client, instance: &Instance) -> Result<bool> {
         wait_ms: SSH_WAIT_MS,
         knock: probe,
     };
-    let mut tunnel = open(client, target).await?;
+    let Ok(mut tunnel) = open(client, target).await? else {
+        return Ok(false);
+    };
     if probe {
         return Ok(true);
     }

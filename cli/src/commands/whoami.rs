@@ -10,12 +10,18 @@ use crate::output::table::Fields;
 
 pub async fn run(app: &App) -> Result<()> {
     app.output.refuse_csv()?;
-    let client = app.client()?;
-    let request = WhoAmIRequest {};
-    let me = call!(client, "whoami", AccessKeyServiceClient.who_am_i(request))?;
+    let me = get(&app.client()?).await?;
     let locations = app.locations()?;
     let context = locations.context.as_deref().unwrap_or(crate::config::LOCAL);
     app.output.message(&me, |_| details(&me, context))
+}
+
+pub async fn get(client: &nube_client::Client) -> Result<WhoAmIResponse> {
+    call!(
+        client,
+        "whoami",
+        AccessKeyServiceClient.who_am_i(WhoAmIRequest {})
+    )
 }
 
 fn details(me: &WhoAmIResponse, context: &str) -> String {

@@ -3,13 +3,12 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use nube_client::discovery::{ENDPOINTS_MAX, check_endpoint};
 use nube_client::error::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Format;
 
-/// Far more than any real cluster has; a longer list means a corrupt file.
-const ENDPOINTS_MAX: usize = 64;
 const TOKEN_BYTES_MAX: usize = 512;
 
 /// Paths are relative to the file that contains the profile.
@@ -38,6 +37,9 @@ pub struct Profile {
     /// Default output format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output: Option<Format>,
+    /// Also use the controllers that the cluster reports. Default: true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discover: Option<bool>,
 }
 
 /// A string that is redacted from `Debug` output.
@@ -116,18 +118,6 @@ impl Profile {
             (None, Some(file)) => format!("access key in {}", file.display()),
             (None, None) => "access key in config.toml".to_owned(),
         }
-    }
-}
-
-/// `host:port`, without a scheme or a path.
-pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
-    let rule = "an endpoint has the form HOST:PORT";
-    let (host, port) = endpoint.rsplit_once(':').ok_or(rule)?;
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
-    let port = nube_types::port::parse(port).is_ok();
-    match port && !host.is_empty() && host.len() <= 253 && host.chars().all(plain) {
-        true => Ok(()),
-        false => Err(rule),
     }
 }
 

@@ -140,6 +140,12 @@ impl ProjectService for Notes {
     async fn create_project(&self, _: Request<CreateProjectRequest>) -> Answer<Project> {
         ok(project())
     }
+    async fn onboard_project(
+        &self,
+        _: Request<OnboardProjectRequest>,
+    ) -> Answer<OnboardProjectResponse> {
+        not_admin()
+    }
     async fn get_project(&self, _: Request<GetProjectRequest>) -> Answer<Project> {
         ok(project())
     }
@@ -330,6 +336,12 @@ impl InstanceService for Notes {
         &self,
         _: Request<ResizeInstanceRequest>,
     ) -> Answer<ResizeInstanceResponse> {
+        Err(Status::unimplemented("not here"))
+    }
+    async fn update_instance(&self, _: Request<UpdateInstanceRequest>) -> Answer<Instance> {
+        Err(Status::unimplemented("not here"))
+    }
+    async fn rebuild_instance(&self, _: Request<RebuildInstanceRequest>) -> Answer<Instance> {
         Err(Status::unimplemented("not here"))
     }
     async fn clone_instance(

@@ -145,7 +145,7 @@ impl Waiting {
                 },
             })
         } else {
-            Err(Status::unavailable(opened.error))
+            Err(status::guest_unreachable(opened.error))
         };
         // If the client is gone, the agent sees the stream close.
         let _ = waiter.send(result);

@@ -1,7 +1,8 @@
 //! Builds the desired state of a node. Secrets are added only here, so a guest's SSH host key and
 //! user-data reach only the host that runs it.
 
-use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, Port};
+use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port};
+use nube_state::instance::keys;
 use nube_state::{DesiredState, Eviction, Instance, Snapshot, State};
 use nube_types::{NodeId, net};
 
@@ -87,6 +88,11 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             is_eth0: image.spec.hints.is_some() && image.spec.kernel.is_none(),
         }),
         authorized_keys: instance.authorized_keys.clone(),
+        key_changes: instance.key_changes.as_ref().map(|changes| KeyChanges {
+            version: changes.version,
+            removed: changes.removed.iter().cloned().collect(),
+            revoked: keys::revoked(state, instance.project).to_vec(),
+        }),
         user_data: user_data.unwrap_or_default().into(),
         ssh_host_private_key: secret::private_text(&secret.ssh_host_key(instance.id)),
         cold: instance.needs.cold == Some(true),

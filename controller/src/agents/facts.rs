@@ -3,13 +3,16 @@
 
 use std::net::Ipv4Addr;
 
-use nube_proto::agent::v1::{HealthReport, Hello, ObservedInstance, Report, TrafficReport};
+use nube_proto::agent::v1::{
+    HealthReport, Hello, KeyReport, ObservedInstance, Report, TrafficReport,
+};
 use nube_proto::v1;
 use nube_state::command::{
-    InstanceTraffic, Observed, ReportInstances, ReportTargetHealth, ReportTraffic, TargetVerdict,
+    InstanceTraffic, KeyResult, Observed, ReportInstances, ReportKeys, ReportTargetHealth,
+    ReportTraffic, TargetVerdict,
 };
 use nube_state::{Accelerator, InstanceStage, InstanceState, Isolation, NodeFacts};
-use nube_types::limits::{INSTANCES_MAX, LABEL_VALUE_BYTES_MAX, REASON_BYTES_MAX};
+use nube_types::limits::{INSTANCES_MAX, NODE_LABEL_VALUE_BYTES_MAX, REASON_BYTES_MAX};
 use nube_types::{Mib, Name, NodeId, PlacementEpoch, label};
 use tonic::Status;
 
@@ -49,13 +52,14 @@ fn cut(text: &str, bytes_max: usize) -> String {
 
 /// Validates the agent's `Hello`.
 pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
-    let short = |field, text: &str| bounded(field, text, LABEL_VALUE_BYTES_MAX);
+    let short = |field, text: &str| bounded(field, text, NODE_LABEL_VALUE_BYTES_MAX);
     if hello.node_id.parse() != Ok(node) {
         return Err(Status::permission_denied(
             "node_id: another node's certificate",
         ));
     }
-    label::check(&hello.labels).map_err(|e| Status::invalid_argument(format!("labels: {e}")))?;
+    label::check_node(&hello.labels)
+        .map_err(|e| Status::invalid_argument(format!("labels: {e}")))?;
     let name = |field: &str, text: &str| {
         Name::new(text).map_err(|error| Status::invalid_argument(format!("{field}: {error}")))
     };
@@ -223,6 +227,23 @@ pub fn health(node: NodeId, report: &HealthReport) -> Result<ReportTargetHealth,
         node,
         targets: targets.collect::<Result<_, Status>>()?,
     })
+}
+
+pub fn keys(node: NodeId, report: &KeyReport) -> Result<ReportKeys, Status> {
+    if report.instances.len() > INSTANCES_MAX {
+        return Err(Status::invalid_argument("keys: too many instances"));
+    }
+    let wrong = |_| Status::invalid_argument("keys.instance_id: malformed");
+    let results = report.instances.iter().map(|seen| {
+        Ok(KeyResult {
+            instance: seen.instance_id.parse().map_err(wrong)?,
+            epoch: PlacementEpoch(seen.placement_epoch),
+            version: seen.version,
+            problem: cut(&seen.problem, REASON_BYTES_MAX),
+        })
+    });
+    let results = results.collect::<Result<_, Status>>()?;
+    Ok(ReportKeys { node, results })
 }
 
 fn state(number: i32) -> Option<InstanceState> {

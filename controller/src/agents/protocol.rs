@@ -11,9 +11,10 @@
 use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_proto::agent::v1::{
-    AgentMessage, HealthReport, HeartbeatAck, Leadership, LeaseGrant, Report, ReportAck,
+    AgentMessage, HealthReport, HeartbeatAck, KeyReport, Leadership, LeaseGrant, Report, ReportAck,
     TrafficReport,
 };
+use nube_state::instance::keys;
 use nube_state::{Command, NodeFacts, Outcome, State, member, trust};
 use nube_types::NodeId;
 use nube_types::limits::LEASE_MS;
@@ -98,6 +99,7 @@ pub struct AgentSession {
     waiting: Option<Report>,
     traffic: Option<TrafficReport>,
     health: Option<HealthReport>,
+    keys: Option<KeyReport>,
     /// Sequence number of the heartbeat being confirmed, and the term in which that started.
     confirming: Option<(u64, u64)>,
     /// A newer heartbeat that waits for the next confirmation.
@@ -110,7 +112,7 @@ enum UnderWay {
         agent_epoch: u64,
         sequence: u64,
     },
-    /// Traffic totals or health check results, which are not acknowledged.
+    /// Traffic totals, or results of health checks or key updates, which are not acknowledged.
     News,
 }
 
@@ -129,6 +131,7 @@ impl AgentSession {
             waiting: None,
             traffic: None,
             health: None,
+            keys: None,
             confirming: None,
             beat: None,
         }
@@ -185,6 +188,7 @@ impl AgentSession {
             self.waiting = None;
             self.traffic = None;
             self.health = None;
+            self.keys = None;
         }
         Ok(())
     }
@@ -205,7 +209,8 @@ impl AgentSession {
             }
             Some(Up::Traffic(report)) if self.facts.is_some() => self.traffic = Some(report),
             Some(Up::Health(report)) if self.facts.is_some() => self.health = Some(report),
-            Some(Up::Heartbeat(_) | Up::Report(_) | Up::Traffic(_) | Up::Health(_)) | None => {
+            Some(Up::Keys(report)) if self.facts.is_some() => self.keys = Some(report),
+            _ => {
                 return Err(Status::invalid_argument("the first message must be hello"));
             }
         }
@@ -334,13 +339,22 @@ impl AgentSession {
         Ok(())
     }
 
-    /// The command for changed health check results or traffic totals. Health comes first, because
+    /// The command for changed results or traffic totals. Health comes first, because
     /// connections depend on it.
     fn news(&mut self, state: &State) -> Result<Option<Command>, Status> {
         if let Some(report) = self.health.take() {
             let report = facts::health(self.node, &report)?;
             if news::of_health(state, &report) {
                 return Ok(Some(Command::ReportTargetHealth(report)));
+            }
+        }
+        if let Some(report) = self.keys.take() {
+            let mut report = facts::keys(self.node, &report)?;
+            report
+                .results
+                .retain(|result| keys::is_news(state, self.node, result));
+            if !report.results.is_empty() {
+                return Ok(Some(Command::ReportKeys(report)));
             }
         }
         if let Some(report) = self.traffic.take() {

@@ -17,7 +17,7 @@ use crate::wire::{convert, page, status};
 
 pub struct Service(pub SharedContext);
 
-fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
+pub fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
     match seconds {
         0 => Ok(None),
         ACCESS_KEY_TTL_SECONDS_MIN..=ACCESS_KEY_TTL_SECONDS_MAX => Ok(Some(seconds * 1000)),
@@ -83,6 +83,18 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Option<&'a Ac
     KeyPermissions::of(caller).sees(key).then_some(key)
 }
 
+/// The key that a change created.
+pub fn made(done: &mutate::Done) -> Result<&AccessKey, Status> {
+    let Outcome::AccessKey(id) = done.outcome else {
+        return Err(status::fault(
+            "making a key",
+            &format!("{:?}", done.outcome),
+        ));
+    };
+    let key = done.state.access_keys.get(&id);
+    key.ok_or_else(|| status::not_found(Kind::AccessKey, &id.to_string()))
+}
+
 #[tonic::async_trait]
 impl AccessKeyService for Service {
     async fn create_access_key(
@@ -106,17 +118,10 @@ impl AccessKeyService for Service {
             }))
         };
         let done = mutate(&self.0, &change, permit, create).await?;
-        let Outcome::AccessKey(id) = done.outcome else {
-            return Err(status::fault(
-                "making a key",
-                &format!("{:?}", done.outcome),
-            ));
-        };
-        let key = done.state.access_keys.get(&id);
-        let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, &id.to_string()))?;
+        let key = made(&done)?;
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),
+            token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),
         }))
     }
 

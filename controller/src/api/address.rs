@@ -3,7 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::address_service_server::AddressService;
 use nube_state::command::{AllocateAddress, AssociateAddress};
-use nube_state::{Command, Outcome, State, address};
+use nube_state::{Command, Kind, Outcome, State, address, label};
 use nube_types::AddressId;
 use nube_types::net::Ipv4Prefix;
 use tonic::{Request, Response, Status};
@@ -75,12 +75,18 @@ impl AddressService for Service {
     ) -> Result<Response<v1::ListAddressesResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let held = address::of_project(&state, caller.project);
-        let (page, next_page_token) =
-            page::cut(held, |held| held.id, message.page_size, &message.page_token)?;
-        let shown = page.into_iter().map(|held| convert::address(&state, held));
+        let all = address::of_project(&state, caller.project);
+        let all = all.filter(|it| label::selects(&state, Kind::Address, it.id.0, &message.labels));
+        let show = |it: &_| convert::address(&state, it);
+        let (addresses, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(v1::ListAddressesResponse {
-            addresses: shown.collect(),
+            addresses,
             next_page_token,
             revision: state.index,
         }))

@@ -31,6 +31,7 @@ pub async fn clone(
     let (state, project) = (context.views.now(), permit.project);
     let source = stream::find(context, project, &change.instance).await?;
     let request = request(context, &state, &source, change)?;
+    let is_keyless = request.ssh_keys.is_empty() && source.key_changes.is_some();
     // No permission on the image is needed, because the project's own disk is copied.
     let image = state.images.get(&source.image);
     let image = image.ok_or_else(|| status::fault("cloning", &"the instance's image is gone"))?;
@@ -57,7 +58,16 @@ pub async fn clone(
         image: id.to_string(),
         ..request
     };
-    let launch = |state: &State| launch::command(context, state, permit, &request);
+    let launch = |state: &State| {
+        let mut command = launch::command(context, state, permit, &request)?;
+        // A launch without keys gets the project's only key, which the source may have lost.
+        if let Command::LaunchInstances(launch) = &mut command
+            && is_keyless
+        {
+            launch.ssh_keys.clear();
+        }
+        Ok(command)
+    };
     let launched = mutate(context, change, permit, launch).await;
     if launched.is_err() {
         let remove = |_: &State| Ok(Command::DeleteImage(project, id));

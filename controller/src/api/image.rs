@@ -11,7 +11,7 @@ use nube_state::image::{DeleteImageVersions, ExposedPort, Hints, UserDataSupport
 use nube_state::security_group::Protocol;
 use nube_state::{
     Blob, Command, Datasource, DiskFormat, DiskUse, Firmware, Image, Kind, Outcome, State, image,
-    version,
+    label, version,
 };
 use nube_types::limits::{IMAGE_FILE_BYTES_MAX, IMAGE_PORTS_MAX};
 use nube_types::{ImageId, Mib, ProjectId};
@@ -263,23 +263,25 @@ impl ImageService for Service {
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        let images = state.images.iter().filter(|image| image.is_for(project));
-        let (page, next_page_token) = page::cut(
-            images,
-            |image| image.id,
+        // A filter must not reveal the labels of another project's image.
+        let is_visible = |image: &&nube_state::Image| match message.labels.is_empty() {
+            true => image.is_for(caller.project),
+            false => image.spec.project == caller.project,
+        };
+        let all = state.images.iter().filter(is_visible);
+        let all = all.filter(|it| label::selects(&state, Kind::Image, it.id.0, &message.labels));
+        let show = |it: &_| convert::image_for(&state, it, caller.project);
+        let (images, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
             message.page_size,
             &message.page_token,
         )?;
-        let images = page
-            .into_iter()
-            .map(|image| convert::image_for(&state, image, project))
-            .collect();
-        let revision = state.index;
         Ok(Response::new(v1::ListImagesResponse {
             images,
             next_page_token,
-            revision,
+            revision: state.index,
         }))
     }
 

@@ -8,11 +8,11 @@ use nube_proto::v1;
 use nube_proto::v1::instance_service_server::InstanceService;
 use nube_state::command::{ChangeInstance, PowerAction};
 use nube_state::{Command, InstanceState, Outcome, State};
-use nube_types::InstanceId;
+use nube_types::{InstanceId, label};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::mutate::{self, Done, mutate};
-use super::{clone, exec, launch, preview, resize, resolve, serial, stream};
+use super::{clone, exec, launch, preview, resize, resolve, serial, stream, update};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{convert, page, status};
@@ -192,21 +192,16 @@ impl InstanceService for Service {
         let after = page::after(&message.page_token)?;
         let wanted = state
             .instances_of(caller.project, after)
-            .filter(|instance| {
-                let carries = |(key, value)| instance.labels.get(key) == Some(value);
-                let visible = message.include_deleted || instance.state != InstanceState::Deleted;
-                visible && message.labels.iter().all(carries)
-            });
-        let (page, next_page_token) = page::cut(
+            .filter(|it| message.include_deleted || it.state != InstanceState::Deleted)
+            .filter(|it| label::matches(&it.labels, &message.labels));
+        let show = |it: &_| convert::instance(&state, it, caller.sees_hosts());
+        let (instances, next_page_token) = page::messages(
             wanted,
-            |instance| instance.id,
+            |it| it.id,
+            show,
             message.page_size,
             &message.page_token,
         )?;
-        let instances = page
-            .into_iter()
-            .map(|i| convert::instance(&state, i, caller.sees_hosts()))
-            .collect();
         let revision = state.index;
         Ok(Response::new(v1::ListInstancesResponse {
             instances,
@@ -259,6 +254,32 @@ impl InstanceService for Service {
             instance: Some(instance),
             disk_grown,
         }))
+    }
+
+    async fn update_instance(
+        &self,
+        request: Request<v1::UpdateInstanceRequest>,
+    ) -> Result<Response<v1::Instance>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let command = |state: &State| update::command(state, permit.project, &change);
+        changed(
+            &mutate(&self.0, &change, &permit, command).await?,
+            permit.sees_hosts(),
+        )
+    }
+
+    async fn rebuild_instance(
+        &self,
+        request: Request<v1::RebuildInstanceRequest>,
+    ) -> Result<Response<v1::Instance>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        // A stale view could resolve a name to another instance or an older image.
+        self.0.read().await?;
+        let command = |state: &State| update::rebuild(&self.0, state, permit.project, &change);
+        changed(
+            &mutate(&self.0, &change, &permit, command).await?,
+            permit.sees_hosts(),
+        )
     }
 
     async fn delete_instance(

@@ -4,22 +4,22 @@
 
 use nube_proto::v1;
 use nube_scheduler::{Accelerator, Decision, Fleet, Isolation, Strategy};
-use nube_state::command::{LaunchInstances, NewInstance};
+use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::instance::resize;
 use nube_state::{
     Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Refusal, State,
     instance_type, project, ssh_key,
 };
 use nube_types::limits::{
-    INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
+    DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
 };
 use nube_types::{
-    ImageId, InstanceId, Labels, Name, NetworkId, NodeId, ProjectId, SecurityGroupId, SshKeyId,
-    SubnetId,
+    ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, ProjectId, SecurityGroupId,
+    SshKeyId, SubnetId,
 };
 use tonic::Status;
 
-use super::{resolve, security_group};
+use super::{resolve, security_group, update};
 use crate::placement;
 use crate::wire::{field, status};
 
@@ -47,6 +47,7 @@ pub struct ValidatedLaunch {
     if_revision: Option<u64>,
     on_host_failure: HostFailurePolicy,
     cold: bool,
+    options: LaunchOptions,
     port: Port,
     sees_hosts: bool,
 }
@@ -146,14 +147,10 @@ pub fn check(
     let project = caller.project;
     let names = names(request)?;
     let labels = field::labels("labels", &request.labels)?;
-    if request.user_data.len() > USER_DATA_BYTES_MAX {
-        let rule = format!(
-            "{} bytes are more than {USER_DATA_BYTES_MAX}",
-            request.user_data.len()
-        );
-        return Err(status::invalid("user_data", rule));
-    }
-    let size = size(state, image, &request.instance_type)?;
+    let user_data_sealed = user_data(context, project, &request.user_data)?;
+    let mut size = size(state, image, &request.instance_type)?;
+    let options = options(state, request, &size)?;
+    size.disk = options.disk.unwrap_or(size.disk);
     let mut placement = wanted_placement(request, &size, image)?;
     if let Some(project) = state.projects.get(&project) {
         let needed = project.isolation_of_host(image);
@@ -162,7 +159,6 @@ pub fn check(
     }
     let on_host_failure = host_failure(request)?;
     let ssh_keys = keys(state, project, &request.ssh_keys)?;
-    let user_data_sealed = context.secret.seal(project, &request.user_data);
     Ok(ValidatedLaunch {
         project,
         names,
@@ -177,8 +173,36 @@ pub fn check(
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
         on_host_failure,
         cold: request.cold,
+        options,
         port: port(state, project, request)?,
         sees_hosts: caller.sees_hosts(),
+    })
+}
+
+/// Checks and encrypts user-data.
+pub fn user_data(context: &Context, project: ProjectId, data: &[u8]) -> Result<Vec<u8>, Status> {
+    if data.len() > USER_DATA_BYTES_MAX {
+        let rule = format!("{} bytes are more than {USER_DATA_BYTES_MAX}", data.len());
+        return Err(status::invalid("user_data", rule));
+    }
+    Ok(context.secret.seal(project, data))
+}
+
+fn options(
+    state: &State,
+    request: &v1::LaunchInstancesRequest,
+    size: &InstanceType,
+) -> Result<LaunchOptions, Status> {
+    let disk = (request.disk_mib != 0).then_some(Mib(request.disk_mib));
+    if let Some(disk) = disk.filter(|disk| !(size.disk.0..=DISK_MIB_MAX).contains(&disk.0)) {
+        let (min, max, name) = (size.disk, Mib(DISK_MIB_MAX), &size.name);
+        let rule = format!("{disk} is not {min} to {max}; {name} with this image needs {min}");
+        return Err(status::invalid("disk_mib", rule));
+    }
+    Ok(LaunchOptions {
+        disk,
+        protected: request.delete_protection,
+        expires_at: update::expiry(state, request.expires_at_ms, request.expires_in_seconds)?,
     })
 }
 
@@ -420,6 +444,7 @@ pub fn propose(
         address: validated.port.address,
         security_groups: validated.port.security_groups,
         image_named: validated.image_named,
+        options: Some(validated.options).filter(|it| *it != LaunchOptions::default()),
     }
 }
 

@@ -5,7 +5,7 @@ use nube_proto::v1::load_balancer_service_server::LoadBalancerService;
 use nube_state::command::{CreateLoadBalancer, SetTargetDraining};
 use nube_state::load_balancer::{HealthCheck, Listener};
 use nube_state::security_group::Protocol;
-use nube_state::{Command, Outcome, State, load_balancer};
+use nube_state::{Command, Kind, Outcome, State, label, load_balancer};
 use nube_types::LoadBalancerId;
 use nube_types::limits::LISTENERS_PER_LOAD_BALANCER_MAX;
 use tonic::{Request, Response, Status};
@@ -160,13 +160,19 @@ impl LoadBalancerService for Service {
     ) -> Result<Response<v1::ListLoadBalancersResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let own = load_balancer::of_project(&state, caller.project);
-        let (page, next_page_token) =
-            page::cut(own, |one| one.id, message.page_size, &message.page_token)?;
-        let shown = page.into_iter();
-        let shown = shown.map(|one| convert::load_balancer(&state, one));
+        let all = load_balancer::of_project(&state, caller.project);
+        let all =
+            all.filter(|it| label::selects(&state, Kind::LoadBalancer, it.id.0, &message.labels));
+        let show = |it: &_| convert::load_balancer(&state, it);
+        let (load_balancers, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(v1::ListLoadBalancersResponse {
-            load_balancers: shown.collect(),
+            load_balancers,
             next_page_token,
             revision: state.index,
         }))

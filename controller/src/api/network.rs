@@ -5,7 +5,7 @@ mod map;
 use nube_proto::v1;
 use nube_proto::v1::network_service_server::NetworkService;
 use nube_state::command::CreateNetwork;
-use nube_state::{Command, Outcome, State, network};
+use nube_state::{Command, Kind, Outcome, State, label, network};
 use nube_types::NetworkId;
 use nube_types::net::Ipv4Prefix;
 use rand::random;
@@ -76,12 +76,18 @@ impl NetworkService for Service {
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let networks = network::of_project(&state, caller.project);
-        let (networks, next_page_token) =
-            page::cut(networks, |n| n.id, message.page_size, &message.page_token)?;
-        let networks = networks.into_iter().map(|n| convert::network(&state, n));
+        let all = network::of_project(&state, caller.project);
+        let all = all.filter(|it| label::selects(&state, Kind::Network, it.id.0, &message.labels));
+        let show = |it: &_| convert::network(&state, it);
+        let (networks, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(v1::ListNetworksResponse {
-            networks: networks.collect(),
+            networks,
             next_page_token,
             revision: state.index,
         }))

@@ -6,14 +6,14 @@ use nube_state::command::SetNodeLabels;
 use nube_state::node::overcommit::Overcommit;
 use nube_state::trust::RemoveNode;
 use nube_state::{Command, State};
-use nube_types::limits::LABELS_MAX;
+use nube_types::limits::NODE_LABELS_MAX;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{convert, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -131,9 +131,10 @@ impl NodeService for Service {
         request: Request<v1::SetNodeLabelsRequest>,
     ) -> Result<Response<v1::Node>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let labels = field::labels("labels", &change.labels)?;
-        if change.remove.len() > LABELS_MAX {
-            let rule = format!("at most {LABELS_MAX} keys");
+        let labels = &change.labels;
+        nube_types::label::check_node(labels).map_err(|rule| status::invalid("labels", rule))?;
+        if change.remove.len() > NODE_LABELS_MAX {
+            let rule = format!("at most {NODE_LABELS_MAX} keys");
             return Err(status::invalid("remove", rule));
         }
         let set = |state: &State| {

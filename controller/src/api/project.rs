@@ -2,13 +2,13 @@
 
 use nube_proto::v1;
 use nube_proto::v1::project_service_server::ProjectService;
-use nube_state::command::{CreateProject, SetProjectIsolation};
-use nube_state::{Command, Isolation, Outcome, Quota, State};
-use nube_types::{NetworkId, ProjectId};
+use nube_state::command::{CreatePrincipal, CreateProject, OnboardProject, SetProjectIsolation};
+use nube_state::{Command, Isolation, Kind, Outcome, PrincipalKind, Quota, State, label, member};
+use nube_types::{AccessKeyId, Name, NetworkId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::resolve;
+use super::{access_key, resolve};
 use crate::auth;
 use crate::auth::Caller;
 use crate::context::SharedContext;
@@ -26,6 +26,15 @@ fn quota(quota: &v1::Quota) -> Quota {
         images: quota.images,
         addresses: (quota.addresses != 0).then_some(quota.addresses),
         image_mib: (quota.image_mib != 0).then_some(quota.image_mib),
+    }
+}
+
+fn new(name: &Name, wanted: Option<&v1::Quota>) -> CreateProject {
+    CreateProject {
+        id: ProjectId(rand::random()),
+        name: name.clone(),
+        network: NetworkId(rand::random()),
+        quota: wanted.map(quota),
     }
 }
 
@@ -67,15 +76,44 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::Project>, Status> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
-        let create = |_: &State| {
-            Ok(Command::CreateProject(CreateProject {
-                id: ProjectId(rand::random()),
-                name: name.clone(),
-                network: NetworkId(rand::random()),
-                quota: change.quota.as_ref().map(quota),
-            }))
-        };
+        let create = |_: &State| Ok(Command::CreateProject(new(&name, change.quota.as_ref())));
         made(&mutate(&self.0, &change, &permit, create).await?)
+    }
+
+    async fn onboard_project(
+        &self,
+        request: Request<v1::OnboardProjectRequest>,
+    ) -> Result<Response<v1::OnboardProjectResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let name = field::name("name", &change.name)?;
+        let user = field::name("user", &change.user)?;
+        let ttl_ms = access_key::ttl_ms(change.ttl_seconds)?;
+        let secret = |id| self.0.secret.access_key_secret(&permit, id, change.id());
+        let onboard = |_: &State| {
+            let key = AccessKeyId(rand::random());
+            Ok(Command::OnboardProject(Box::new(OnboardProject {
+                project: new(&name, change.quota.as_ref()),
+                user: CreatePrincipal {
+                    id: PrincipalId(rand::random()),
+                    name: user.clone(),
+                    kind: PrincipalKind::User,
+                },
+                key,
+                secret_hash: auth::hash(&secret(key)),
+                ttl_ms,
+                made_with: permit.access_key,
+            })))
+        };
+        let done = mutate(&self.0, &change, &permit, onboard).await?;
+        let key = access_key::made(&done)?;
+        Ok(Response::new(v1::OnboardProjectResponse {
+            project: key.project.map(|id| show(&done.state, id)).transpose()?,
+            access_key: Some(convert::access_key(&done.state, key)),
+            token: format!("{}{}.{}", auth::TOKEN_PREFIX, key.id, secret(key.id)),
+            controllers: member::present(&done.state)
+                .map(|it| it.address.clone())
+                .collect(),
+        }))
     }
 
     async fn get_project(
@@ -100,13 +138,18 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::ListProjectsResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let projects = state.projects.iter();
-        let projects = projects.filter(|project| visible(&caller, project.id));
-        let (page, next_page_token) =
-            page::cut(projects, |p| p.id, message.page_size, &message.page_token)?;
-        let projects = page.into_iter().map(|p| convert::project(&state, p));
+        let all = state.projects.iter().filter(|it| visible(&caller, it.id));
+        let all = all.filter(|it| label::selects(&state, Kind::Project, it.id.0, &message.labels));
+        let show = |it: &_| convert::project(&state, it);
+        let (projects, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(v1::ListProjectsResponse {
-            projects: projects.collect(),
+            projects,
             next_page_token,
             revision: state.index,
         }))

@@ -9,6 +9,7 @@ use nube_proto::v1;
 use nube_state::instance::resize::ResizeInstance;
 use nube_state::{Command, Instance, InstanceState, Outcome, State};
 use nube_types::Mib;
+use nube_types::limits::DISK_MIB_MAX;
 use tonic::Status;
 
 use super::mutate::{Change, Done, mutate};
@@ -20,8 +21,6 @@ use crate::wire::status;
 
 /// QEMU normally responds within milliseconds.
 const GROW_MAX: Duration = Duration::from_secs(15);
-/// 64 TiB, more than any host has.
-const DISK_MIB_MAX: u64 = 64 * 1024 * 1024;
 
 /// Commits the new sizes. Also returns whether the running guest's disk has already grown.
 pub async fn resize(

@@ -4,7 +4,7 @@ use nube_proto::v1;
 use nube_proto::v1::security_group_service_server::SecurityGroupService;
 use nube_state::command::{AddSecurityRule, CreateSecurityGroup};
 use nube_state::security_group::{Direction, Peer, Protocol};
-use nube_state::{Command, Outcome, SecurityRule, State, security_group};
+use nube_state::{Command, Kind, Outcome, SecurityRule, State, label, security_group};
 use nube_types::limits::SECURITY_GROUPS_PER_INSTANCE_MAX;
 use nube_types::{ProjectId, SecurityGroupId, SecurityRuleId};
 use tonic::{Request, Response, Status};
@@ -161,16 +161,19 @@ impl SecurityGroupService for Service {
         let state = self.0.read().await?;
         let mut groups = security_group::of_project(&state, caller.project);
         groups.sort_by_key(|group| group.id);
-        let (page, next_page_token) = page::cut(
-            groups.iter(),
-            |group| group.id,
+        let all = groups.iter();
+        let all =
+            all.filter(|it| label::selects(&state, Kind::SecurityGroup, it.id.0, &message.labels));
+        let show = |it: &_| convert::security_group(&state, it);
+        let (security_groups, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
             message.page_size,
             &message.page_token,
         )?;
-        let shown = page.into_iter();
-        let shown = shown.map(|group| convert::security_group(&state, group));
         Ok(Response::new(v1::ListSecurityGroupsResponse {
-            security_groups: shown.collect(),
+            security_groups,
             next_page_token,
             revision: state.index,
         }))

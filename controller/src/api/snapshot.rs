@@ -11,7 +11,9 @@ use nube_proto::v1;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
 use nube_state::command::RegisterImage;
 use nube_state::snapshot::{self, CreateSnapshot};
-use nube_state::{Command, DesiredState, Image, Instance, Kind, Outcome, Refusal, Snapshot, State};
+use nube_state::{
+    Command, DesiredState, Image, Instance, Kind, Outcome, Refusal, Snapshot, State, label,
+};
 use nube_types::{ImageId, ProjectId, SnapshotId};
 use tonic::{Request, Response, Status};
 
@@ -138,11 +140,17 @@ impl SnapshotService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = snapshot::of_project(&state, caller.project);
-        let (page, next_page_token) =
-            page::cut(all, |one| one.id, message.page_size, &message.page_token)?;
-        let shown = page.into_iter().map(|one| convert::snapshot(&state, one));
+        let all = all.filter(|it| label::selects(&state, Kind::Snapshot, it.id.0, &message.labels));
+        let show = |it: &_| convert::snapshot(&state, it);
+        let (snapshots, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(v1::ListSnapshotsResponse {
-            snapshots: shown.collect(),
+            snapshots,
             next_page_token,
             revision: state.index,
         }))

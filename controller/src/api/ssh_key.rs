@@ -5,10 +5,11 @@ use ::ssh_key::{HashAlg, PublicKey};
 use nube_proto::v1::ssh_key_service_server::SshKeyService;
 use nube_proto::v1::{
     DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
-    GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
+    GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse,
+    RevokeSshKeyRequest, RevokeSshKeyResponse, SshKey,
 };
-use nube_state::command::ImportSshKey;
-use nube_state::{Command, Outcome, State, ssh_key};
+use nube_state::command::{ImportSshKey, RevokeSshKey};
+use nube_state::{Command, Instance, Kind, Outcome, State, label, ssh_key};
 use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_PUBLIC_KEY_BYTES_MAX, SSH_RSA_BITS_MIN};
 use nube_types::{Name, ProjectId, SshKeyId};
 use tonic::{Request, Response, Status};
@@ -104,8 +105,53 @@ fn made(done: &Done) -> Result<SshKeyId, Status> {
 }
 
 fn find(state: &State, id: SshKeyId) -> Result<SshKey, Status> {
-    let key = state.ssh_keys.get(&id).map(convert::ssh_key);
+    let key = state
+        .ssh_keys
+        .get(&id)
+        .map(|key| convert::ssh_key(state, key));
     key.ok_or_else(|| status::not_found("ssh key", &id.to_string()))
+}
+
+/// A registered key by name, id or fingerprint.
+pub fn registered<'a>(
+    state: &'a State,
+    project: ProjectId,
+    reference: &str,
+) -> Option<&'a nube_state::SshKey> {
+    let id = reference.parse::<SshKeyId>().ok();
+    ssh_key::of_project(state, project).find(|key| {
+        Some(key.id) == id || key.name.as_str() == reference || key.fingerprint == reference
+    })
+}
+
+/// An instance's key by id or fingerprint, with its OpenSSH line. It may have been deleted.
+pub fn of_instance<'a>(instance: &'a Instance, reference: &str) -> Option<(SshKeyId, &'a str)> {
+    let wanted = reference.parse::<SshKeyId>().ok();
+    let keys = instance.ssh_keys.iter().zip(&instance.authorized_keys);
+    let mut keys = keys.map(|(id, line)| (*id, line.as_str()));
+    keys.find(|(id, line)| {
+        Some(*id) == wanted
+            || reference.starts_with("SHA256:") && convert::fingerprint(line) == reference
+    })
+}
+
+fn revoke(state: &State, project: ProjectId, reference: &str) -> Result<Command, Status> {
+    if reference.is_empty() {
+        return Err(status::invalid(
+            "ssh_key",
+            "required: a name, an id or a fingerprint",
+        ));
+    }
+    let key = registered(state, project, reference).map(|key| (key.id, key.public_key.as_str()));
+    let mut instances = state.instances_of(project, None);
+    let key = key.or_else(|| instances.find_map(|it| of_instance(it, reference)));
+    let (id, line) = key.ok_or_else(|| status::not_found(Kind::SshKey, reference))?;
+    Ok(Command::RevokeSshKey(RevokeSshKey {
+        project,
+        id,
+        public_key: line.to_owned(),
+        fingerprint: convert::fingerprint(line),
+    }))
 }
 
 #[tonic::async_trait]
@@ -155,7 +201,7 @@ impl SshKeyService for Service {
         let state = self.0.read().await?;
         let project = caller.project;
         let key = resolve::ssh_key(&state, project, &request.get_ref().ssh_key)?;
-        Ok(Response::new(convert::ssh_key(key)))
+        Ok(Response::new(convert::ssh_key(&state, key)))
     }
 
     async fn list_ssh_keys(
@@ -164,16 +210,33 @@ impl SshKeyService for Service {
     ) -> Result<Response<ListSshKeysResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let keys = ssh_key::of_project(&state, caller.project);
-        let (keys, next_page_token) =
-            page::cut(keys, |key| key.id, message.page_size, &message.page_token)?;
-        let ssh_keys = keys.into_iter().map(convert::ssh_key).collect();
-        let revision = state.index;
+        let all = ssh_key::of_project(&state, caller.project);
+        let all = all.filter(|it| label::selects(&state, Kind::SshKey, it.id.0, &message.labels));
+        let show = |it: &_| convert::ssh_key(&state, it);
+        let (ssh_keys, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
         Ok(Response::new(ListSshKeysResponse {
             ssh_keys,
             next_page_token,
-            revision,
+            revision: state.index,
         }))
+    }
+
+    async fn revoke_ssh_key(
+        &self,
+        request: Request<RevokeSshKeyRequest>,
+    ) -> Result<Response<RevokeSshKeyResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        // On a stale view the name could still refer to an earlier key.
+        self.0.read().await?;
+        let revoke = |state: &State| revoke(state, permit.project, &change.ssh_key);
+        mutate(&self.0, &change, &permit, revoke).await?;
+        Ok(Response::new(RevokeSshKeyResponse {}))
     }
 
     async fn delete_ssh_key(

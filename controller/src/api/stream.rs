@@ -1,6 +1,7 @@
 //! Relays opaque byte streams between a client and a guest's host. Both the client and the agent
 //! connect to this controller. Tunnels are here, and the serial port is in `serial`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,12 +87,42 @@ pub async fn tunnel(
             Err(status) => Some(Err(status)),
         }
     });
-    Ok(Box::pin(first.chain(data).map(move |message| {
-        let _ends_with_the_answer = &client_half;
-        message.map(|message| v1::TunnelResponse {
-            message: Some(message),
-        })
-    })))
+    let revoked = revocation(Arc::clone(context), instance, port);
+    let (data, mut revoked) = (Box::pin(data), Box::pin(revoked));
+    let data = async_stream::try_stream! {
+        let mut data = data;
+        loop {
+            let next = tokio::select! {
+                next = data.next() => next,
+                status = &mut revoked => Some(Err(status)),
+            };
+            let Some(message) = next else { break };
+            yield message?;
+        }
+    };
+    Ok(Box::pin(first.chain(data).map(
+        move |message: Result<_, Status>| {
+            let _ends_with_the_answer = &client_half;
+            message.map(|message| v1::TunnelResponse {
+                message: Some(message),
+            })
+        },
+    )))
+}
+
+/// Returns when an SSH tunnel must end. Which key a session has used is not visible from outside.
+async fn revocation(context: SharedContext, instance: Instance, port: u32) -> Status {
+    let count = |instance: &Instance| instance.key_changes.as_ref().map_or(0, |it| it.revocations);
+    let (id, before) = (instance.id, count(&instance));
+    drop(instance);
+    if port != SSH_PORT {
+        return std::future::pending().await;
+    }
+    while context.views.now().instances.get(&id).map_or(0, count) <= before {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let text = "an SSH key of this instance was revoked, which ends its SSH connections";
+    status::precondition("SSH_KEY_REVOKED", text.to_owned())
 }
 
 /// Forwards input until the client closes it or either side disconnects. Dropping `down` makes the

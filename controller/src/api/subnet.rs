@@ -18,7 +18,9 @@ pub struct Service(pub SharedContext);
 
 fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
     let subnets = network::subnets(state, network.id);
-    let shown = subnets.iter().map(|one| convert::subnet(network.id, one));
+    let shown = subnets
+        .iter()
+        .map(|one| convert::subnet(state, network.id, one));
     shown.collect()
 }
 
@@ -47,7 +49,7 @@ impl SubnetService for Service {
             return Err(status::fault("making a subnet", &seen));
         };
         let (network, made) = resolve::subnet(&done.state, project, "", &id.to_string())?;
-        Ok(Response::new(convert::subnet(network, &made)))
+        Ok(Response::new(convert::subnet(&done.state, network, &made)))
     }
 
     async fn get_subnet(
@@ -58,7 +60,7 @@ impl SubnetService for Service {
         let state = self.0.read().await?;
         let (network, found) =
             resolve::subnet(&state, caller.project, &message.network, &message.subnet)?;
-        Ok(Response::new(convert::subnet(network, &found)))
+        Ok(Response::new(convert::subnet(&state, network, &found)))
     }
 
     async fn list_subnets(
@@ -67,12 +69,13 @@ impl SubnetService for Service {
     ) -> Result<Response<v1::ListSubnetsResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let subnets = match message.network.as_str() {
+        let mut subnets: Vec<_> = match message.network.as_str() {
             "" => network::of_project(&state, caller.project)
                 .flat_map(|network| of_network(&state, network))
                 .collect(),
             named => of_network(&state, resolve::network(&state, caller.project, named)?),
         };
+        subnets.retain(|it| nube_types::label::matches(&it.labels, &message.labels));
         Ok(Response::new(v1::ListSubnetsResponse {
             subnets,
             revision: state.index,

@@ -27,7 +27,7 @@ use crate::wire::status;
 pub struct Service(pub SharedContext);
 
 const NAME: &str = "nube.v1.WatchService";
-/// Objects per message of the initial list, far below the message size limit.
+/// Objects per message of the initial list, unless they are large.
 const INITIAL_CHUNK: usize = 200;
 
 /// `nube.v1.WatchResponse` with its changes encoded already.
@@ -217,6 +217,22 @@ fn message_of(revision: u64, time_ms: u64, changes: Vec<Bytes>) -> Encoded {
     }
 }
 
+/// At least one chunk, each well below the message size that clients accept by default.
+fn chunks(changes: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+    let (mut chunks, mut bytes) = (vec![Vec::new()], 0);
+    for change in changes {
+        let is_full =
+            |chunk: &Vec<_>| chunk.len() == INITIAL_CHUNK || bytes > MESSAGE_BYTES_MAX / 2;
+        if chunks.last().is_some_and(is_full) {
+            chunks.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += change.len();
+        chunks.last_mut().expect("never empty").push(change);
+    }
+    chunks
+}
+
 /// The initial list, in one or more messages of bounded size.
 fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
     // Past events are available through `ListEvents`.
@@ -230,19 +246,11 @@ fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
         .map(|record| show(state, &record, false))
         .filter(|change| filter.lets(change));
     let changes: Vec<Bytes> = mine.map(|change| filter.bytes(&change)).collect();
-    let mut parts: Vec<Encoded> = changes
-        .chunks(INITIAL_CHUNK)
-        .map(|chunk| Encoded {
-            initial: true,
-            ..message_of(state.index, state.time.0, chunk.to_vec())
-        })
-        .collect();
-    if parts.is_empty() {
-        parts.push(Encoded {
-            initial: true,
-            ..message_of(state.index, state.time.0, Vec::new())
-        });
-    }
+    let part = |chunk| Encoded {
+        initial: true,
+        ..message_of(state.index, state.time.0, chunk)
+    };
+    let mut parts: Vec<Encoded> = chunks(changes).into_iter().map(part).collect();
     if let Some(last) = parts.last_mut() {
         last.initial_end = true;
     }

@@ -119,7 +119,10 @@ where
                     request.extensions_mut().insert(*caller);
                     permit.map(|permit| request.extensions_mut().insert(permit));
                     let request = request.map(|body| Lasting::request(body, Arc::clone(&holds)));
-                    let response = inner.call(request).await?;
+                    let mut response = inner.call(request).await?;
+                    response
+                        .headers_mut()
+                        .extend(controllers(&context.views.now()));
                     return Ok(response.map(|body| Lasting::response(body, holds)));
                 }
                 Err(status) => return Ok(refuse(Body::new(request.into_body()), &status)),
@@ -127,6 +130,16 @@ where
             inner.call(request.map(Body::new)).await
         })
     }
+}
+
+/// The header from which clients learn of new and removed controllers.
+fn controllers(state: &State) -> Option<(http::HeaderName, http::HeaderValue)> {
+    let members = nube_state::member::present(state).map(|member| member.address.as_str());
+    let list = members.collect::<Vec<_>>().join(",").try_into().ok()?;
+    Some((
+        http::HeaderName::from_static(nube_proto::CONTROLLERS_METADATA),
+        list,
+    ))
 }
 
 /// Responds with an error and briefly drains the request. Otherwise HTTP/2 counts the data still in

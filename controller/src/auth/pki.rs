@@ -178,6 +178,28 @@ impl Issuer {
         })
     }
 
+    /// Generates a key and a server certificate for these DNS names and IP addresses. It has no
+    /// identity in the cluster.
+    pub fn issue_for_names(&self, names: &[String]) -> anyhow::Result<Leaf> {
+        let mut params = CertificateParams::new(names)?;
+        params.distinguished_name = DistinguishedName::new();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Nube API");
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.is_ca = IsCa::ExplicitNoCa;
+        // OpenSSL's strict mode, the default in Python 3.13, requires it.
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(serial());
+        validity(&mut params, DAY * 30);
+        let key = KeyPair::generate()?;
+        Ok(Leaf {
+            certificate: params.signed_by(&key, &self.issuer)?.pem(),
+            key: key.serialize_pem(),
+        })
+    }
+
     fn params(
         &self,
         cluster_id: &str,

@@ -60,7 +60,11 @@ const LIBRARY: &[(&str, Rule)] = &[
     ("/grpc.health.v1.Health/Watch", Rule::Anyone),
     (
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-        Rule::Cluster(AccessRole::Operator),
+        Rule::SignedIn,
+    ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Rule::SignedIn,
     ),
 ];
 

@@ -1,7 +1,8 @@
 //! Server and client TLS, with the cluster's CA as the only root. The identity can be renewed while
-//! connections are open. TLS 1.3 only. All servers use one name, whatever their address.
+//! connections are open. TLS 1.3 only.
 
 mod late;
+mod names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ impl Tls {
             key: config.key.clone(),
         })?;
         Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(server(&identity, &config.cluster_id)?)),
+            acceptor: TlsAcceptor::from(Arc::new(server(&identity, config)?)),
             dialer: Dialer::new(&identity)?,
             identity,
         })
@@ -64,7 +65,7 @@ impl Tls {
 /// Client certificates are optional, because joining hosts and access key users have none. The
 /// authorization layer decides. A presented certificate must be a valid client certificate of the
 /// CA, except as in [`LateAgents`].
-fn server(identity: &Arc<Identity>, cluster_id: &str) -> anyhow::Result<ServerConfig> {
+fn server(identity: &Arc<Identity>, config: &Config) -> anyhow::Result<ServerConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(identity.ca().clone())?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
@@ -72,9 +73,9 @@ fn server(identity: &Arc<Identity>, cluster_id: &str) -> anyhow::Result<ServerCo
         .build()?;
     let verifier = Arc::new(LateAgents {
         strict: verifier,
-        cluster_id: cluster_id.to_owned(),
+        cluster_id: config.cluster_id.clone(),
     });
-    let resolver = Arc::clone(identity);
+    let resolver = Arc::new(names::Certificates::load(Arc::clone(identity), config)?);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)

@@ -276,6 +276,8 @@ fn write_controller(args: &Args, cluster: &Cluster, id: u64) -> anyhow::Result<(
             .map(|port| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)),
         otlp_endpoint: None,
         image_bucket: None,
+        api_names: Vec::new(),
+        api_certificate: None,
         members: (1..=args.controllers)
             .map(member)
             .collect::<Result<_, _>>()?,

@@ -2,18 +2,20 @@
 
 pub mod billing;
 mod image;
+mod instance;
 pub mod invoice;
 mod network;
 mod reason;
 
 use nube_billing::Unit;
-use nube_proto::{machine, v1};
+use nube_proto::v1;
 use nube_state as state;
 use nube_state::instance::resize;
-use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
-use nube_types::{Mib, ProjectId, TimestampMs};
+use nube_state::{DesiredState, Kind, Reason, State};
+use nube_types::{Labels, Mib, ProjectId, TimestampMs};
 
 pub use image::{blob, disk_use, image, image_for, image_name, priced_image};
+pub use instance::{desired, host_failure, instance, kind};
 pub use network::{
     address, address_pool, elastic_of, load_balancer, network, protocol_word, security_group,
     subnet, subnet_of, subnet_record,
@@ -33,126 +35,14 @@ pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-fn fingerprint(public_key: &str) -> String {
+pub fn fingerprint(public_key: &str) -> String {
     ssh_key::PublicKey::from_openssh(public_key)
         .map(|key| key.fingerprint(ssh_key::HashAlg::Sha256).to_string())
         .unwrap_or_default()
 }
 
-/// Converts an instance. Its host is named only with `sees_hosts`.
-pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> v1::Instance {
-    let node = state.nodes.get(&instance.node);
-    let image = state.images.get(&instance.image);
-    let image_name = image.map(|image| image::image_name(state, image, instance.project));
-    let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2);
-    let mut message = v1::Instance {
-        id: instance.id.to_string(),
-        name: instance.name.to_string(),
-        project_id: instance.project.to_string(),
-        instance_type: instance.instance_type.clone(),
-        image_id: instance.image.to_string(),
-        image_name: image_name.unwrap_or_default(),
-        desired_state: desired(instance.desired).into(),
-        state: instance_state(instance.state).into(),
-        stage: stage(instance.stage).into(),
-        reason: instance.reason.clone(),
-        reason_code: reason::code(Reason::parse(&instance.reason)).into(),
-        vcpus: instance.vcpus,
-        memory_mib: instance.memory.0,
-        disk_mib: instance.disk.0,
-        node_id: if sees_hosts {
-            instance.node.to_string()
-        } else {
-            String::new()
-        },
-        node_name: node
-            .filter(|_| sees_hosts)
-            .map(|node| node.facts.name.to_string())
-            .unwrap_or_default(),
-        placement_epoch: instance.epoch.0,
-        network_id: instance.network.to_string(),
-        private_ip: std::net::Ipv4Addr::from(instance.address).to_string(),
-        mac_address: mac_text(instance.mac),
-        ssh_key_ids: instance.ssh_keys.iter().map(ToString::to_string).collect(),
-        ssh_host_public_key: instance.ssh_host_public_key.clone(),
-        ssh_host_key_fingerprint: fingerprint(&instance.ssh_host_public_key),
-        user: instance.user.clone(),
-        labels: instance.labels.clone(),
-        created_at_ms: instance.created_at.0,
-        state_changed_at_ms: instance.state_changed_at.0,
-        price_nanos_per_hour: price_of(state, &instance.instance_type, instance.disk),
-        currency: state.prices.currency.clone(),
-        revision: instance.revision,
-        generation: instance.generation,
-        applied_generation: instance.applied_generation,
-        node_reachable: node.is_some_and(|node| node.reachable),
-        zone: node.map(|node| node.facts.zone.clone()).unwrap_or_default(),
-        on_host_failure: host_failure(instance.on_host_failure).into(),
-        machine_uuid: machine::uuid(&instance.id.to_string(), metadata_only),
-        kind: kind(state, instance).into(),
-        has_user_data: !instance.user_data_sealed.is_empty()
-            && image.is_none_or(|image| image.spec.disk_format != state::DiskFormat::Application),
-        next_instance_type: instance
-            .next_type
-            .as_ref()
-            .map_or_else(String::new, |next| next.name.clone()),
-        ..v1::Instance::default()
-    };
-    network::fill_network(state, instance, &mut message);
-    message
-}
-
-/// The instance's kind, which its image determines.
-pub fn kind(state: &State, instance: &state::Instance) -> v1::InstanceKind {
-    let image = state.images.get(&instance.image);
-    match image.map(|image| image.spec.disk_format) {
-        None => v1::InstanceKind::Unspecified,
-        Some(state::DiskFormat::Raw | state::DiskFormat::Qcow2 | state::DiskFormat::Cd) => {
-            v1::InstanceKind::Machine
-        }
-        Some(state::DiskFormat::Rootfs) => v1::InstanceKind::Container,
-        Some(state::DiskFormat::Application) => v1::InstanceKind::Application,
-    }
-}
-
-pub fn host_failure(policy: HostFailurePolicy) -> v1::HostFailurePolicy {
-    match policy {
-        HostFailurePolicy::Keep => v1::HostFailurePolicy::Keep,
-        HostFailurePolicy::Replace => v1::HostFailurePolicy::Replace,
-    }
-}
-
-pub fn desired(desired: DesiredState) -> v1::DesiredState {
-    match desired {
-        DesiredState::Running => v1::DesiredState::Running,
-        DesiredState::Stopped => v1::DesiredState::Stopped,
-        DesiredState::Deleted => v1::DesiredState::Deleted,
-    }
-}
-
-fn instance_state(state: InstanceState) -> v1::InstanceState {
-    match state {
-        InstanceState::Pending => v1::InstanceState::Pending,
-        InstanceState::Starting => v1::InstanceState::Starting,
-        InstanceState::Running => v1::InstanceState::Running,
-        InstanceState::Stopping => v1::InstanceState::Stopping,
-        InstanceState::Stopped => v1::InstanceState::Stopped,
-        InstanceState::Deleting => v1::InstanceState::Deleting,
-        InstanceState::Deleted => v1::InstanceState::Deleted,
-        InstanceState::Failed => v1::InstanceState::Failed,
-    }
-}
-
-fn stage(stage: InstanceStage) -> v1::InstanceStage {
-    match stage {
-        InstanceStage::None => v1::InstanceStage::Unspecified,
-        InstanceStage::Image => v1::InstanceStage::Image,
-        InstanceStage::Prepare => v1::InstanceStage::Prepare,
-        InstanceStage::Boot => v1::InstanceStage::Boot,
-        InstanceStage::Running => v1::InstanceStage::Running,
-        InstanceStage::Continued => v1::InstanceStage::Continued,
-        InstanceStage::Paused => v1::InstanceStage::Paused,
-    }
+fn labels(state: &State, kind: Kind, id: u64) -> Labels {
+    state::label::of(state, kind, id).clone()
 }
 
 /// An instance type with its current price.
@@ -217,6 +107,7 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
         virtual_size_bytes: image.map_or(0, |image| image.spec.virtual_size_bytes),
         created_at_ms: snapshot.created_at.0,
         revision: snapshot.revision,
+        labels: labels(state, Kind::Snapshot, snapshot.id.0),
         price_nanos_per_month: image.map_or(0, |image| {
             monthly_price(state, nube_billing::SNAPSHOT, image.stored())
         }),
@@ -224,8 +115,9 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
     }
 }
 
-pub fn ssh_key(key: &state::SshKey) -> v1::SshKey {
+pub fn ssh_key(state: &State, key: &state::SshKey) -> v1::SshKey {
     v1::SshKey {
+        labels: labels(state, Kind::SshKey, key.id.0),
         id: key.id.to_string(),
         project_id: key.project.to_string(),
         name: key.name.to_string(),
@@ -327,6 +219,7 @@ pub fn project(state: &State, project: &state::Project) -> v1::Project {
         }),
         created_at_ms: project.created_at.0,
         revision: project.revision,
+        labels: labels(state, Kind::Project, project.id.0),
         isolation_min: isolation(project.isolation_min).into(),
         isolation_min_binding: isolation(project.isolation_min_binding).into(),
     }
@@ -442,7 +335,7 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
     use nube_state::Watched;
     use v1::change::Object;
     match record {
-        Watched::SshKey(one) => Object::SshKey(ssh_key(one)),
+        Watched::SshKey(one) => Object::SshKey(ssh_key(view, one)),
         Watched::Image(one) => Object::Image(priced_image(view, one)),
         Watched::Node(one) => Object::Node(node(view, one)),
         Watched::Instance(one) => Object::Instance(instance(view, one, sees_hosts)),

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nube_types::limits::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
 use super::field;
@@ -26,6 +27,27 @@ pub fn cut<'a, T: 'a, K: FromStr + Ord + ToString>(
         _ => String::new(),
     };
     Ok((page, next))
+}
+
+/// Like [`cut`], for resources with labels. The page ends early if its messages are large.
+pub fn messages<'a, T: 'a, K: FromStr + Ord + ToString, M: prost::Message>(
+    items: impl Iterator<Item = &'a T>,
+    key: impl Fn(&T) -> K,
+    convert: impl Fn(&T) -> M,
+    page_size: u32,
+    token: &str,
+) -> Result<(Vec<M>, String), Status> {
+    let (page, next) = cut(items, &key, page_size, token)?;
+    let (mut messages, mut bytes) = (Vec::with_capacity(page.len()), 0);
+    for item in &page {
+        let message = convert(item);
+        bytes += message.encoded_len();
+        messages.push(message);
+        if bytes > MESSAGE_BYTES_MAX / 2 && messages.len() < page.len() {
+            return Ok((messages, encode(&key(item))));
+        }
+    }
+    Ok((messages, next))
 }
 
 /// The last key of the previous page, or `None` for the first page. Lets a caller seek in a table

@@ -154,6 +154,17 @@ pub fn unavailable(cause: &dyn std::error::Error) -> Status {
     )
 }
 
+/// The host could not open a stream to the guest, for the reason that it gave.
+#[must_use]
+pub fn guest_unreachable(text: String) -> Status {
+    with_reason(
+        Code::Unavailable,
+        "GUEST_UNREACHABLE",
+        text,
+        ErrorDetails::new(),
+    )
+}
+
 /// An internal error. The cause is logged and not returned.
 #[must_use]
 pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
@@ -218,6 +229,9 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
             with_reason(Code::ResourceExhausted, "QUOTA_EXCEEDED", text, details)
         }
         Refusal::RevisionChanged { .. } => plain(Code::Aborted, "REVISION_CHANGED"),
+        Refusal::ResourceChanged { .. } => plain(Code::Aborted, "RESOURCE_CHANGED"),
+        Refusal::Protected(_) => plain(Code::FailedPrecondition, "PROTECTED"),
+        Refusal::LastKey(_) => plain(Code::FailedPrecondition, "LAST_KEY"),
         Refusal::NotEmpty { .. } => plain(Code::FailedPrecondition, "NOT_EMPTY"),
         Refusal::RoleMissing { .. } => plain(Code::FailedPrecondition, "ROLE_MISSING"),
         Refusal::NoAddress => plain(Code::ResourceExhausted, "NO_ADDRESS"),

@@ -3,7 +3,7 @@
 use crate::command::{Command, Envelope, When};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{event, hash_check, network, request};
+use crate::{event, hash_check, instance, network, request};
 
 /// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
@@ -15,8 +15,12 @@ use crate::{event, hash_check, network, request};
 pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     assert!(index > state.index, "entry {index} after {}", state.index);
     hash_check::note(state, index);
+    let is_just_restored = state.cluster.and_then(|it| it.restored_at) == Some(state.index);
     state.index = index;
     state.time = state.time.max(envelope.at);
+    if is_just_restored {
+        instance::update::postpone_expiries(state);
+    }
     if let Some(request) = &envelope.request
         && let Some(known) = request::recall(state, request)
     {

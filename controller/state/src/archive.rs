@@ -13,6 +13,7 @@ use crate::books::{self, Closing};
 use crate::command::Command;
 use crate::event::{Event, EventId};
 use crate::image::Blob;
+use crate::label::history;
 use crate::ledger::{self, Rows};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
@@ -21,6 +22,7 @@ use crate::{closing, version};
 
 /// Other writes wait while this many are dropped, and a bill decodes whole files.
 const ROWS_PER_FILE: usize = 512;
+const LABEL_BYTES_PER_FILE: u64 = 256 * 1024;
 const EVENTS_PER_FILE: usize = 2_048;
 /// Bounds the search for one file's rows.
 const SUBJECTS_PER_FILE: usize = 100_000;
@@ -87,6 +89,9 @@ pub enum Dropped {
     /// The log indexes and ordinals of the first and the last.
     #[n(1)]
     Events(#[n(0)] (u64, u32), #[n(1)] (u64, u32)),
+    /// The keys of earlier labels, and the end of the sealed months.
+    #[n(2)]
+    Labels(#[n(0)] Vec<(ProjectId, u64)>, #[n(1)] TimestampMs),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -146,7 +151,9 @@ pub fn events(state: &State) -> impl Iterator<Item = &Archive> {
 #[must_use]
 pub fn plan(state: &State) -> Option<Batch> {
     let (contents, dropped) = match books::of(state).closing {
-        Some(Closing::Archiving(first)) => next_usage(state, first),
+        Some(Closing::Archiving(first)) => {
+            next_labels(state).unwrap_or_else(|| next_usage(state, first))
+        }
         _ => next_events(state)?,
     };
     Some(Batch {
@@ -154,6 +161,31 @@ pub fn plan(state: &State) -> Option<Batch> {
         number: state.archives.len() as u64 + 1,
         dropped,
     })
+}
+
+fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
+    let until = books::sealed_until(state);
+    let first = |project| {
+        state
+            .past_labels
+            .range_from((project, 0))
+            .next()
+            .map(|it| it.project)
+    };
+    let next = |last: &ProjectId| first(ProjectId(last.0.checked_add(1)?));
+    let old = std::iter::successors(first(ProjectId(0)), next)
+        .flat_map(|project| history::of_project(state, project).take_while(|it| it.until < until));
+    let (mut contents, mut keys, mut bytes) = (Contents::default(), Vec::new(), 0);
+    for past in old.take(ROWS_PER_FILE) {
+        let rows = contents.usage.entry(past.project).or_default();
+        rows.past_labels.push(past.clone());
+        keys.push(past.key());
+        bytes += past.bytes();
+        if bytes > LABEL_BYTES_PER_FILE {
+            break;
+        }
+    }
+    (!keys.is_empty()).then_some((contents, Dropped::Labels(keys, until)))
 }
 
 fn next_events(state: &State) -> Option<(Contents, Dropped)> {
@@ -247,6 +279,13 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             }
             drop_usage(state, intervals, traffic);
             books::update(state, |books| books.closing = next.map(Closing::Archiving));
+            (*until, None)
+        }
+        Dropped::Labels(keys, until) => {
+            if *until != books::sealed_until(state) {
+                return Err(closing::stale());
+            }
+            keys.iter().for_each(|key| state.past_labels.remove(key));
             (*until, None)
         }
         Dropped::Events(first, last) => {

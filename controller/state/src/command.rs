@@ -25,11 +25,16 @@ use crate::hash_check::CheckStateHash;
 pub use crate::image::command::RegisterImage;
 use crate::image::{DeleteImageVersions, OfferImage};
 pub use crate::instance::command::{
-    ChangeInstance, LaunchInstances, NewInstance, Observed, PowerAction, ReportInstances,
+    ChangeInstance, LaunchInstances, LaunchOptions, NewInstance, Observed, PowerAction,
+    ReportInstances,
 };
+pub use crate::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
+pub use crate::instance::rebuild::RebuildInstance;
 use crate::instance::resize::ResizeInstance;
+pub use crate::instance::update::UpdateInstance;
 pub use crate::invoice::CreditInvoice;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
+pub use crate::label::SetLabels;
 pub use crate::load_balancer::command::{
     CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
 };
@@ -37,6 +42,7 @@ use crate::member::{RegisterMembers, RemoveMember};
 pub use crate::network::command::CreateNetwork;
 pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
 use crate::node::overcommit::{self, Overcommit};
+pub use crate::onboarding::OnboardProject;
 use crate::operator::RevokeOperatorCertificates;
 pub use crate::price::ApplyPrices;
 pub use crate::principal::{CreatePrincipal, SetRole};
@@ -55,9 +61,9 @@ use crate::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
 use crate::{
     InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address, archive,
     budget, closing, eviction, exec, hash_check, image, instance, instance_type, invoice,
-    join_token, load_balancer, member, network, node, operator, price, principal, project,
-    security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust, upload, version,
-    webhook,
+    join_token, label, load_balancer, member, network, node, onboarding, operator, price,
+    principal, project, security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust,
+    upload, version, webhook,
 };
 
 /// One log entry.
@@ -320,4 +326,14 @@ commands! {
     83 RecordDelivery(c: RecordDelivery) => webhook::record;
     84 AllowWebhookNetworks { 0 networks: Vec<IpPrefix> }
         => webhook::allow, After webhook::note_allow;
+    85 SetLabels(c: SetLabels) => label::set, After label::note;
+    86 UpdateInstance(c: UpdateInstance) => instance::update::update, Before instance::update::note;
+    /// A new placement on the same host, with a new disk.
+    87 RebuildInstance(c: RebuildInstance)
+        => instance::rebuild::rebuild, After instance::rebuild::note;
+    /// The key is an OpenSSH line, because it need not be registered any more.
+    88 RevokeSshKey(c: RevokeSshKey) => instance::keys::revoke, Before instance::keys::note_revoke;
+    89 ReportKeys(c: ReportKeys) => instance::keys::report;
+    /// A project, its first user and an access key, or none of them.
+    90 OnboardProject(c: Box<OnboardProject>) => onboarding::onboard, After onboarding::note;
 }

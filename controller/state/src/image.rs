@@ -332,7 +332,7 @@ pub(crate) fn expire(state: &mut State) {
     };
     let over: Vec<ImageId> = state.images.iter().filter(is_over).map(|i| i.id).collect();
     for id in over {
-        state.images.remove(&id);
+        forget(state, id);
     }
 }
 
@@ -383,7 +383,12 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
 fn remove(state: &mut State, id: ImageId) {
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
+    forget(state, id);
+}
+
+pub(crate) fn forget(state: &mut State, id: ImageId) {
     state.images.remove(&id);
+    crate::label::forget(state, Kind::Image, id.0);
 }
 
 /// Refuses an image that instances or a snapshot use: a host may have to fetch it again.

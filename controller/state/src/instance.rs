@@ -1,6 +1,6 @@
 //! The instance record and its states. `launch` creates instances, `power` changes their desired
-//! state, `observe` applies agents' reports, `resize` changes their size, and `lifecycle` enforces
-//! deadlines and finishes deletes.
+//! state, `observe` applies agents' reports, `resize`, `update`, `keys` and `rebuild` change them,
+//! and `lifecycle` enforces deadlines and finishes deletes.
 //!
 //! ```text
 //!            launch
@@ -14,11 +14,14 @@
 //! ```
 
 pub(crate) mod command;
+pub mod keys;
 pub mod launch;
 pub mod lifecycle;
 pub mod observe;
 pub mod power;
+pub mod rebuild;
 pub mod resize;
+pub mod update;
 
 use minicbor::{Decode, Encode};
 use nube_types::{
@@ -184,7 +187,7 @@ pub struct Instance {
     /// From a counter: never used twice.
     #[cbor(n(16), with = "minicbor::bytes")]
     pub mac: [u8; 6],
-    /// These keys were copied to `authorized_keys` at launch.
+    /// The id of each of `authorized_keys`.
     #[n(17)]
     pub ssh_keys: Vec<SshKeyId>,
     /// OpenSSH lines: guests keep keys that are deleted later.
@@ -239,6 +242,15 @@ pub struct Instance {
     /// The type that takes effect at the next start or reboot.
     #[n(35)]
     pub next_type: Option<InstanceType>,
+    /// It cannot be deleted or rebuilt.
+    #[cbor(n(36), skip_if = "std::ops::Not::not")]
+    pub protected: bool,
+    /// It is deleted at this time. Never set on a protected or deleted instance.
+    #[n(37)]
+    pub expires_at: Option<TimestampMs>,
+    /// `None` while the guest needs only the keys of its launch.
+    #[n(38)]
+    pub key_changes: Option<Box<keys::KeyChanges>>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes);
@@ -316,10 +328,16 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if let Some(before) = &before {
         state.derived.forget_instance(before);
     }
-    // Growing a disk does not change the generation, but the host needs the size for the next
-    // start.
-    let action = |b: &Instance| (b.generation, b.epoch, b.node, b.holds_place(), b.disk);
-    if before.as_ref().map(action) != Some(action(&instance)) {
+    // A new disk size, name or key does not change the generation, but the host needs it.
+    let action = |b: &Instance| {
+        let keys = b.key_changes.as_ref().map(|keys| keys.version);
+        (b.generation, b.epoch, b.node, b.holds_place(), b.disk, keys)
+    };
+    let is_renamed = before.as_ref().is_some_and(|b| b.name != instance.name);
+    if is_renamed {
+        network::touch(state, instance.network);
+    }
+    if is_renamed || before.as_ref().map(action) != Some(action(&instance)) {
         let left = before.as_ref().map_or(instance.node, |before| before.node);
         state.derived.desired_revision.insert(left, state.index);
         state
@@ -369,7 +387,11 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
         return;
     }
     let target = |i: &Instance| (i.state == InstanceState::Running, i.desired);
-    if before.map(target) != Some(target(instance)) {
+    let is_relabeled = before.is_some_and(|before| before.labels != instance.labels);
+    if is_relabeled {
+        load_balancer::forget_former_target(state, instance);
+    }
+    if is_relabeled || before.map(target) != Some(target(instance)) {
         network::touch(state, instance.network);
     }
     if before.is_some_and(|before| before.epoch != instance.epoch) {

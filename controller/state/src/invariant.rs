@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nube_billing::{Subject, UsageInterval};
 use nube_types::limits::{JOIN_TOKENS_MAX, MEMBERS_REMOVED_KEPT};
+use nube_types::ssh;
 
-use crate::instance::{DesiredState, HostFailurePolicy, InstanceState};
+use crate::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
 use crate::join_token::{JoinRole, Joined};
 use crate::project::Project;
 use crate::state::{Derived, State};
-use crate::{budget, codec, invoice, ledger, overlay};
+use crate::{budget, codec, invoice, label, ledger, overlay};
 
 /// Every broken invariant as a sentence that starts with its number.
 #[must_use]
@@ -37,8 +38,35 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     derived(state, &mut found);
     membership(state, &mut found);
     snapshots(state, &mut found);
+    settings(state, &mut found);
     networks::broken(state, &mut found);
     found
+}
+
+/// C13: no label outlives its resource, no instance has a revoked key, and a protected instance
+/// neither expires nor is deleted.
+fn settings(state: &State, found: &mut Vec<String>) {
+    for set in state.labels.iter() {
+        if label::find(state, set.project, set.kind, set.id).is_err() {
+            found.push(format!(
+                "C13: the labels of {} {:x} are left",
+                set.kind, set.id
+            ));
+        }
+    }
+    for instance in state.instances.iter() {
+        let is_living = instance.desired != DesiredState::Deleted;
+        if instance.protected && (instance.expires_at.is_some() || !is_living) {
+            found.push(format!("C13: {} is protected and ends", instance.id));
+        }
+        let revoked = keys::revoked(state, instance.project);
+        let is_revoked = |line: &String| revoked.iter().any(|key| key == ssh::marker(line));
+        let is_paired = instance.ssh_keys.len() == instance.authorized_keys.len();
+        let has_login = keys::state_of(state, instance).is_some();
+        if has_login && (!is_paired || instance.authorized_keys.iter().any(is_revoked)) {
+            found.push(format!("C13: {} has a revoked or unknown key", instance.id));
+        }
+    }
 }
 
 /// C9: every snapshot has an image that names its source instance.
@@ -281,6 +309,7 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && rebuilt.image_use == state.derived.image_use
         && rebuilt.project_names == state.derived.project_names
         && rebuilt.transitional == state.derived.transitional
+        && rebuilt.expiring == state.derived.expiring
         && rebuilt.deleted == state.derived.deleted
         && rebuilt.request_rings == state.derived.request_rings
         && rebuilt.event_rings == state.derived.event_rings

@@ -7,10 +7,11 @@ use nube_billing::statement::{self, Charge, Item, Meter};
 use nube_billing::{PriceBook, RatedLine, Subject, Transition, UsageInterval, UtcMonth};
 use nube_types::{Labels, Name, Nanos, ProjectId, TimestampMs};
 
+use crate::label::history::PastLabels;
 use crate::state::State;
 use crate::table::Record;
 use crate::traffic::TrafficUsage;
-use crate::{budget, version};
+use crate::{Kind, budget, label, version};
 
 /// What a bill shows about a resource. It is stored once the resource itself is gone.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -43,6 +44,9 @@ pub struct Rows {
     /// Ordered by subject.
     #[n(3)]
     pub descriptions: Vec<Description>,
+    /// Oldest first.
+    #[cbor(n(4), skip_if = "Vec::is_empty")]
+    pub past_labels: Vec<PastLabels>,
 }
 
 /// The subjects of a project that have rows in memory.
@@ -84,15 +88,18 @@ pub(crate) fn described_as(subject: Subject) -> Subject {
 
 /// The name and labels of a resource that still exists.
 pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Labels)> {
-    static NONE: Labels = Labels::new();
+    let labels = |kind, id| label::of(state, kind, id);
     Some(match subject {
         Subject::Instance(id) | Subject::Disk(id) => {
             let instance = state.instances.get(&id)?;
             (&instance.name, &instance.labels)
         }
-        Subject::Address(id) => (&state.addresses.get(&id)?.name, &NONE),
-        Subject::Image(id) => (state.images.get(&id)?.name(), &NONE),
-        Subject::Snapshot(id) => (&state.snapshots.get(&id)?.name, &NONE),
+        Subject::Address(id) => (&state.addresses.get(&id)?.name, labels(Kind::Address, id.0)),
+        Subject::Image(id) => (state.images.get(&id)?.name(), labels(Kind::Image, id.0)),
+        Subject::Snapshot(id) => (
+            &state.snapshots.get(&id)?.name,
+            labels(Kind::Snapshot, id.0),
+        ),
     })
 }
 

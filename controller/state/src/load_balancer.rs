@@ -17,7 +17,7 @@ use crate::security_group::Protocol;
 use crate::state::State;
 use crate::table::Record;
 
-pub(crate) use change::{create, delete, drain, forget_target};
+pub(crate) use change::{create, delete, drain, forget_former_target, forget_target};
 use health::forget_verdicts;
 pub(crate) use health::{forget_of_instance, report};
 
@@ -132,11 +132,10 @@ pub fn of_network(state: &State, network: NetworkId) -> impl Iterator<Item = &Lo
 }
 
 pub(crate) fn is_target(balancer: &LoadBalancer, instance: &Instance) -> bool {
-    let carries = |(key, value)| instance.labels.get(key) == Some(value);
     instance.network == balancer.network
         && instance.project == balancer.project
         && instance.desired != DesiredState::Deleted
-        && balancer.target_labels.iter().all(carries)
+        && nube_types::label::matches(&instance.labels, &balancer.target_labels)
 }
 
 fn target_instances<'a>(

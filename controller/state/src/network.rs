@@ -323,9 +323,12 @@ pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
     for subnet in subnets {
         state.derived.network.subnets.remove(&(id, subnet));
         state.subnets.remove(&subnet);
+        crate::label::forget(state, Kind::Subnet, subnet.0);
     }
     state.derived.network.networks.remove(&(project, id));
     state.networks.remove(&id);
+    crate::label::forget(state, Kind::Network, id.0);
+    crate::label::forget(state, Kind::Subnet, subnet::first_id(id).0);
 }
 
 /// A locally administered MAC from a number that is never used twice.

@@ -294,7 +294,7 @@ impl Node {
 pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, Refusal> {
     let others = state.hosts().filter(|node| node.facts.id != facts.id);
     resource::check_name(others, &facts.name)?;
-    label::check(&facts.labels).map_err(|rule| Refusal::Invalid {
+    label::check_node(&facts.labels).map_err(|rule| Refusal::Invalid {
         field: "labels".to_owned(),
         rule,
     })?;
@@ -440,7 +440,7 @@ pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<O
         labels.remove(key);
     }
     labels.extend(command.set.clone());
-    label::check(&labels).map_err(|rule| Refusal::Invalid {
+    label::check_node(&labels).map_err(|rule| Refusal::Invalid {
         field: "labels".to_owned(),
         rule,
     })?;

@@ -280,6 +280,23 @@ pub enum Refusal {
         #[n(1)]
         why: String,
     },
+    #[n(30)]
+    #[error("instance `{0}` has delete protection")]
+    Protected(#[n(0)] Name),
+    #[n(31)]
+    #[error("instance `{0}` would have no SSH key left")]
+    LastKey(#[n(0)] Name),
+    /// The condition of an edit does not hold.
+    #[n(32)]
+    #[error("the {kind} was changed at revision {changed}, after {asked}; read it again")]
+    ResourceChanged {
+        #[n(0)]
+        kind: Kind,
+        #[n(1)]
+        asked: u64,
+        #[n(2)]
+        changed: u64,
+    },
     /// The remaining voters would have no reachable quorum.
     #[n(21)]
     #[error("{0}")]

@@ -379,5 +379,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     crate::webhook::forget_project(state, id);
     state.derived.project_names.remove(&project.name);
     state.projects.remove(&id);
+    state.revoked_keys.remove(&id);
+    crate::label::forget(state, Kind::Project, id.0);
     Ok(Outcome::Done)
 }

@@ -106,6 +106,18 @@ pub(crate) fn check_name<'a, N: Resource + 'a>(
     Ok(())
 }
 
+/// Refuses an edit that was based on an earlier revision.
+pub(crate) fn check_revision(kind: Kind, changed: u64, asked: Option<u64>) -> Result<(), Refusal> {
+    match asked {
+        Some(asked) if changed > asked => Err(Refusal::ResourceChanged {
+            kind,
+            asked,
+            changed,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Refuses an id that is in use.
 pub(crate) fn check_id<N: Resource>(state: &State, id: &N::Key) -> Result<(), Refusal> {
     match N::table(state).get(id) {

@@ -17,7 +17,7 @@ use crate::resource::owned_resource;
 use crate::state::State;
 
 pub(crate) use change::{
-    add_rule, chosen, create, delete, forget_default, remove_rule, set_of_instance,
+    add_rule, chosen, create, delete, forget_default, remove_rule, set_of_instance, store,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

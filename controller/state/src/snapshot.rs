@@ -3,26 +3,19 @@
 //! The data is an image whose id has the same digits as the snapshot's. It counts towards the
 //! project's images. It is removed with the snapshot or, later, with the last instance based on it,
 //! so a delete is never refused.
-//!
-//! Restoring gives the instance a new placement on the same host, because a new placement starts
-//! with a new disk. Hosts, the ledger and deadlines treat it like any other placement.
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
-use nube_types::{
-    ImageId, InstanceId, Mib, Name, PlacementEpoch, ProjectId, SnapshotId, TimestampMs,
-};
+use nube_types::{ImageId, InstanceId, Mib, Name, ProjectId, SnapshotId, TimestampMs};
 
 use crate::command::RegisterImage;
 use crate::event::Note;
 use crate::image::{self, Image};
-use crate::instance::{
-    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
-};
+use crate::instance::{self, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::resource::{name_of, owned_resource};
 use crate::state::State;
-use crate::{Kind, resource, trust, usage};
+use crate::{Kind, resource, usage};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Snapshot {
@@ -110,45 +103,9 @@ pub(crate) fn restore(
 ) -> Result<Outcome, Refusal> {
     let snapshot = resource::owned::<Snapshot>(state, project, &id)?;
     let (image, instance) = (snapshot.image(), snapshot.instance);
-    let mut instance = instance::living(state, project, instance)?.clone();
-    let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
-    if is_kept && trust::is_stranded(state, &instance) {
-        return Err(Refusal::WrongState {
-            name: instance.name,
-            state: "lost with its host".to_owned(),
-            advice: "launch another one from the snapshot's image".to_owned(),
-        });
-    }
-    let Some(epoch) = instance.epoch.0.checked_add(1) else {
-        return Err(Refusal::WrongState {
-            name: instance.name,
-            state: "at its last placement".to_owned(),
-            advice: "launch another one from the snapshot's image".to_owned(),
-        });
-    };
-    // A container's written data is now part of its image, and the disk must be at least as large
-    // as the image, as after a launch.
-    let before = instance.clone();
-    let needed = state.images.get(&image).map_or(Mib(0), Image::disk_min);
-    instance.disk = instance.disk.max(needed);
-    instance::resize::check_room(state, &before, &instance)?;
-    usage::close(state, instance.id, state.time, EndReason::Stopped);
-    instance.image = image;
-    instance.epoch = PlacementEpoch(epoch);
-    instance.generation += 1;
-    // The host has applied nothing of this placement yet.
-    instance.applied_generation = 0;
-    instance.stage = InstanceStage::None;
-    if instance.desired == DesiredState::Running {
-        instance.take_next_type();
-        instance.state = InstanceState::Pending;
-        // It may have been pending already, so restart the deadline.
-        instance.state_changed_at = state.time;
-        instance.reason.clear();
-    }
-    let id = instance.id;
-    instance::store(state, instance);
-    Ok(Outcome::Instances(vec![id]))
+    let instance = instance::living(state, project, instance)?.clone();
+    let advice = "launch another one from the snapshot's image";
+    instance::rebuild::replace_disk(state, instance, image, advice)
 }
 
 pub(crate) fn delete(
@@ -160,9 +117,10 @@ pub(crate) fn delete(
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
     state.snapshots.remove(&id);
+    crate::label::forget(state, Kind::Snapshot, id.0);
     // The image stays while instances are based on it.
     if !state.derived.image_use.contains_key(&image) {
-        state.images.remove(&image);
+        image::forget(state, image);
     }
     Ok(Outcome::Done)
 }

@@ -75,6 +75,7 @@ pub(crate) fn import(state: &mut State, command: &ImportSshKey) -> Result<Outcom
         created_at: state.time,
         revision: state.index,
     });
+    crate::instance::keys::reinstate(state, project, &command.public_key);
     Ok(Outcome::SshKey(command.id))
 }
 
@@ -85,6 +86,7 @@ pub(crate) fn delete(
 ) -> Result<Outcome, Refusal> {
     resource::owned::<SshKey>(state, project, &id)?;
     state.ssh_keys.remove(&id);
+    crate::label::forget(state, Kind::SshKey, id.0);
     Ok(Outcome::Done)
 }
 

@@ -74,6 +74,8 @@ pub struct Derived {
     pub image_use: OrdMap<ImageId, u64>,
     /// Instances with a deadline.
     pub transitional: OrdSet<InstanceId>,
+    /// Instances by their expiry time.
+    pub expiring: OrdSet<(TimestampMs, InstanceId)>,
     /// Deleted, still visible.
     pub deleted: OrdSet<InstanceId>,
     /// Remembered requests by the log index of their effect.
@@ -95,6 +97,8 @@ impl Derived {
                 .insert((instance.project, instance.name.clone()), instance.id);
             *self.image_use.entry(instance.image).or_default() += 1;
         }
+        self.expiring
+            .extend(instance.expires_at.map(|at| (at, instance.id)));
         if instance.state.is_transitional() {
             self.transitional.insert(instance.id);
         }
@@ -113,6 +117,9 @@ impl Derived {
     pub(crate) fn forget_instance(&mut self, instance: &Instance) {
         self.deleted.remove(&instance.id);
         self.transitional.remove(&instance.id);
+        if let Some(at) = instance.expires_at {
+            self.expiring.remove(&(at, instance.id));
+        }
         let name = (instance.project, instance.name.clone());
         if self.names.get(&name) == Some(&instance.id) {
             self.names.remove(&name);

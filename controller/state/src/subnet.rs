@@ -219,6 +219,7 @@ pub(crate) fn delete(
     let key = (subnet.network, id);
     state.derived.network.subnets.remove(&key);
     state.subnets.remove(&id);
+    crate::label::forget(state, Kind::Subnet, id.0);
     network::touch(state, subnet.network);
     Ok(Outcome::Done)
 }

@@ -20,9 +20,12 @@ use crate::eviction::Eviction;
 use crate::hash_check::Marks;
 use crate::image::Image;
 use crate::instance::Instance;
+use crate::instance::keys::RevokedKeys;
 use crate::instance_type::InstanceType;
 use crate::invoice::Invoice;
 use crate::join_token::JoinToken;
+use crate::label::LabelSet;
+use crate::label::history::PastLabels;
 use crate::ledger::Description;
 use crate::load_balancer::{LoadBalancer, TargetHealth};
 use crate::member::Member;
@@ -52,6 +55,14 @@ macro_rules! kinds {
         }
 
         impl Kind {
+            /// As it is stored.
+            #[must_use]
+            pub fn number(self) -> u32 {
+                match self {
+                    $(Self::$kind => $number,)*
+                }
+            }
+
             /// Its name in the API.
             #[must_use]
             pub fn word(self) -> &'static str {
@@ -206,6 +217,9 @@ tables! {
     33: archives: Archive;
     34: webhooks: Webhook;
     35: deliveries: Delivery;
+    36: labels: LabelSet;
+    37: past_labels: PastLabels;
+    38: revoked_keys: RevokedKeys;
 }
 
 impl State {

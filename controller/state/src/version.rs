@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry and onboarding |
 
 use minicbor::{Decode, Encode};
 
@@ -21,7 +21,7 @@ pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
 pub const IMAGE_HINTS: u32 = 1;
 
-/// The version that enables commands 62 to 84, and keeps the names of deleted resources for bills.
+/// The version that enables commands 62 to 90, and keeps the names of deleted resources for bills.
 pub const BILLING: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -44,6 +44,13 @@ pub fn needed(command: &Command) -> u32 {
     match command {
         Command::RevokeOperatorCertificates(_) => 1,
         _ if command.number() >= 62 => BILLING,
+        Command::LaunchInstances(launch) if launch.options.is_some() => 1,
+        // Version 0 applies the rules for hosts' labels to these too.
+        Command::CreateLoadBalancer(it)
+            if nube_types::label::check_node(&it.target_labels).is_err() =>
+        {
+            1
+        }
         Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);

@@ -1,5 +1,6 @@
 //! Prices, budgets, invoices, archives and webhooks. The type `t1.unit` costs 1.00 an hour, so that
 //! every expected amount can be computed by hand. Invariants are checked after each entry.
+//! The modules in `settings` use the same cluster for labels, instance settings and SSH keys.
 
 #[path = "billing/archives.rs"]
 mod archives;
@@ -8,8 +9,18 @@ mod budgets;
 #[path = "billing/catalog.rs"]
 mod catalog;
 mod fixture;
+#[path = "settings/history.rs"]
+mod history;
+#[path = "settings/instances.rs"]
+mod instances;
 #[path = "billing/invoices.rs"]
 mod invoices;
+#[path = "settings/keys.rs"]
+mod keys;
+#[path = "settings/labels.rs"]
+mod labels;
+#[path = "settings/onboarding.rs"]
+mod onboarding;
 #[path = "billing/webhooks.rs"]
 mod webhooks;
 

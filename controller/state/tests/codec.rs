@@ -31,7 +31,7 @@ use nube_types::{
 
 use fixture::{
     ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, launch_one, networks as net,
-    observed, request,
+    observed, request, settings,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -125,7 +125,7 @@ fn listed() -> Vec<(&'static str, Command)> {
         }),
     ];
     let all = all.into_iter().chain(about_networks());
-    let all = all.chain(fixture::billing::all());
+    let all = all.chain(fixture::billing::all()).chain(settings::all());
     let named = |command: Command| {
         let name = match &command {
             Command::InitCluster(_) => "init_cluster",
@@ -137,6 +137,7 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::RegisterNode(_) => "register_node",
             Command::SetNodeReachable(_) => "set_node_reachable",
             Command::SetNodeDrained(..) => "set_node_drained",
+            Command::LaunchInstances(c) if c.options.is_some() => "launch_options",
             Command::LaunchInstances(c) if c.network.is_some() => "launch_in_network",
             Command::LaunchInstances(c) if c.needs != HostNeeds::default() => "launch_needs",
             Command::LaunchInstances(c) if c.on_host_failure == HostFailurePolicy::Replace => {
@@ -190,6 +191,12 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::DeleteSnapshot(..) => "delete_snapshot",
             Command::ResizeInstance(_) => "resize_instance",
             Command::NoteExec(_) => "note_exec",
+            Command::SetLabels(_) => "set_labels",
+            Command::UpdateInstance(_) => "update_instance",
+            Command::RebuildInstance(_) => "rebuild_instance",
+            Command::RevokeSshKey(_) => "revoke_ssh_key",
+            Command::ReportKeys(_) => "report_keys",
+            Command::OnboardProject(_) => "onboard_project",
             other if other.number() >= 62 => "billing",
             other => panic!("{other:?} has no name here"),
         };
@@ -460,6 +467,45 @@ fn billed_state() -> State {
     state
 }
 
+/// A state with labels, earlier labels, a revoked key, and a protected and an expiring instance.
+fn edited_state() -> State {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    let (first, second) = (InstanceId(1), InstanceId(2));
+    let result = settings::key_result(first, 1, at_ms(0).0 + 1, "why");
+    for command in [
+        settings::launch(first, |it| it.protected = true),
+        settings::launch(second, |it| it.expires_at = Some(at_ms(9))),
+        settings::relabel(Kind::Image, IMAGE.0, "db"),
+        settings::relabel(Kind::Image, IMAGE.0, "ops"),
+        settings::revoke(KEY, "AAAA"),
+        settings::report_keys(NODE, vec![result]),
+    ] {
+        cluster.done(command);
+    }
+    let changes = cluster.instance(first).key_changes.as_ref();
+    assert_eq!(changes.map(|it| it.revocations), Some(1));
+    let state = cluster.state;
+    let lengths = [
+        state.labels.len(),
+        state.past_labels.len(),
+        state.revoked_keys.len(),
+    ];
+    assert_eq!(lengths, [1, 2, 1]);
+    state
+}
+
+fn edit_refusals() -> [Refusal; 3] {
+    [
+        Refusal::Protected(fixture::name("web")),
+        Refusal::LastKey(fixture::name("web")),
+        Refusal::ResourceChanged {
+            kind: Kind::Instance,
+            asked: 4,
+            changed: 5,
+        },
+    ]
+}
+
 fn billing_refusals() -> impl Iterator<Item = Refusal> {
     let limit = Refusal::SpendingLimit {
         project: "web".to_owned(),
@@ -600,6 +646,7 @@ fn outcomes() -> Vec<Outcome> {
     ];
     kept.into_iter()
         .chain(refusals.chain(billing_refusals()).map(Outcome::Refused))
+        .chain(edit_refusals().map(Outcome::Refused))
         .collect()
 }
 
@@ -724,6 +771,20 @@ fn a_snapshot_with_invoices_has_its_bytes() {
     );
 }
 
+#[test]
+fn a_snapshot_with_edits_has_its_bytes() {
+    let state = edited_state();
+    let bytes = codec::encode_snapshot(&state);
+    let read = codec::decode_snapshot(&bytes).expect("own bytes");
+    assert_eq!(codec::encode_snapshot(&read), bytes);
+    assert_eq!(read.derived.expiring, state.derived.expiring);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_edits.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
 /// A state has one encoding: tables are never written empty or out of order.
 #[test]
 fn only_tables_with_records_are_written_and_in_order() {
@@ -844,6 +905,7 @@ fn damaged_snapshots_never_panic() {
         lost_state(),
         networked_state(),
         billed_state(),
+        edited_state(),
     ] {
         no_damage_panics(&state);
     }
@@ -888,6 +950,7 @@ fn rows_are_bound_to_their_keys_and_to_singletons() {
         lost_state(),
         networked_state(),
         billed_state(),
+        edited_state(),
     ] {
         rows_are_bound(&state);
     }

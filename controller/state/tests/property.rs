@@ -10,6 +10,8 @@
 mod fixture;
 #[path = "property/networks.rs"]
 mod networks;
+#[path = "property/settings.rs"]
+mod settings;
 
 use std::collections::BTreeMap;
 
@@ -158,8 +160,10 @@ fn launch() -> impl Strategy<Value = Command> {
     // Seldom by a project that has no image of its own.
     let elsewhere = prop::bool::weighted(0.05);
     let parts = (news, size, image, keys, keep, place, elsewhere);
-    parts.prop_map(|(news, size, image, keys, keep, place, is_elsewhere)| {
+    (parts, settings::options()).prop_map(|(parts, options)| {
+        let (news, size, image, keys, keep, place, is_elsewhere) = parts;
         let mut command = fixture::launch(news);
+        command.options = options;
         place.apply(&mut command);
         if !keep {
             command.on_host_failure = HostFailurePolicy::Replace;
@@ -227,10 +231,11 @@ fn tenancy() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Billing events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 5] = [
+/// Events that follow from an entry, and are not its audit record.
+const CONSEQUENCES: [&str; 6] = [
     "budget.threshold",
     "credit.exhausted",
+    "instance.expire",
     "invoice.close",
     "invoice.issue",
     "webhook.failed",
@@ -280,6 +285,7 @@ fn quota_and_audit_hold(
             | Command::ReplaceInstance(_)
             | Command::ReportTraffic(_)
             | Command::ReportTargetHealth(_)
+            | Command::ReportKeys(_)
             | Command::EnforceBudget(_)
             | Command::SealMonth(_)
             | Command::IssueInvoices(_)
@@ -294,11 +300,13 @@ fn quota_and_audit_hold(
             .filter(|t| t.spent.is_some())
             .count()
     };
-    let joined = match envelope.command {
+    let further = match envelope.command {
         Command::RedeemJoinToken(_) => spent(after) - spent(before),
+        // The user, the role and the key.
+        Command::OnboardProject(_) if effective => 3,
         _ => 0,
     };
-    let expected = joined + usize::from(effective && envelope.request.is_some() && !internal);
+    let expected = further + usize::from(effective && envelope.request.is_some() && !internal);
     prop_assert_eq!(audits, expected, "{:?}", written);
     prop_assert!(effective || written.is_empty());
     Ok(())
@@ -445,6 +453,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => prop::option::of(any::<u64>()).prop_map(fixture::revoke_operators),
         20 => networks::command(),
         8 => money(),
+        12 => settings::command(),
     ]
 }
 
@@ -464,6 +473,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
     let commands = prop_oneof![
         60 => command().prop_map(|one| vec![one]),
         2 => lost_host(),
+        2 => settings::sequence(),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);
@@ -476,6 +486,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
     prop::collection::vec(entry, 1..120).prop_map(move |entries| {
         let mut now = i64::try_from(BEGIN_MS).expect("the start time fits");
         let mut sequence = 0;
+        let (mut latest, mut revoked_at) = (BEGIN_MS, 0);
         let envelope = |(step, request, mut command): (i64, Option<(u8, u8)>, Command)| {
             now += step;
             sequence += 1;
@@ -486,6 +497,16 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
             }
             let request = request.map(|(id, parameters)| fixture::request(id, parameters));
             let at = TimestampMs(u64::try_from(now).expect("after 1970"));
+            latest = latest.max(at.0);
+            match &mut command {
+                Command::RevokeSshKey(_) => revoked_at = latest,
+                Command::ReportKeys(report) => {
+                    for result in report.results.iter_mut().filter(|it| it.version == 0) {
+                        result.version = revoked_at;
+                    }
+                }
+                _ => {}
+            }
             Envelope {
                 source: None,
                 request,
@@ -560,6 +581,7 @@ fn agents_keep_to_themselves(
 ) -> Result<(), TestCaseError> {
     let reporter = match command {
         Command::ReportInstances(report) => Some(report.node),
+        Command::ReportKeys(report) => Some(report.node),
         // These reports must not change any instance.
         Command::ReportTraffic(_) | Command::ReportTargetHealth(_) => Some(NodeId(u64::MAX)),
         _ => None,
@@ -578,8 +600,8 @@ fn agents_keep_to_themselves(
 }
 
 /// C1: an instance gets a new placement only by a replacement or, on the same host, by a snapshot
-/// restore. It changes its host only by a replacement from a fenced one. An eviction ends only by
-/// the old host's report or its removal.
+/// restore or a rebuild. It changes its host only by a replacement from a fenced one. An eviction
+/// ends only by the old host's report or its removal.
 fn hosts_change_by_replacement_alone(
     before: &State,
     after: &State,
@@ -593,7 +615,11 @@ fn hosts_change_by_replacement_alone(
         if (now.node, now.epoch) == (instance.node, instance.epoch) {
             continue;
         }
-        if now.node == instance.node && matches!(command, Command::RestoreSnapshot(..)) {
+        let is_new_disk = matches!(
+            command,
+            Command::RestoreSnapshot(..) | Command::RebuildInstance(_)
+        );
+        if now.node == instance.node && is_new_disk {
             prop_assert_eq!(now.epoch.0, instance.epoch.0 + 1);
             continue;
         }
@@ -655,6 +681,10 @@ fn deletes_end(mut state: State) -> Result<(), TestCaseError> {
         };
         command.project = project;
         let now = state.time;
+        let unprotect = fixture::settings::update(id, |it| {
+            (it.project, it.protected) = (project, Some(false));
+        });
+        step_on(&mut state, now, unprotect);
         step_on(&mut state, now, Command::ChangeInstance(command));
     }
     step_on(&mut state, deadline, fixture::tick());
@@ -749,7 +779,7 @@ proptest! {
 fn every_command_takes_effect_somewhere() {
     let mut runner = TestRunner::deterministic();
     let mut effects: BTreeMap<u64, (u32, u32)> = BTreeMap::new();
-    for _ in 0..300 {
+    for _ in 0..360 {
         let tree = history().new_tree(&mut runner).expect("a history");
         let mut state = begun();
         for envelope in tree.current() {

@@ -55,6 +55,27 @@ fn every_billing_command_needs_the_billing_version() {
 }
 
 #[test]
+fn edits_and_launch_options_need_version_1() {
+    let commands = fixture::settings::all();
+    let numbers: BTreeSet<_> = commands.iter().map(Command::number).collect();
+    assert_eq!(numbers, [9, 79].into_iter().chain(85..=90).collect());
+    for command in &commands {
+        assert_eq!(version::needed(command), 1, "{command:?}");
+    }
+    assert_eq!(version::needed(&launch_one(VM, NODE)), 0);
+}
+
+#[test]
+fn a_load_balancer_needs_version_1_only_for_labels_that_version_0_refuses() {
+    for (key, needed) in [("team", 0), ("cost center", 1)] {
+        let mut balancer = fixture::networks::balancer(60, "front");
+        balancer.target_labels = fixture::settings::labels(&[(key, "web")]);
+        let command = Command::CreateLoadBalancer(balancer);
+        assert_eq!(version::needed(&command), needed, "{key}");
+    }
+}
+
+#[test]
 fn older_versions_write_no_billing_rows_and_close_no_month() {
     for (number, rows) in [(version::BILLING - 1, 0), (version::BILLING, 1)] {
         let mut cluster = TestCluster::with_nodes(&[NODE]);

@@ -28,7 +28,7 @@ use std::process::Stdio;
 const PACKAGES: &str = "linux-image-cloud-amd64,initramfs-tools,systemd-sysv,systemd-resolved,\
     dbus,udev,cloud-init,cloud-guest-utils,qemu-guest-agent,openssh-server,sudo,iproute2,\
     iputils-ping,netbase,ca-certificates,curl,wget,kmod,e2fsprogs,fdisk,zstd,busybox-static,\
-    apt-utils,procps,less,nano,vim-tiny,bash-completion,locales";
+    apt-utils,procps,less,nano,vim-tiny,bash-completion,locales,rsync";
 
 const SECTOR: u64 = 512;
 const GRUB: &str = "/usr/lib/grub/i386-pc";

@@ -226,6 +226,7 @@ fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
         }
         "SPENDING_LIMIT" => "`cloudctl budget show` shows the limit and what was spent",
         "TOO_FAST" => "lists and `cloudctl watch` return many resources in one request",
+        "GUEST_UNREACHABLE" => "`cloudctl show NAME` and `cloudctl logs NAME` show its state",
         "REVISION_CHANGED" => {
             "the preview is out of date: run `launch --dry-run` again, or omit --if-revision"
         }
@@ -239,6 +240,10 @@ fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
         "ROLE_MISSING" => {
             "`cloudctl principal role NAME ROLE`, with --project or --cluster, grants it"
         }
+        "RESOURCE_CHANGED" => "read it again for its new revision, or omit --if-revision",
+        "PROTECTED" => "`cloudctl update NAME --unprotect` removes the protection",
+        "LAST_KEY" => "attach another key first, or use --force; `cloudctl exec` needs no key",
+        "SSH_KEY_REVOKED" => "connect again with another key",
         "WRONG_STATE" => "`cloudctl why NAME` shows how it reached this state",
         "IN_USE" => "see what uses it with `cloudctl list -o wide`, and delete that first",
         "USED_ELSEWHERE" => "`cloudctl image unpublish` and `image unshare` prevent new launches",

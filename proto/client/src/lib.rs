@@ -4,6 +4,7 @@
 //! fixed name in its certificate, not by its address.
 
 mod changes;
+pub mod discovery;
 pub mod error;
 mod link;
 mod retry;
@@ -17,6 +18,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Response, Status};
 
 use self::error::{Context, Error, Exit, Result};
+use discovery::Discovery;
 use link::Stamp;
 use retry::Verdict;
 
@@ -34,6 +36,8 @@ const SILENT: &str = "no answer in time";
 pub struct Options<'a> {
     /// `host:port` of each controller.
     pub endpoints: &'a [String],
+    /// Where to remember the cluster's controllers. `None` uses only `endpoints`.
+    pub discovery: Option<std::path::PathBuf>,
     pub ca_pem: String,
     pub credentials: Credentials,
     /// Name or id of the project that calls go to.
@@ -60,6 +64,7 @@ struct Target {
 #[derive(Debug)]
 pub struct Client {
     targets: Vec<Target>,
+    discovery: Option<Discovery>,
     /// Index of the controller that answered last.
     current: AtomicUsize,
     /// Whether any attempt has succeeded, which shows that there is a cluster worth waiting for.
@@ -72,18 +77,27 @@ pub struct Client {
 impl Client {
     /// Builds the client without connecting.
     pub fn open(options: Options<'_>) -> Result<Self> {
+        let file = options.discovery.as_ref();
+        let discovery = file.map(|dir| Discovery::open(dir, options.endpoints, &options.ca_pem));
+        let (addresses, preferred) = match &discovery {
+            Some(discovery) => discovery.addresses(),
+            None => (options.endpoints.to_vec(), options.endpoints.len()),
+        };
+        let targets = targets(&options, &addresses)?;
         Ok(Self {
             notify: options.notify,
-            ..Self::new(targets(&options)?, options.deadline, options.request_id)
+            discovery,
+            // Start with a random controller to spread the load; the leader is not known.
+            current: AtomicUsize::new(rand::random_range(0..preferred.max(1))),
+            ..Self::new(targets, options.deadline, options.request_id)
         })
     }
 
     fn new(targets: Vec<Target>, deadline: Option<Duration>, request_id: Option<String>) -> Self {
-        // Start with a random controller to spread the load; the leader is not known in advance.
-        let first = rand::random_range(0..targets.len().max(1));
         Self {
             targets,
-            current: AtomicUsize::new(first),
+            discovery: None,
+            current: AtomicUsize::new(0),
             reached: AtomicBool::new(false),
             deadline,
             request_id,
@@ -101,6 +115,12 @@ impl Client {
         }
     }
 
+    /// The time limit that the user has set for each call.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+
     /// Refuses to use one `--request-id` for several mutations, because the second
     /// would be answered with the outcome of the first.
     pub fn allow_mutations(&self, count: usize) -> Result<()> {
@@ -112,11 +132,13 @@ impl Client {
         Ok(())
     }
 
-    /// The address and link of each controller, for commands that query all of them.
+    /// The address and link of each configured controller, for commands that query all of them.
     pub fn each(&self) -> impl Iterator<Item = (&str, Link)> {
         let pair = |target: &Target| target.link.clone();
+        let discovery = self.discovery.as_ref();
         self.targets
             .iter()
+            .filter(move |t| discovery.is_none_or(|it| it.is_configured(&t.address)))
             .map(move |t| (t.address.as_str(), pair(t)))
     }
 
@@ -146,6 +168,9 @@ impl Client {
             let status = match tokio::time::timeout(tries.attempt_max(), answer).await {
                 Ok(Ok(response)) => {
                     self.reached.store(true, Ordering::Relaxed);
+                    if let Some(discovery) = &self.discovery {
+                        discovery.learn(response.metadata());
+                    }
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status,
@@ -294,7 +319,7 @@ fn by_controller(status: &Status) -> bool {
     std::error::Error::source(status).is_none() && status.message() != SILENT
 }
 
-fn targets(options: &Options<'_>) -> Result<Vec<Target>> {
+fn targets(options: &Options<'_>, addresses: &[String]) -> Result<Vec<Target>> {
     let project = options.project;
     let tls = ClientTlsConfig::new()
         .domain_name(SERVER_NAME)
@@ -316,7 +341,7 @@ fn targets(options: &Options<'_>) -> Result<Vec<Target>> {
             link: Link::new(endpoint.connect_lazy(), stamp.clone()),
         })
     };
-    options.endpoints.iter().map(target).collect()
+    addresses.iter().map(target).collect()
 }
 
 /// HTTP/2 pings detect a paused or partitioned controller. Without them a watch or a tunnel would

@@ -50,8 +50,8 @@ pub fn verdict(status: &Status) -> Verdict {
     // connection broke during the call. A status from a controller has no cause.
     let by_transport = status.source().is_some();
     match status.code() {
-        // The state has changed since the preview, so a retry would fail too.
-        Code::Aborted if crate::error::reason_of(status) == "REVISION_CHANGED" => Verdict::Final,
+        // The state has changed since the preview or read, so a retry would fail too.
+        Code::Aborted if crate::error::reason_of(status).ends_with("_CHANGED") => Verdict::Final,
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => Verdict::Retry,
         Code::ResourceExhausted if asked_to_wait(status).is_some() => Verdict::Retry,
         Code::Unknown | Code::Internal | Code::Cancelled if by_transport => Verdict::Retry,

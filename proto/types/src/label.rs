@@ -2,17 +2,66 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use crate::limits::{
+    LABEL_KEY_CHARS_MAX, LABEL_VALUE_CHARS_MAX, LABELS_BYTES_MAX, LABELS_MAX,
+    NODE_LABEL_KEY_BYTES_MAX, NODE_LABEL_VALUE_BYTES_MAX, NODE_LABELS_MAX,
+};
 
 /// Labels, ordered by key.
 pub type Labels = BTreeMap<String, String>;
 
-/// Checks the number of labels, their keys and their values. The error names the label
-/// and the rule.
+/// Checks the labels of a project's resource. The error names the label and the rule.
 pub fn check(labels: &Labels) -> Result<(), String> {
     if labels.len() > LABELS_MAX {
+        let count = labels.len();
+        return Err(format!("{count} labels are more than {LABELS_MAX}"));
+    }
+    let fits =
+        |text: &str, max| text.chars().nth(max).is_none() && !text.contains(char::is_control);
+    for (key, value) in labels {
+        if key.is_empty() || !fits(key, LABEL_KEY_CHARS_MAX) {
+            let shown: String = key.chars().take(40).collect();
+            return Err(format!(
+                "key `{}` is not 1 to {LABEL_KEY_CHARS_MAX} characters without control characters",
+                shown.escape_debug()
+            ));
+        }
+        if !fits(value, LABEL_VALUE_CHARS_MAX) {
+            return Err(format!(
+                "value of `{key}` is longer than {LABEL_VALUE_CHARS_MAX} characters or holds control characters"
+            ));
+        }
+    }
+    match bytes(labels) {
+        0..=LABELS_BYTES_MAX => Ok(()),
+        bytes => Err(format!(
+            "{bytes} bytes of labels are more than {LABELS_BYTES_MAX}"
+        )),
+    }
+}
+
+/// The length of all keys and values.
+#[must_use]
+pub fn bytes(labels: &Labels) -> usize {
+    labels
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum()
+}
+
+/// Whether `labels` has every label of `selector`.
+#[must_use]
+pub fn matches(labels: &Labels, selector: &Labels) -> bool {
+    selector
+        .iter()
+        .all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// Like [`check`], with the narrower rules for hosts.
+pub fn check_node(labels: &Labels) -> Result<(), String> {
+    if labels.len() > NODE_LABELS_MAX {
         return Err(format!(
-            "{} labels are more than {LABELS_MAX}",
+            "{} labels are more than {NODE_LABELS_MAX}",
             labels.len()
         ));
     }
@@ -20,13 +69,13 @@ pub fn check(labels: &Labels) -> Result<(), String> {
         if !is_key(key) {
             let shown: String = key.chars().take(40).collect();
             return Err(format!(
-                "key `{}` is not 1 to {LABEL_KEY_BYTES_MAX} of A-Z, a-z, 0-9, '-', '_', '.', '/'",
+                "key `{}` is not 1 to {NODE_LABEL_KEY_BYTES_MAX} of A-Z, a-z, 0-9, '-', '_', '.', '/'",
                 shown.escape_debug()
             ));
         }
-        if value.len() > LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
+        if value.len() > NODE_LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
             return Err(format!(
-                "value of `{key}` is longer than {LABEL_VALUE_BYTES_MAX} bytes or holds control characters"
+                "value of `{key}` is longer than {NODE_LABEL_VALUE_BYTES_MAX} bytes or holds control characters"
             ));
         }
     }
@@ -35,11 +84,11 @@ pub fn check(labels: &Labels) -> Result<(), String> {
 
 fn is_key(key: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_./".contains(&b);
-    (1..=LABEL_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(allowed)
+    (1..=NODE_LABEL_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(allowed)
 }
 
-/// Reads `KEY=VALUE`, or several with commas. A comma belongs to the value unless a key and
-/// `=` follow it; `\,` always does. The error is the rule.
+/// Reads `KEY=VALUE`, or several with commas. A comma belongs to the value unless a key
+/// of letters, digits and `-_./` and then `=` follow it; `\,` always does. The error is the rule.
 pub fn parse(text: &str) -> Result<Labels, String> {
     let mut pairs: Vec<(&str, String)> = Vec::new();
     for piece in text.split(',') {
@@ -86,13 +135,13 @@ mod test {
     #[test]
     fn labels_are_bounded() {
         let one = |k: &str, v: &str| Labels::from([(k.to_owned(), v.to_owned())]);
-        assert!(check(&one("team", "web")).is_ok());
-        assert!(check(&one("", "web")).is_err());
-        assert!(check(&one("a\n", "web")).is_err());
-        assert!(check(&one("a", "x\u{1b}[31m")).is_err());
-        let many = (0..=LABELS_MAX)
+        assert!(check_node(&one("team", "web")).is_ok());
+        assert!(check_node(&one("", "web")).is_err());
+        assert!(check_node(&one("a\n", "web")).is_err());
+        assert!(check_node(&one("a", "x\u{1b}[31m")).is_err());
+        let many = (0..=NODE_LABELS_MAX)
             .map(|n| (format!("k{n}"), String::new()))
             .collect();
-        assert!(check(&many).is_err());
+        assert!(check_node(&many).is_err());
     }
 }

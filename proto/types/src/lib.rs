@@ -15,6 +15,7 @@ pub mod name;
 pub mod net;
 pub mod port;
 pub mod shares;
+pub mod ssh;
 pub mod text;
 pub mod time;
 

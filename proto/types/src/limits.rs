@@ -2,12 +2,19 @@
 
 /// Names are host names (RFC 1123): resolvers refuse longer labels.
 pub const NAME_BYTES_MAX: usize = 63;
-/// Labels per object. List responses include all of them.
-pub const LABELS_MAX: usize = 32;
-/// Longer keys do not fit into a column of a table.
-pub const LABEL_KEY_BYTES_MAX: usize = 63;
-/// Labels are short notes. Larger data belongs into storage.
-pub const LABEL_VALUE_BYTES_MAX: usize = 255;
+/// Labels per resource, as many as EC2 has tags.
+pub const LABELS_MAX: usize = 50;
+/// The same as for EC2's tags.
+pub const LABEL_KEY_CHARS_MAX: usize = 128;
+pub const LABEL_VALUE_CHARS_MAX: usize = 256;
+/// All labels of a resource. The response to the largest launch must fit one message.
+pub const LABELS_BYTES_MAX: usize = 32 * 1024;
+/// Earlier labels of one project's resources, in memory until their month is archived.
+pub const LABEL_HISTORY_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// A host's labels are checked when a log entry is applied, so these limits cannot change.
+pub const NODE_LABELS_MAX: usize = 32;
+pub const NODE_LABEL_KEY_BYTES_MAX: usize = 63;
+pub const NODE_LABEL_VALUE_BYTES_MAX: usize = 255;
 /// The same as in EC2. User-data is part of the log entry that creates the instance.
 pub const USER_DATA_BYTES_MAX: usize = 16 * 1024;
 /// Enough for an RSA key of 16384 bits in OpenSSH form. No public key is longer.
@@ -20,6 +27,16 @@ pub const SSH_KEY_COMMENT_BYTES_MAX: usize = 255;
 pub const SSH_KEYS_PER_PROJECT_MAX: usize = 1_000;
 /// All keys of an instance must fit into one firmware file.
 pub const SSH_KEYS_PER_INSTANCE_MAX: usize = 16;
+/// Remembered keys that a project revoked, and that were taken from one instance. Every update of a
+/// guest includes them. The oldest are forgotten first.
+pub const SSH_KEYS_WITHDRAWN_MAX: usize = 100;
+/// Ten years. A later expiry is a typing error.
+pub const INSTANCE_EXPIRY_SECONDS_MAX: u64 = 3_653 * 24 * 3600;
+/// 64 TiB, more than any host has.
+pub const DISK_MIB_MAX: u64 = 64 * 1024 * 1024;
+/// How often a host measures its instances, and how many measurements it keeps: one hour.
+pub const METRICS_INTERVAL_MS: u64 = 10 * 1000;
+pub const METRICS_SAMPLES_MAX: usize = 360;
 /// A single log entry creates all instances of a launch.
 pub const INSTANCES_PER_LAUNCH_MAX: u32 = 100;
 /// Instances of one cluster. Their records are in memory.
@@ -51,7 +68,7 @@ pub const IMAGES_MAX: usize = 10_000;
 pub const IMAGE_SHARES_MAX: usize = 32;
 /// Exposed ports of an application image. They are stored in its record.
 pub const IMAGE_PORTS_MAX: usize = 64;
-/// A page of this size stays below the message limit of 4 MiB.
+/// Entries of a page. It has fewer if they would exceed half of the message limit.
 pub const PAGE_SIZE_MAX: u32 = 1_000;
 /// The size of a page if the client asks for none.
 pub const PAGE_SIZE_DEFAULT: u32 = 200;

@@ -177,6 +177,7 @@ pub fn launch(project: ProjectId, ssh_keys: Vec<SshKeyId>, instances: Vec<NewIns
         address: None,
         security_groups: Vec::new(),
         image_named: None,
+        options: None,
     })
 }
 

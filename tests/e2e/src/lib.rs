@@ -3,8 +3,10 @@
 pub mod boot_snapshot;
 pub mod disk;
 pub mod doctor;
+pub mod keys;
 pub mod layout;
 pub mod mirror;
+pub mod openssh;
 pub mod outsider;
 pub mod registry;
 pub mod user_data;

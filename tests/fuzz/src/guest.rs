@@ -63,7 +63,7 @@ fn cloud(spec: &GuestSpec) {
     assert_eq!(meta["local-hostname"], spec.hostname.as_str());
     assert_eq!(
         meta.as_object().map(serde_json::Map::len),
-        Some(3),
+        Some(3 + usize::from(spec.login.version > 0)),
         "{meta}"
     );
     let keys = meta["public-keys"].as_array().map_or(0, Vec::len);
@@ -72,8 +72,8 @@ fn cloud(spec: &GuestSpec) {
     assert_eq!(network["version"], if spec.port.is_eth0 { 1 } else { 2 });
     // The host key is an indented block, and no part of it may parse as another YAML key.
     let vendor = yaml("vendor-data", &vendor);
-    assert_eq!(vendor.as_array().map(Vec::len), Some(2), "{vendor}");
-    let config = vendor[1]["content"].as_str().unwrap_or_default();
+    assert_eq!(vendor.as_array().map(Vec::len), Some(3), "{vendor}");
+    let config = vendor[2]["content"].as_str().unwrap_or_default();
     let config = yaml("cloud-config", config);
     assert!(
         config.as_object().is_some_and(|all| all.len() == 2),

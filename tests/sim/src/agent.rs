@@ -3,6 +3,7 @@
 
 mod full_disk;
 pub mod host;
+mod keys;
 mod lie;
 pub mod links;
 pub mod process;

@@ -8,6 +8,7 @@ pub mod books;
 pub mod calls;
 pub mod reference;
 pub mod registers;
+mod settings;
 pub mod terms;
 pub mod watch;
 

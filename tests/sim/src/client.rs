@@ -3,6 +3,7 @@
 
 pub mod billing;
 pub mod ops;
+pub mod settings;
 pub mod watch;
 
 use nube_state::{Outcome, Quota, Request};
@@ -117,8 +118,8 @@ impl World {
         self.clients[at].number += 1;
         let number = self.clients[at].number;
         let op = self.drawing_as(Owner::Call(at, number), |world| {
-            let (client, bills) = (&mut world.clients[at], world.scenario.bills);
-            ops::draw(&mut world.random, client, &world.check, bills)
+            let client = &mut world.clients[at];
+            ops::draw(&mut world.random, client, &world.check, &world.scenario)
         });
         let client = &mut self.clients[at];
         let call = Call {

@@ -65,4 +65,12 @@ pub const SOMETIMES: &[&str] = &[
     "an invoice was credited",
     "rows were archived",
     "a webhook delivery failed",
+    "labels were changed",
+    "earlier labels were archived",
+    "delete protection refused a call",
+    "an instance expired",
+    "an instance was rebuilt",
+    "an SSH key was revoked",
+    "a host reported on SSH keys",
+    "a project was onboarded",
 ];

@@ -222,6 +222,15 @@ fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
     })
 }
 
+/// What the leader has yet to do with the instance on its own, if anything.
+fn awaits_leader(state: &State, instance: &Instance) -> Option<String> {
+    if instance.expires_at.is_some() {
+        return Some(format!("{} has not expired yet", instance.id));
+    }
+    let moves = is_left_behind(state, instance) && has_room_elsewhere(state, instance);
+    moves.then(|| format!("{} is still on a removed host", instance.id))
+}
+
 /// Steps on a removed host do not count: its agent may still finish earlier work.
 fn effects(agent: &Agent) -> u64 {
     match agent.is_removed() {
@@ -268,11 +277,8 @@ impl World {
         if let Some(node) = silent {
             return Some(format!("{} is not reachable", node.facts.name));
         }
-        let movers = state.instances.iter().filter(|i| is_left_behind(state, i));
-        for instance in movers {
-            if has_room_elsewhere(state, instance) {
-                return Some(format!("{} is still on a removed host", instance.id));
-            }
+        if let Some(lack) = state.instances.iter().find_map(|i| awaits_leader(state, i)) {
+            return Some(lack);
         }
         let unsettled = |instance: &&Instance| {
             if is_left_behind(state, instance) {

@@ -126,6 +126,8 @@ pub struct Scenario {
     pub upgraded_at_ms: u64,
     /// Clients also change prices, budgets, invoices and webhooks.
     pub bills: bool,
+    /// Clients also change labels, instance settings and SSH keys.
+    pub edits: bool,
     pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
@@ -164,6 +166,7 @@ impl Scenario {
             segment_bytes: 0,
             upgraded_at_ms: 0,
             bills: false,
+            edits: false,
             calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
@@ -187,6 +190,7 @@ impl Scenario {
                 skips_at_ms: Some(skips_at_ms),
             };
         }
+        scenario.edits = random.random_bool(0.4);
         scenario.cut(cut);
         scenario
     }

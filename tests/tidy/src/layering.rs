@@ -101,7 +101,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         package: "nube-client",
-        may_know: &["nube-proto", "nube-present"],
+        may_know: &["nube-types", "nube-proto", "nube-present"],
         must_not_reach: NO_REPLICA,
     },
     Crate {
@@ -277,6 +277,12 @@ pub const CRATES: &[Crate] = &[
     Crate {
         // Sees Nube only as an operator does: through the package and a shell.
         package: "nube-stock-tests",
+        may_know: &[],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
+        // Shows that a client needs only the `.proto` files.
+        package: "nube-example",
         may_know: &[],
         must_not_reach: NO_REPLICA,
     },

@@ -19,7 +19,7 @@ const TOP_LEVEL: [&str; 8] = [
 /// The agent's modules from the top down. None imports from a line above its own.
 const AGENT_LAYERS: &[&[&str]] = &[
     &["lib", "main", "args", "run", "halt", "health", "exporter"],
-    &["session", "reconciler", "stream", "image"],
+    &["session", "reconciler", "stream", "image", "keys"],
     &["driver"],
     &["runtime"],
     &["sandbox"],

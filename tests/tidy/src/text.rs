@@ -20,6 +20,10 @@ const SHELL_CALLS: &[&str] = &["sh -c", "bash -c", "bash -lc"];
 /// Files that start a shell and mean it, and why.
 const SHELLS_MEANT: &[(&str, &str)] = &[
     (
+        "agent/src/guest/keys/test.rs",
+        "it tests a script for guests",
+    ),
+    (
         "cli/src/commands/ssh/test.rs",
         "ssh hands a ProxyCommand to a shell: the test asks a real one what it reads",
     ),

@@ -131,6 +131,7 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

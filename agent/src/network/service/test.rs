@@ -47,6 +47,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

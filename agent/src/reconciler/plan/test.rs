@@ -54,6 +54,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

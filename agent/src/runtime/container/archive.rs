@@ -19,7 +19,7 @@ use super::{Containers, base, blocking, disk, namespaces, pack};
 use crate::error::DriverError;
 use crate::guest::DiskFormat;
 use crate::host::{copy, settled};
-use crate::runtime::{Allocate, DiskCopy, Locked, Relock};
+use crate::runtime::{Allocate, DiskCopy, Locked, Relock, Runtime};
 use crate::sandbox::record::Record;
 
 const STEP: &str = "copy disk";
@@ -63,7 +63,7 @@ impl Containers {
         relock: Relock<'_>,
         to: File,
     ) -> Result<(File, DiskUse), DriverError> {
-        let disk = File::open(self.disk_path(record)).map_err(fault)?;
+        let disk = File::open(self.disk_file(&record.spec)).map_err(fault)?;
         // The blocking copy would outlive a cancelled caller, so a drop guard stops it.
         let left = CancellationToken::new();
         let _leaves = left.clone().drop_guard();

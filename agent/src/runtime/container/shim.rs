@@ -192,8 +192,16 @@ fn settle(order: &Order) -> io::Result<()> {
 
 /// Writes the files that crun and the container read, before each start.
 fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
+    const KEYS: &str = "authorized-keys";
     let (top, owner) = (root::TOP, Some(order.first_uid));
     let seed = format!("{top}/seed");
+    // After a restart from inside, the keys may be newer than the order's. The container controls
+    // this file, so it is only moved and never opened.
+    let (keys, kept) = (format!("{seed}/{KEYS}"), format!("{top}/{KEYS}"));
+    let has_keys = match fs::rename(&keys, &kept) {
+        Err(error) if error.kind() == ErrorKind::NotFound => false,
+        moved => moved.map(|()| true)?,
+    };
     match fs::remove_dir_all(&seed) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -208,6 +216,10 @@ fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     };
     for (name, bytes) in &order.seed {
         write(format!("{seed}/{name}"), 0o600, bytes)?;
+    }
+    if has_keys {
+        fs::remove_file(&keys)?;
+        fs::rename(&kept, &keys)?;
     }
     for (name, _) in bundle::FILES.iter().filter(|(name, _)| *name != "seed") {
         let text = bundle::text(order, name)?;

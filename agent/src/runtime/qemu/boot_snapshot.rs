@@ -185,6 +185,7 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

@@ -18,7 +18,7 @@ pub enum Address {
     },
     /// List the project's addresses with their targets and prices.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one address.
     Show {
         /// Name, id, or the address itself.

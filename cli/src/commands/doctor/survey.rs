@@ -14,7 +14,7 @@ use crate::commands::{cluster, instance, node};
 use crate::output::now_ms;
 
 /// A controller that takes longer counts as unreachable.
-const SILENT: Duration = Duration::from_secs(3);
+pub const SILENT: Duration = Duration::from_secs(3);
 /// Delay between rounds.
 const PAUSE: Duration = Duration::from_millis(70);
 /// Rounds in which to observe all controllers at one log index, which advances every second.

@@ -83,7 +83,7 @@ pub enum Image {
     },
     /// List images.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one image.
     Show {
         /// Name or id.

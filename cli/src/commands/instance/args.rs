@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use nube_types::{Labels, Mib, label};
 
 use crate::args::{parse_seconds, size};
+use crate::commands::update::Expiry;
 use crate::complete;
 
 /// Launch instances from an image and wait until SSH responds.
@@ -40,6 +41,16 @@ pub struct Launch {
     #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
     pub instance_type: Option<String>,
 
+    /// Disk size, such as 20G or 1.5T; a bare number is GiB. Default and minimum: the type's.
+    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
+    pub disk: Option<u64>,
+    /// Refuse to delete or rebuild the instance until `cloudctl update --unprotect`.
+    #[arg(long)]
+    pub protect: bool,
+    /// Delete the instance after this long, such as 90m, 8h or 7d, or at a time such as
+    /// 2027-01-31T18:00Z.
+    #[arg(long, value_name = "WHEN", value_parser = Expiry::parse, conflicts_with = "protect")]
+    pub expires: Option<Expiry>,
     /// Registered key that may log in, name or id; repeat for several, 16 at
     /// most. Default: the project's only key.
     #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
@@ -63,7 +74,7 @@ pub struct Launch {
     #[arg(long, value_enum, conflicts_with = "user_data")]
     pub restart: Option<Restart>,
 
-    /// Labels, such as team=web or env=prod,team=web; 32 at most. `\,` is a literal comma.
+    /// Labels, such as team=web or env=prod,team=web; 50 at most. `\,` is a literal comma.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
     pub labels: Vec<Labels>,
 

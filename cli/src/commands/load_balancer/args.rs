@@ -13,7 +13,7 @@ pub enum LoadBalancer {
     Create(Create),
     /// List the project's load balancers.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one load balancer with the state of each target and its reason.
     Show {
         /// Name or id.

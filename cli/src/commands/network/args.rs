@@ -27,7 +27,7 @@ pub enum Network {
     },
     /// List the project's networks.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one network with its subnets.
     Show {
         /// Name or id.
@@ -86,6 +86,8 @@ pub enum Subnet {
     /// List subnets, by default those of all the project's networks.
     #[command(visible_alias = "ls")]
     List {
+        #[command(flatten)]
+        filter: crate::args::Filter,
         #[command(flatten)]
         place: Place,
     },

@@ -1,8 +1,9 @@
 //! Arguments of `node`.
 
 use clap::{Args, Subcommand};
-use nube_types::{Labels, Mib, label};
+use nube_types::Mib;
 
+use crate::commands::label::{LabelEdit, parse_label_edit};
 use crate::complete;
 
 /// Manage nodes: the hosts that run instances.
@@ -108,40 +109,4 @@ pub struct Ceiling {
     /// Isolation between VMs.
     #[arg(long, value_parser = ["hardware", "none"])]
     pub isolation: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LabelEdit {
-    Set(Labels),
-    Remove(String),
-}
-
-fn parse_label_edit(text: &str) -> Result<LabelEdit, String> {
-    if let Ok(labels) = label::parse(text) {
-        return Ok(LabelEdit::Set(labels));
-    }
-    match text.strip_suffix('-') {
-        Some(key) if !key.is_empty() && !key.contains('=') => Ok(LabelEdit::Remove(key.to_owned())),
-        _ => Err("KEY=VALUE sets a label, KEY- removes it".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod test {
-    use super::*;
-
-    #[test]
-    fn labels_are_set_and_removed() {
-        let set = |key: &str, value: &str| Ok(LabelEdit::Set([(key.into(), value.into())].into()));
-        assert_eq!(parse_label_edit("disk=ssd"), set("disk", "ssd"));
-        assert_eq!(parse_label_edit("a=b-"), set("a", "b-"));
-        assert_eq!(
-            parse_label_edit("old-"),
-            Ok(LabelEdit::Remove("old".into()))
-        );
-        for bad in ["", "-", "=x", "old", "=-"] {
-            let outcome = parse_label_edit(bad);
-            assert!(outcome.is_err(), "{bad}: {outcome:?}");
-        }
-    }
 }

@@ -134,21 +134,13 @@ pub enum KeyRole {
 }
 
 /// Returns zero for a key that never expires.
-fn parse_ttl(text: &str) -> Result<Duration, String> {
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     const YEAR_SECONDS: u64 = 365 * 86_400;
     let rule = || "a minute to a year, as 3600s, 30m, 12h or 90d; or `never`".to_owned();
     if text == "never" {
         return Ok(Duration::ZERO);
     }
-    let unit = match text.chars().last() {
-        Some('s') => 1,
-        Some('m') => 60,
-        Some('h') => 3_600,
-        Some('d') => 86_400,
-        _ => return Err(rule()),
-    };
-    let count = text[..text.len() - 1].parse::<u64>().map_err(|_| rule())?;
-    match count.checked_mul(unit) {
+    match crate::args::parse_span(text) {
         Some(seconds @ 60..=YEAR_SECONDS) => Ok(Duration::from_secs(seconds)),
         _ => Err(rule()),
     }

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use nube_types::Mib;
 
+use crate::commands::principal::args::parse_ttl;
 use crate::complete;
 
 /// Manage projects, which own instances, keys and images, and their quotas.
@@ -18,9 +19,10 @@ pub enum Project {
         #[command(flatten)]
         quota: Quota,
     },
+    Onboard(Onboard),
     /// List the projects that you may read, with their usage and quotas.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one project. Default: the current project.
     Show {
         /// Name or id.
@@ -67,6 +69,36 @@ pub enum Project {
         #[command(flatten)]
         confirm: crate::args::Confirm,
     },
+}
+
+/// Create a project, its first user and a credentials file for that user.
+///
+/// The user is the project's admin. Hand the file over privately; `cloudctl login FILE` and other
+/// gRPC clients need nothing else. Requires the cluster admin role.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: cloudctl project onboard acme --user alice --instances 10")]
+pub struct Onboard {
+    /// Name of the project: up to 63 letters, digits, '.', '_' and '-'.
+    pub name: String,
+    /// Name of the new user, unique in the cluster.
+    #[arg(long, value_name = "NAME")]
+    pub user: String,
+    /// The new credentials file. Default: NAME.toml.
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<std::path::PathBuf>,
+    /// Address under which the user reaches a controller; repeat for several. Default: the
+    /// controllers' own addresses.
+    #[arg(long = "endpoint", value_name = "HOST:PORT", value_parser = parse_endpoint)]
+    pub endpoints: Vec<String>,
+    /// Lifetime of the access key, such as 12h or 90d, or `never`.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, default_value = "never")]
+    pub ttl: std::time::Duration,
+    #[command(flatten)]
+    pub quota: Quota,
+}
+
+fn parse_endpoint(text: &str) -> Result<String, &'static str> {
+    crate::config::check_endpoint(text).map(|()| text.to_owned())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

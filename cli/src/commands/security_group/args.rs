@@ -15,7 +15,7 @@ pub enum SecurityGroup {
     },
     /// List the project's groups.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one group with its rules.
     Show {
         /// Name or id.

@@ -43,7 +43,7 @@ pub enum Snapshot {
     },
     /// List snapshots.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one snapshot.
     Show {
         /// Name or id.

@@ -79,7 +79,7 @@ pub struct Login {
     #[arg(long = "ssh-arg", value_name = "ARG", allow_hyphen_values = true)]
     pub ssh_args: Vec<String>,
 
-    /// Wait this long for a guest that is still booting, 0 to 600.
+    /// Give up when a booting guest has printed nothing for this long, 0 to 600.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=600))]
     pub boot_wait: u32,

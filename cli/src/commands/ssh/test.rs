@@ -1,5 +1,7 @@
 //! Tests of the options passed to OpenSSH, including injection attempts.
 
+use nube_proto::v1::InstanceState;
+
 use super::super::instance::test::sample;
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use crate::complete;
 
@@ -34,18 +34,68 @@ pub enum SshKey {
     },
     /// List keys.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Show one key.
     Show {
         /// Name or id.
         #[arg(add = complete::names("ssh_key"))]
         key: String,
     },
-    /// Delete a key. Guests that have it keep it.
+    /// Let a registered key log in to existing instances.
+    ///
+    /// Running guests follow within 5 seconds, and stopped ones at their next start. A VM needs a
+    /// guest agent, or else cloud-init and a restart. Exits with 1 if a guest was not updated.
+    #[command(after_help = "Example: cloudctl ssh-key attach bob web db")]
+    Attach(Change),
+    /// Remove a key from instances. It stays registered, and open sessions continue.
+    ///
+    /// Guests are updated as by `attach`. Keys that were added inside the guest stay.
+    Detach {
+        #[command(flatten)]
+        change: Change,
+        /// Also remove an instance's last key.
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Delete a key and remove it from every instance, such as after losing a laptop.
+    ///
+    /// Later clones and restored snapshots lose it too. SSH connections through the cloud to
+    /// instances that had the key are closed. Exits with 1 if a guest was not updated.
+    #[command(after_help = "Example: cloudctl ssh-key revoke laptop")]
+    Revoke {
+        /// Name, id or fingerprint. The last two also find a key that was deleted.
+        #[arg(add = complete::names("ssh_key"))]
+        key: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Show the keys of each instance, and whether its guest has them.
+    Status(crate::args::Filter),
+    /// Delete a key. Guests that have it keep it; see `revoke`.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name or id.
         #[arg(add = complete::names("ssh_key"))]
         key: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct Change {
+    /// Name or id of the key.
+    #[arg(add = complete::names("ssh_key"))]
+    pub key: String,
+    /// Names or ids.
+    #[arg(value_name = "INSTANCE", required = true, add = complete::names("instance"))]
+    pub instances: Vec<String>,
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Wait {
+    /// Wait this long for running guests; 0 returns at once. Their hosts keep trying afterwards.
+    #[arg(long, value_name = "SECONDS", default_value_t = 15)]
+    #[arg(value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    pub wait_timeout: u64,
 }

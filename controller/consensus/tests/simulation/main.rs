@@ -215,3 +215,26 @@ fn a2_a_cut_off_leader_answers_no_read() {
         world.check_end();
     }
 }
+
+/// Without ticks the old leader never steps down, so only asking a quorum keeps its reads safe.
+#[test]
+fn a2_a_cut_off_leader_whose_clock_stands_still_confirms_no_read() {
+    for seed in seeds(3) {
+        let _named = Named(seed);
+        let mut world = World::new(seed, Faults::none());
+        world.run_for(3_000);
+        let (old, _) = world.leader().expect("a leader");
+        world.isolate(old);
+        world.stop_clock(old);
+        world.run_for(3_000);
+        let (new, _) = world.leader().expect("a leader in the majority");
+        assert_ne!(new, old);
+        let before = world.checks.acknowledged();
+        assert!(!world.read_waits(new, 1_000), "the majority reads");
+        assert!(world.checks.acknowledged() > before, "the majority writes");
+        assert!(world.read_waits(old, 1_000), "a stale read was confirmed");
+        world.heal();
+        world.run_for(QUIET_MS);
+        world.check_end();
+    }
+}

@@ -79,6 +79,8 @@ struct Node {
     /// The disk was full at the last attempt: take no snapshot below this index.
     not_before: u64,
     paused_until: u64,
+    /// The member works, but gets no ticks.
+    is_clock_stopped: bool,
     register: Register,
     snapshot: u64,
     waiting: BTreeMap<Ticket, Waiting>,
@@ -212,6 +214,7 @@ impl World {
         self.repair();
         for node in 0..self.nodes.len() {
             self.nodes[node].paused_until = self.now;
+            self.nodes[node].is_clock_stopped = false;
             self.nodes[node].store.disk.set_budget_bytes(None);
             if self.nodes[node].core.is_none() {
                 self.start(node);
@@ -249,6 +252,23 @@ impl World {
         for (node, side) in self.nodes.iter().zip(&mut self.side) {
             *side = u8::from(node.id == id);
         }
+    }
+
+    /// Until [`Self::heal`].
+    pub fn stop_clock(&mut self, id: u64) {
+        let at = self.index_of(id);
+        self.nodes[at].is_clock_stopped = true;
+    }
+
+    /// Starts a read on this member, and returns whether it still waits after this time.
+    pub fn read_waits(&mut self, id: u64, ms: u64) -> bool {
+        let (at, ticket, began) = (self.index_of(id), self.ticket(), self.now);
+        let node = &mut self.nodes[at];
+        node.waiting.insert(ticket, Waiting::Read { began });
+        let life = node.life;
+        self.input(at, life, Input::Read(vec![ticket]));
+        self.run_for(ms);
+        self.nodes[at].waiting.contains_key(&ticket)
     }
 
     pub fn crash(&mut self, id: u64) {
@@ -407,7 +427,7 @@ impl World {
         let next = TICK_MS + self.random.random_range(0..3);
         let paused = self.nodes[node].paused_until.saturating_sub(self.now);
         self.after(next.max(paused + 1), Event::Tick { node, life });
-        if paused == 0 {
+        if paused == 0 && !self.nodes[node].is_clock_stopped {
             let idle = self.nodes[node].disk_busy_until + IDLE_MS < self.now;
             if idle
                 && self.nodes[node].queue.is_empty()
@@ -882,6 +902,7 @@ impl Node {
             disk_busy_until: 0,
             not_before: 0,
             paused_until: 0,
+            is_clock_stopped: false,
             register: Register::default(),
             snapshot: 0,
             waiting: BTreeMap::new(),

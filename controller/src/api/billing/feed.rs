@@ -6,6 +6,7 @@ use std::str::FromStr;
 use nube_billing::UtcDay;
 use nube_proto::v1;
 use nube_state::closing;
+use nube_state::label::history::History;
 use nube_state::ledger::Ledger;
 use nube_types::ProjectId;
 use nube_types::limits::MESSAGE_BYTES_MAX;
@@ -61,7 +62,8 @@ fn lines_after(ledger: Ledger<'_>, cursor: &Cursor, count: usize) -> Vec<v1::Bil
     let mut later: Vec<_> = by_id.filter(|(id, _)| *id > cursor.line).collect();
     later.sort_by(|a, b| a.0.cmp(&b.0));
     let page = later.into_iter().take(count);
-    page.map(|(_, line)| convert::feed_line(ledger, line))
+    let history = History::of(ledger);
+    page.map(|(_, line)| convert::feed_line(ledger, &history, line))
         .collect()
 }
 

@@ -8,6 +8,7 @@ use nube_billing::round::price_of;
 use nube_billing::{INTERNET_OUT, RatedLine, Unit, UtcDay, UtcMonth};
 use nube_proto::v1::{self, ReportGrouping};
 use nube_state::account;
+use nube_state::label::history::History;
 use nube_state::ledger::Ledger;
 use nube_types::{Nanos, ProjectId, TimestampMs};
 use tonic::Status;
@@ -35,17 +36,12 @@ fn add<K: Ord>(sums: &mut BTreeMap<K, Nanos>, key: K, amount: Nanos) {
 
 fn key(ledger: Ledger<'_>, line: &RatedLine, asked: &v1::GetReportRequest) -> (String, String) {
     let key = match asked.grouping() {
-        ReportGrouping::Unspecified | ReportGrouping::Type => line.resource.clone(),
         ReportGrouping::Day => line.day.to_string(),
-        ReportGrouping::Label => {
-            let labels = ledger.describe(line.subject).map(|(_, labels)| labels);
-            let value = labels.and_then(|labels| labels.get(&asked.label));
-            value.cloned().unwrap_or_default()
-        }
         ReportGrouping::Project => {
             let name = account::project_name(ledger.state, line.project);
             return (line.project.to_string(), name);
         }
+        _ => line.resource.clone(),
     };
     (key, String::new())
 }
@@ -58,8 +54,18 @@ impl Sums {
         asked: &v1::GetReportRequest,
     ) {
         let lines = ledger.lines(|_| true, range.clone());
+        let history = (asked.grouping() == ReportGrouping::Label).then(|| History::of(ledger));
         for line in &lines {
-            add(&mut self.rows, key(ledger, line, asked), line.amount);
+            match &history {
+                None => add(&mut self.rows, key(ledger, line, asked), line.amount),
+                Some(history) => {
+                    for (labels, amount) in history.shares(line) {
+                        let value = labels.and_then(|labels| labels.get(&asked.label));
+                        let key = (value.cloned().unwrap_or_default(), String::new());
+                        add(&mut self.rows, key, amount);
+                    }
+                }
+            }
             add(&mut self.days, line.day, line.amount);
         }
         let adjustment = super::adjustment(ledger, range, &lines);

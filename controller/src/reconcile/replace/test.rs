@@ -151,6 +151,7 @@ impl TestCluster {
             address: None,
             security_groups: vec![],
             image_named: None,
+            options: None,
         }));
     }
 

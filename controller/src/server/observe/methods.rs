@@ -18,11 +18,12 @@ pub struct Method {
 }
 
 /// Standard gRPC methods that are served alongside the API.
-const LIBRARY: [&str; 4] = [
+const LIBRARY: [&str; 5] = [
     "grpc.health.v1.Health/Check",
     "grpc.health.v1.Health/List",
     "grpc.health.v1.Health/Watch",
     "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 const FORWARDS: &str = "nube.peer.v1.PeerService/Propose";
 static OTHER: Method = Method {

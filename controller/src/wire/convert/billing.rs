@@ -2,6 +2,7 @@
 
 use nube_billing::{PriceVersion, RatedLine, Subject, Unit, UsageInterval};
 use nube_proto::v1;
+use nube_state::label::history::History;
 use nube_state::ledger::Ledger;
 use nube_state::{State, account, price};
 use nube_types::ProjectId;
@@ -55,10 +56,11 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
 }
 
 /// With the fields that only the feed has, because a bill must fit one message.
-pub fn feed_line(ledger: Ledger<'_>, rated: &RatedLine) -> v1::BillLine {
-    let labels = ledger
-        .describe(rated.subject)
-        .map(|(_, labels)| labels.clone());
+pub fn feed_line(ledger: Ledger<'_>, history: &History<'_>, rated: &RatedLine) -> v1::BillLine {
+    let labels = history
+        .shares(rated)
+        .pop()
+        .and_then(|(labels, _)| labels.cloned());
     v1::BillLine {
         project_id: rated.project.to_string(),
         project_name: account::project_name(ledger.state, rated.project),

@@ -101,6 +101,7 @@ pub fn priced_image(state: &State, of: &state::Image) -> v1::Image {
     v1::Image {
         price_nanos_per_month: price,
         public: of.public,
+        labels: super::labels(state, state::Kind::Image, of.id.0),
         shared_with: shares.map(|share| share.name.to_string()).collect(),
         ..image(of)
     }

@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use nube_proto::v1;
 use nube_state::security_group::{Direction, Peer, Protocol};
 use nube_state::subnet::first_id;
-use nube_state::{self as state, AddressTarget, State, address, load_balancer, network};
+use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
-use super::price;
+use super::{labels, price};
 use crate::agents::desired::MTU;
 
 /// The billing resource of elastic addresses.
@@ -22,7 +22,10 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         project_id: network.project.to_string(),
         name: network.name().to_owned(),
         number: network.number,
-        subnets: subnets.iter().map(|one| subnet(network.id, one)).collect(),
+        subnets: subnets
+            .iter()
+            .map(|one| subnet(state, network.id, one))
+            .collect(),
         internet_gateway: !network.isolated,
         is_default: network.is_default(),
         instances,
@@ -30,10 +33,11 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         mtu: MTU,
         created_at_ms: network.created_at.0,
         revision: network.revision,
+        labels: labels(state, Kind::Network, network.id.0),
     }
 }
 
-pub fn subnet(network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
+pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
     v1::Subnet {
         id: subnet.id.to_string(),
         network_id: network.to_string(),
@@ -43,6 +47,7 @@ pub fn subnet(network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
         addresses_free: subnet.free,
         created_at_ms: subnet.created_at.0,
         revision: subnet.revision,
+        labels: labels(state, Kind::Subnet, subnet.id.0),
     }
 }
 
@@ -59,7 +64,7 @@ pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
         created_at: record.created_at,
         revision: record.revision,
     });
-    subnet(record.network, &shown)
+    subnet(state, record.network, &shown)
 }
 
 /// The subnet that an address of a network lies in.
@@ -91,6 +96,7 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
         is_default: group.id == state::security_group::default_id(group.project),
         created_at_ms: group.created_at.0,
         revision: group.revision,
+        labels: labels(state, Kind::SecurityGroup, group.id.0),
     }
 }
 
@@ -152,6 +158,7 @@ pub fn address(state: &State, address: &state::Address) -> v1::Address {
         currency: state.prices.currency.clone(),
         created_at_ms: address.created_at.0,
         revision: address.revision,
+        labels: labels(state, Kind::Address, address.id.0),
     }
 }
 
@@ -198,6 +205,7 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
         targets: targets.iter().map(|one| target(state, one)).collect(),
         created_at_ms: balancer.created_at.0,
         revision: balancer.revision,
+        labels: labels(state, Kind::LoadBalancer, balancer.id.0),
     }
 }
 

@@ -195,5 +195,6 @@ pub(crate) fn release(
     network::release(state, network::PUBLIC, address.address);
     state.derived.network.forget_address(&address);
     state.addresses.remove(&id);
+    crate::label::forget(state, crate::Kind::Address, id.0);
     Ok(Outcome::Done)
 }

@@ -2,8 +2,8 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::{
-    ImageId, InstanceId, Labels, Name, NetworkId, NodeId, PlacementEpoch, ProjectId,
-    SecurityGroupId, SshKeyId, SubnetId,
+    ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, PlacementEpoch, ProjectId,
+    SecurityGroupId, SshKeyId, SubnetId, TimestampMs,
 };
 
 use crate::event::Note;
@@ -52,6 +52,20 @@ pub struct LaunchInstances {
     /// is refused and the proposer resolves it again.
     #[n(14)]
     pub image_named: Option<String>,
+    /// `None` if all have their defaults, as in cluster version 0.
+    #[n(15)]
+    pub options: Option<LaunchOptions>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LaunchOptions {
+    /// The disk has at least this size.
+    #[n(0)]
+    pub disk: Option<Mib>,
+    #[n(1)]
+    pub protected: bool,
+    #[n(2)]
+    pub expires_at: Option<TimestampMs>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -102,7 +116,7 @@ pub enum PowerAction {
     /// Allowed while running.
     #[n(2)]
     Reboot,
-    /// Always allowed.
+    /// Allowed unless the instance is protected.
     #[n(3)]
     Delete,
 }

@@ -8,7 +8,9 @@ use nube_types::{Name, NetworkId, NodeId, PlacementEpoch};
 
 use crate::command::{LaunchInstances, NewInstance};
 use crate::image::{self, Image};
-use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState, resize};
+use crate::instance::{
+    self, DesiredState, Instance, InstanceStage, InstanceState, keys, resize, update,
+};
 use crate::instance_type::{self, InstanceType};
 use crate::isolation::Isolation;
 use crate::node::NodeUse;
@@ -31,6 +33,8 @@ pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Out
     let count = command.instances.len() as u64;
     project::check(&project::quota_rows(state, command.project, &size, count))?;
     let authorized_keys = check_keys(state, command)?;
+    let options = command.options.unwrap_or_default();
+    update::check_lifetime(options.protected, options.expires_at)?;
     check_names(state, command)?;
     check_places(state, command, &size, isolation)?;
     let groups = security_group::chosen(state, command.project, &command.security_groups)?;
@@ -119,8 +123,9 @@ fn check_image_and_type(
         .get(&command.instance_type)
         .ok_or_else(|| absent(Kind::InstanceType, command.instance_type.clone()))?;
     instance_type::check(state, size, image)?;
+    let asked = command.options.and_then(|options| options.disk);
     let size = InstanceType {
-        disk: resize::disk_of(size, image),
+        disk: resize::disk_of(size, image).max(asked.unwrap_or_default()),
         ..size.clone()
     };
     Ok((image.clone(), size))
@@ -247,5 +252,8 @@ fn record(
         needs: command.needs.clone(),
         security_groups: Vec::new(),
         next_type: None,
+        protected: command.options.is_some_and(|options| options.protected),
+        expires_at: command.options.and_then(|options| options.expires_at),
+        key_changes: keys::at_launch(state, command.project, image),
     }
 }

@@ -4,6 +4,7 @@
 use nube_types::limits::{DELETED_KEPT_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS};
 use nube_types::{InstanceId, NodeId};
 
+use crate::event::Note;
 use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
 use crate::reason::Reason;
 use crate::state::State;
@@ -58,7 +59,22 @@ pub(crate) fn finish_deletes_without_host(state: &mut State, node: NodeId) {
 
 pub(crate) fn advance(state: &mut State) {
     enforce_deadlines(state);
+    delete_expired(state);
     purge_deleted(state);
+}
+
+fn delete_expired(state: &mut State) {
+    let due = state
+        .derived
+        .expiring
+        .iter()
+        .take_while(|(at, _)| *at <= state.time);
+    let due = due.filter_map(|(_, id)| state.instances.get(id));
+    for instance in due.take(AT_ONCE).cloned().collect::<Vec<_>>() {
+        let note = Note::of_instance("instance.expire", state, instance.project, instance.id);
+        state.notes.push(note);
+        instance::power::delete(state, instance);
+    }
 }
 
 fn enforce_deadlines(state: &mut State) {

@@ -1,5 +1,5 @@
 //! Start, stop, reboot and delete. Requesting the current desired state changes nothing. A delete
-//! is accepted in every state and is final.
+//! is accepted in every state, unless the instance is protected, and is final.
 
 use nube_billing::EndReason;
 
@@ -19,7 +19,10 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
         return Err(resource::absent::<Instance>(id));
     }
     match command.action {
-        PowerAction::Delete => delete(state, instance),
+        PowerAction::Delete => {
+            instance::update::check_unprotected(&instance)?;
+            delete(state, instance);
+        }
         _ if instance.desired == DesiredState::Deleted => {
             return Err(resource::absent::<Instance>(id));
         }
@@ -111,12 +114,14 @@ fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), 
     Ok(())
 }
 
-fn delete(state: &mut State, mut instance: Instance) {
+pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     if instance.desired == DesiredState::Deleted {
         return;
     }
     trust::end_run(state, &instance, EndReason::DeleteRequested);
     instance.desired = DesiredState::Deleted;
+    instance.expires_at = None;
+    instance.key_changes = None;
     instance.generation += 1;
     instance.stage = InstanceStage::None;
     instance.reason.clear();

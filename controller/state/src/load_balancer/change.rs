@@ -166,6 +166,7 @@ pub(crate) fn delete(
     state.derived.network.forget_balancer(&balancer);
     network::touch(state, balancer.network);
     state.load_balancers.remove(&id);
+    crate::label::forget(state, crate::Kind::LoadBalancer, id.0);
     Ok(Outcome::Done)
 }
 
@@ -179,5 +180,20 @@ pub(crate) fn forget_target(state: &mut State, network: NetworkId, instance: Ins
     for mut balancer in draining {
         balancer.draining.retain(|id| *id != instance);
         store(state, balancer);
+    }
+}
+
+/// Drops a relabeled instance from the load balancers that no longer select it.
+pub(crate) fn forget_former_target(state: &mut State, instance: &crate::Instance) {
+    let former = of_network(state, instance.network).filter(|it| !super::is_target(it, instance));
+    for mut balancer in former.cloned().collect::<Vec<_>>() {
+        let key = (balancer.id, instance.id);
+        if state.target_health.get(&key).is_some() {
+            super::health::forget(state, key);
+        }
+        if balancer.draining.contains(&instance.id) {
+            balancer.draining.retain(|id| *id != instance.id);
+            store(state, balancer);
+        }
     }
 }

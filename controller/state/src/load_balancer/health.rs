@@ -71,7 +71,7 @@ fn tell(state: &mut State, balancer: LoadBalancerId) {
     }
 }
 
-fn forget(state: &mut State, key: Key) {
+pub(super) fn forget(state: &mut State, key: Key) {
     if state.target_health.get(&key).is_some() {
         state.target_health.remove(&key);
         tell(state, key.0);

@@ -51,7 +51,7 @@ pub(crate) fn chosen(
 }
 
 /// Stores a group and notifies the networks in which it is used.
-fn store(state: &mut State, mut group: SecurityGroup) {
+pub(crate) fn store(state: &mut State, mut group: SecurityGroup) {
     group.revision = state.index;
     if let Some(before) = state.security_groups.get(&group.id) {
         state.derived.network.forget_group(before);
@@ -64,6 +64,7 @@ fn store(state: &mut State, mut group: SecurityGroup) {
 fn forget(state: &mut State, group: &SecurityGroup) {
     state.derived.network.forget_group(group);
     state.security_groups.remove(&group.id);
+    crate::label::forget(state, Kind::SecurityGroup, group.id.0);
 }
 
 pub(crate) fn forget_default(state: &mut State, project: ProjectId) {

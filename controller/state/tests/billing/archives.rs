@@ -15,7 +15,7 @@ use crate::{NODE, VM, cloud, priced_cloud};
 const PURGED: InstanceId = InstanceId(2);
 
 /// Archives all that is due, and returns the files as they are read back.
-fn archive_all(cluster: &mut TestCluster) -> Vec<Contents> {
+pub fn archive_all(cluster: &mut TestCluster) -> Vec<Contents> {
     let mut files = Vec::new();
     while let Some(batch) = archive::plan(&cluster.state) {
         let bytes = codec::encode_archive(&batch.contents);

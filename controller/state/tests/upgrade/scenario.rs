@@ -4,15 +4,17 @@
 use nube_state::command::PowerAction;
 use nube_state::security_group::Protocol;
 use nube_state::{
-    AccessRole, Blob, Command, Envelope, InstanceState, Isolation, JoinRole, Quota, Request, State,
-    apply, archive, closing, hash_check, webhook,
+    AccessRole, Blob, Command, Envelope, InstanceState, Isolation, JoinRole, Kind, Quota, Request,
+    State, apply, archive, closing, hash_check, webhook,
 };
 use nube_types::{
-    AccessKeyId, AddressId, ImageId, InstanceId, NetworkId, NodeId, PrincipalId, ProjectId,
+    AccessKeyId, AddressId, ImageId, InstanceId, Mib, NetworkId, NodeId, PrincipalId, ProjectId,
     SecurityGroupId, SshKeyId, SubnetId,
 };
 
-use crate::fixture::{self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, networks as net};
+use crate::fixture::{
+    self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, networks as net, settings,
+};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -347,6 +349,40 @@ fn money(t: &mut Teller) {
     })));
 }
 
+/// Labels, names and keys change, and one instance is rebuilt and another expires.
+fn edits(t: &mut Teller) {
+    let (vm, brief, dave) = (InstanceId(1), InstanceId(10), SshKeyId(4));
+    t.ask(settings::relabel(Kind::Instance, vm.0, "db"));
+    t.ask(settings::relabel(Kind::Address, 50, "edge"));
+    t.ask(settings::relabel(Kind::Subnet, 20, "lab"));
+    t.ask(fixture::ssh_key(dave, "dave", "DDDD"));
+    t.ask(settings::update(vm, |it| {
+        (it.name, it.add_keys) = (Some(fixture::name("db")), vec![dave]);
+    }));
+    t.ask(settings::rebuild(vm, IMAGE, Some(vec![8; 5])));
+    t.report(vm, InstanceState::Running);
+    t.ask(settings::update(vm, |it| it.protected = Some(true)));
+    t.ask(fixture::action(vm, PowerAction::Delete, true));
+    t.ask(settings::revoke(dave, "DDDD"));
+    let changes = t
+        .state
+        .instances
+        .get(&vm)
+        .and_then(|it| it.key_changes.as_ref());
+    let result = settings::key_result(vm, 2, changes.expect("revoked").version, "");
+    t.tell(settings::report_keys(NODES[0], vec![result]));
+    let soon = at_ms(t.now_ms + 60_000);
+    t.ask(settings::launch(brief, |it| {
+        (it.disk, it.expires_at) = (Some(Mib(1_280)), Some(soon));
+    }));
+    t.wait(60);
+    t.ask(settings::onboard(7, |_| ()));
+    // Refused after its first step.
+    t.ask(settings::onboard(8, |it| {
+        it.user.name = fixture::name("u7")
+    }));
+}
+
 /// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
     let mut teller = Teller::default();
@@ -362,6 +398,7 @@ pub fn entries() -> Vec<(u64, Envelope)> {
         teller.ask(command);
     }
     money(&mut teller);
+    edits(&mut teller);
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));

@@ -78,6 +78,10 @@ pub fn stage(sources: &Sources, stage: &Path, changelog: &str) -> Result<()> {
         &sources.root.join("docs"),
         &stage.join("usr/share/doc/nube/docs"),
     )?;
+    place_all(
+        &sources.root.join("proto/nube/v1"),
+        &stage.join("usr/share/nube/proto/nube/v1"),
+    )?;
     manual_pages(&sources.target.join("man"), stage)?;
     let path = stage.join("usr/share/doc/nube/changelog");
     fs::write(&path, changelog).with_context(|| format!("write `{}`", path.display()))?;

@@ -108,7 +108,7 @@ impl Cluster {
         };
         let file = self.file(&format!("{name}-{controller}.toml"));
         let port = self.cloud.base_port() + controller - 1;
-        let endpoints = format!("endpoints = [\"127.0.0.1:{port}\"]");
+        let endpoints = format!("discover = false\nendpoints = [\"127.0.0.1:{port}\"]");
         fs::write(
             &file,
             format!("{endpoints}\nca = \"{pki}/ca.pem\"\n{identity}\n"),

@@ -37,7 +37,7 @@ EventService: ListEvents v
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
 ImageService: PreviewImage m, RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
 InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstance v
-InstanceService: Exec m, LaunchInstances m
+InstanceService: Exec m, LaunchInstances m, RebuildInstance m, UpdateInstance m
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
 InstanceService: RebootInstance m, ResizeInstance m, StartInstance m, StopInstance m, WatchInstance v
 InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeRetired a
@@ -45,8 +45,10 @@ InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingD
 InvoiceService: GetInvoice v, ListInvoices v, SetBuyer p, SetInvoicePaid a, SetSeller a
 InvoiceService: SetVatRate a
 JoinService: Join *, RenewCertificate AC
+LabelService: GetLabels v, SetLabels m
 LoadBalancerService: CreateLoadBalancer m, DeleteLoadBalancer m, GetLoadBalancer v
 LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
+MetricsService: GetInstanceMetrics v, ListInstanceMetrics v
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
@@ -56,13 +58,14 @@ PeerService: ReadClock C
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
-ProjectService: SetProjectIsolation p, SetProjectQuota a
+ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
 SecurityGroupService: AddSecurityRule m, CreateSecurityGroup m, DeleteSecurityGroup m
 SecurityGroupService: GetSecurityGroup v, ListSecurityGroups v, RemoveSecurityRule m
 SecurityGroupService: SetInstanceSecurityGroups m
 SnapshotService: CreateSnapshot m, DeleteSnapshot m, GetSnapshot v, ListSnapshots v
 SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
+SshKeyService: RevokeSshKey m
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v
 WatchService: Watch v
 WebhookService: AllowWebhookNetworks a, CreateWebhook p, DeleteWebhook p, ListWebhooks p
@@ -150,6 +153,12 @@ impl World {
         let theirs = other(&["image", "import", dir.to_str().context("UTF-8")?])?;
         let instance = other(&["launch", "micro", "--name", "theirs", "--wait", "running"])?;
         let snapshot = other(&["snapshot", "create", "theirs", "--from", "theirs"])?;
+        // The other kinds are in `changes`, whose simulated guests have no disk to snapshot.
+        other(&["label", "snapshot", "theirs", "keep=yes"])?;
+        let kept = other(&["snapshot", "list", "--label", "keep=yes"])?;
+        assert_eq!(kept["snapshots"][0]["labels"]["keep"], "yes");
+        let rest = other(&["snapshot", "list", "--label", "keep=no"])?;
+        assert_eq!(find_id(&rest), None);
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");
         anyhow::ensure!(find_id(&image).is_some(), "{image}");
         Ok(BTreeMap::from([
@@ -413,6 +422,13 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
         }),
         "ProjectService/CreateProject" => {
             serde_json::json!({"request_id": request_id, "name": "default"})
+        }
+        "ProjectService/OnboardProject" => serde_json::json!({"name": "default", "user": "spoilt"}),
+        "LabelService/GetLabels" | "LabelService/SetLabels" => {
+            serde_json::json!({"kind": "instance", "resource": nowhere})
+        }
+        "InstanceService/RebuildInstance" | "InstanceService/UpdateInstance" => {
+            serde_json::json!({"instance": nowhere})
         }
         "PrincipalService/CreatePrincipal" => {
             serde_json::json!({"request_id": request_id, "name": "vi"})

@@ -69,7 +69,8 @@ fn client_of(cloud: &Cloud, number: u16) -> anyhow::Result<String> {
     let rest = text.split_once(']').context("a list of endpoints")?.1;
     let port = cloud.base_port() + number - 1;
     let config = cloud.dir().join(format!("client-{number}.toml"));
-    fs::write(&config, format!("endpoints = [\"127.0.0.1:{port}\"]{rest}"))?;
+    let only = format!("discover = false\nendpoints = [\"127.0.0.1:{port}\"]");
+    fs::write(&config, format!("{only}{rest}"))?;
     Ok(config.display().to_string())
 }
 

@@ -1,12 +1,14 @@
-//! The `debian-12` image. Every run starts it in all three ways. The long tests check the whole
-//! system, twenty clones of a running VM, and a web server from Debian's packages.
+//! The `debian-12` image. Every run starts it in all three ways, and tries plain OpenSSH and key
+//! changes. The long tests check the whole system, twenty clones of a running VM, and a web server
+//! from Debian's packages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::boot_snapshot::{facts, kept, nothing_is_shared, stage};
-use nube_e2e::{ask, mirror, user_data};
+use nube_e2e::openssh::OpenSsh;
+use nube_e2e::{ask, keys, mirror, user_data};
 use nube_harness::{Cloud, Internet, Size, eventually};
 
 const SMALL: Size = Size {
@@ -15,7 +17,7 @@ const SMALL: Size = Size {
 };
 
 /// Starts a cluster with an SSH key, the Debian image and a host of this capacity.
-fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
+pub fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
     let cloud = Cloud::empty(SMALL)?;
     let (memory, disk) = (memory_mib.to_string(), disk_mib.to_string());
     let sizes = [
@@ -40,16 +42,18 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo uuid=$(cat /proc/sys/kernel/random/uuid); \
     echo random=$(head -c 32 /dev/urandom | sha256sum)";
 /// The snapshot builder gives up after this long.
-const KEPT_WITHIN: Duration = Duration::from_secs(900);
+pub const KEPT_WITHIN: Duration = Duration::from_secs(900);
 
 #[test]
 fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Result<()> {
     let cloud = cloud(3072, 30 * 1024)?;
-    // Each is deleted after its login, so that its services take no processor time from the next.
+    let openssh = OpenSsh::configure(&cloud)?;
+    // Each is deleted after its checks, so that its services take no processor time from the next.
     let start = |name: &str, options: &[&str], user: &str| {
         let started = Instant::now();
         let launch = ["launch", "debian-12", "--wait-timeout", "900", "--name"];
-        cloud.ctl(&[&launch[..], &[name], options].concat())?;
+        let label = format!("role={name}");
+        cloud.ctl(&[&launch[..], &[name, "--label", &label], options].concat())?;
         let who = "echo $(id -un) $(hostname) $(cat /proc/1/comm) \
             $(. /etc/os-release; echo $ID $VERSION_ID)";
         let expected = format!("{user} {name} systemd debian 12");
@@ -59,6 +63,11 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
         if record["has_user_data"] == true {
             user_data::ends(&cloud, name, "SUCCEEDED", "cloud-init finished")?;
             cloud.ssh(name, &["test -e /var/tmp/mark"])?;
+        }
+        // One VM is enough, because these are slow under emulation.
+        if name != "resumes" {
+            openssh.reaches(name, user)?;
+            keys::a_running_guest_follows(&cloud, name)?;
         }
         cloud.ctl(&["delete", name, "--wait"])?;
         anyhow::Ok(record)

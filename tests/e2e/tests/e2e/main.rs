@@ -1,6 +1,8 @@
 //! End-to-end tests with real guests, one module per capability. They need root and the
 //! images that `tests/run` builds.
 
+mod access;
+mod api_guide;
 mod application;
 mod bad_input;
 mod budget;

@@ -151,13 +151,17 @@ impl World {
                 HubOutput::Obey {
                     desired_list,
                     fence_epoch,
-                } => self.core(
-                    agent,
-                    Input::Desired {
+                } => {
+                    let report = self.key_report(agent, &desired_list);
+                    let input = Input::Desired {
                         desired_list,
                         fence_epoch,
-                    },
-                ),
+                    };
+                    self.core(agent, input);
+                    if let Some(report) = report {
+                        self.hub(agent, HubInput::Tell(Box::new(report)));
+                    }
+                }
                 // Simulated hosts have no networks.
                 HubOutput::Networks(_) => {}
                 HubOutput::Lease(held) => self.core(agent, Input::Lease(held)),

@@ -127,7 +127,11 @@ impl Books {
             let files = self.read(state);
             let archived = files.iter().flat_map(|file| &file.events);
             let events: Vec<_> = archived.chain(state.events.iter()).cloned().collect();
-            (history(state, &files), events)
+            let rows = files.iter().flat_map(|file| file.usage.values());
+            let past = rows.flat_map(|rows| &rows.past_labels);
+            let mut labels: Vec<_> = past.chain(state.past_labels.iter()).cloned().collect();
+            labels.sort_by_key(|past| past.index);
+            ((history(state, &files), labels), events)
         };
         let (index, old, new) = (after.index, all(before), all(after));
         hold("D1", old.0 == new.0, || {

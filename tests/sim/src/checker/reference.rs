@@ -16,7 +16,7 @@ use nube_types::{ProjectId, RequestId, TimestampMs};
 use prost::Message;
 
 use super::books::Books;
-use super::{fail, hold};
+use super::{fail, hold, settings};
 use crate::clock::{Calendar, Clock};
 
 /// A majority of clocks is accurate to 100 ms and runs at most 0.4 % fast for two minutes. Clocks
@@ -187,6 +187,8 @@ impl Reference {
             self.books.check_entry(states, &envelope.command);
         }
         self.books.applied(&self.state, &envelope.command, &outcome);
+        let marks = &mut self.books.marks;
+        settings::mark(&self.state, &envelope.command, &outcome, marks);
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
         if !seen.is_empty() {
@@ -279,7 +281,9 @@ impl Reference {
 
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
-            let invariant = ["A5", "A7", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H"];
+            let invariant = [
+                "A5", "A7", "C13", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H",
+            ];
             let invariant = invariant
                 .into_iter()
                 .find(|invariant| broken.starts_with(invariant));

@@ -5,8 +5,8 @@ use nube_controller::placement;
 use nube_controller::placement::fleet::Hosts;
 use nube_scheduler::{Driver, Isolation, Strategy};
 use nube_state::command::{
-    ChangeInstance, CreateProject, ImportSshKey, LaunchInstances, NewInstance, PowerAction,
-    RegisterImage,
+    ChangeInstance, CreateProject, ImportSshKey, LaunchInstances, LaunchOptions, NewInstance,
+    PowerAction, RegisterImage,
 };
 use nube_state::instance::HostFailurePolicy;
 use nube_state::instance::resize::ResizeInstance;
@@ -19,9 +19,10 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Client, Known, billing};
+use super::{Client, Known, billing, settings};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
+use crate::scenario::Scenario;
 
 /// The instance type of all launches.
 pub(super) const TYPE: &str = "n1.micro";
@@ -59,6 +60,7 @@ pub enum Op {
         count: u32,
         pack: bool,
         replace: bool,
+        options: Option<LaunchOptions>,
     },
     Change {
         project: ProjectId,
@@ -80,8 +82,8 @@ pub enum Op {
     List {
         project: ProjectId,
     },
-    /// See [`billing::draw`].
-    Billing(Box<Command>),
+    /// See [`billing::draw`] and [`settings::draw`].
+    Prepared(Box<Command>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +133,7 @@ impl Op {
     #[must_use]
     pub fn project(&self) -> ProjectId {
         match self {
-            Self::CreateProject { .. } | Self::RevokeCertificates { .. } | Self::Billing(_) => {
+            Self::CreateProject { .. } | Self::RevokeCertificates { .. } | Self::Prepared(_) => {
                 PROJECT
             }
             Self::DeleteProject { project }
@@ -180,7 +182,7 @@ impl Op {
     pub fn command(&self, state: &State, hosts: &Hosts, random: &mut StdRng) -> Made {
         let command = match self {
             Self::GetQuota { .. } | Self::List { .. } => return Made::Refused("a read"),
-            Self::Billing(command) => return Made::Command(command.clone()),
+            Self::Prepared(command) => return Made::Command(command.clone()),
             Self::CreateProject { name: text } => Command::CreateProject(CreateProject {
                 id: ProjectId(random.random()),
                 name: name(text),
@@ -207,7 +209,8 @@ impl Op {
                 project: *project,
                 id: SshKeyId(random.random()),
                 name: name(text),
-                public_key: format!("ssh-ed25519 {text}"),
+                // Agents accept only base64 text.
+                public_key: format!("ssh-ed25519 {}", text.replace('-', "+")),
                 fingerprint: format!("SHA256:{project}/{text}"),
                 algorithm: "ssh-ed25519".to_owned(),
             }),
@@ -218,8 +221,9 @@ impl Op {
                 count,
                 pack,
                 replace,
+                options,
             } => {
-                let how = (*pack, *replace);
+                let how = (*pack, *replace, *options);
                 return launch((state, hosts), random, (*project, name, *count), how);
             }
             Self::Change {
@@ -310,7 +314,7 @@ fn launch(
     (state, hosts): (&State, &Hosts),
     random: &mut StdRng,
     (owner, base, count): (ProjectId, &str, u32),
-    (pack, replace): (bool, bool),
+    (pack, replace, options): (bool, bool, Option<LaunchOptions>),
 ) -> Made {
     let size = state.instance_types.get(&TYPE.to_owned());
     let image = state.images.iter().find(|i| i.spec.project == owner);
@@ -371,11 +375,13 @@ fn launch(
         address: None,
         security_groups: Vec::new(),
         image_named: None,
+        options,
     });
     Made::Command(Box::new(command))
 }
 
-pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, bills: bool) -> Op {
+pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario: &Scenario) -> Op {
+    let (bills, edits) = (scenario.bills, scenario.edits);
     let known = &mut client.known;
     known.names += 1;
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
@@ -386,7 +392,10 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, bills: bo
         return Op::RegisterImage { project, name };
     }
     if bills && let Some(command) = billing::draw(random, state, project, &fresh("b", known)) {
-        return Op::Billing(Box::new(command));
+        return Op::Prepared(Box::new(command));
+    }
+    if edits && let Some(command) = settings::draw(random, state, project, &fresh("e", known)) {
+        return Op::Prepared(Box::new(command));
     }
     match random.random_range(0..100) {
         0..=2 => Op::CreateProject {
@@ -416,6 +425,9 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, bills: bo
             },
             pack: random.random_bool(0.3),
             replace: random.random_bool(0.5),
+            options: edits
+                .then(|| settings::launch_options(random, state))
+                .flatten(),
         },
         _ => change(random, known).unwrap_or(Op::List { project }),
     }

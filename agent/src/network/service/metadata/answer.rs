@@ -229,7 +229,7 @@ fn nocloud(about: &About<'_>, name: &str) -> Answer {
         "network-config" => Ok(text(seed::cloud_network(&guest.port))),
         "vendor-data" => {
             let key = tree::host_key(about);
-            Ok(text(seed::cloud_vendor_data(key.as_deref())))
+            Ok(text(seed::cloud_vendor_data(guest, key.as_deref())))
         }
         "user-data" => Ok(Found {
             kind: "application/octet-stream",

@@ -52,6 +52,7 @@ fn spec() -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        login: crate::guest::keys::Login::default(),
     }
 }
 

@@ -148,6 +148,7 @@ impl Year {
             address: None,
             security_groups: Vec::new(),
             image_named: None,
+            options: None,
         };
         self.apply(project, Command::LaunchInstances(launch))?;
         let guest = Guest {

@@ -30,6 +30,10 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"project": "again", "isolation_min": "ISOLATION_CLASS_HARDWARE"}"#,
     ),
     ("ProjectService/DeleteProject", r#"{"project": "again"}"#),
+    (
+        "ProjectService/OnboardProject",
+        r#"{"name": "shop", "user": "carol"}"#,
+    ),
     ("PrincipalService/CreatePrincipal", r#"{"name": "bob"}"#),
     (
         "PrincipalService/SetRole",
@@ -174,6 +178,16 @@ const CALLS: &[(&str, &str)] = &[
     ),
     ("InstanceService/StopInstance", r#"{"instance": "once"}"#),
     ("InstanceService/StartInstance", r#"{"instance": "once"}"#),
+    (
+        "LabelService/SetLabels",
+        r#"{"kind": "instance", "resource": "once", "labels": {"team": "shop"}}"#,
+    ),
+    (
+        "InstanceService/UpdateInstance",
+        r#"{"instance": "once", "add_ssh_keys": ["laptop"]}"#,
+    ),
+    ("SshKeyService/RevokeSshKey", r#"{"ssh_key": "laptop"}"#),
+    ("InstanceService/RebuildInstance", r#"{"instance": "once"}"#),
     ("InstanceService/DeleteInstance", r#"{"instance": "once"}"#),
     (
         "NodeService/SetNodeOvercommit",

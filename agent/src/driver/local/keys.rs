@@ -1,0 +1,99 @@
+//! Updates the SSH keys of a running guest, by running a script in it.
+
+use nube_proto::v1::ExecCommand;
+use nube_types::limits::SERIAL_RING_BYTES;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+
+use super::LocalDriver;
+use crate::driver::{Driver, KeysInstalled};
+use crate::error::DriverError;
+use crate::guest::GuestSpec;
+use crate::guest::keys::{self, When};
+
+/// The script prints two lines at most. The guest controls how much actually comes.
+const OUTPUT_BYTES_MAX: u64 = 4096;
+
+async fn read(from: pipe::Receiver) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    from.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+impl LocalDriver {
+    pub(super) async fn update_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+        self.record_keys(spec)
+            .await
+            .map_err(|error| error.to_string())?;
+        let problem = match self.run_script(spec).await {
+            Ok(installed) => return Ok(installed),
+            Err(problem) => problem,
+        };
+        // A VM without a guest agent has run the script at boot, if it has cloud-init.
+        let log = self.serial_log(spec.instance, SERIAL_RING_BYTES).await;
+        let log = log.map_err(|error| error.to_string())?;
+        match String::from_utf8_lossy(&log).contains(&keys::confirmation(spec)) {
+            true => Ok(KeysInstalled::Finally),
+            false => Err(problem),
+        }
+    }
+
+    /// For the metadata service, also after a restart of the agent.
+    async fn record_keys(&self, spec: &GuestSpec) -> Result<(), DriverError> {
+        let _slot = self.slot(spec.instance).await;
+        let directory = self.host.directory(spec.instance);
+        let mut record = self.record(spec.instance)?;
+        if record.spec.epoch != spec.epoch || directory.is_removing() {
+            return Err(DriverError::Absent(spec.instance));
+        }
+        if record.spec.login != spec.login {
+            record.spec.login.clone_from(&spec.login);
+            record
+                .spec
+                .authorized_keys
+                .clone_from(&spec.authorized_keys);
+            self.host.guests.insert(&record.spec);
+            // A full host disk must not keep a revoked key in the guest.
+            if let Err(error) = directory.write(&record) {
+                tracing::warn!(instance = %spec.instance, %error, "cannot record the new SSH keys");
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+        let shell = ExecCommand {
+            arguments: vec!["sh".to_owned()],
+            ..ExecCommand::default()
+        };
+        let running = self
+            .exec(spec.instance, &shell)
+            .await
+            .map_err(|it| it.reason)?;
+        let (mut input, script) = (running.input, keys::script(spec, When::Running));
+        let write = async move { input.write_all(script.as_bytes()).await };
+        let (written, output, errors, ended) = tokio::join!(
+            write,
+            read(running.output),
+            read(running.errors),
+            running.ended
+        );
+        let code = ended.map_err(|failed| failed.reason)?;
+        let (output, errors) = output
+            .and_then(|it| Ok((it, errors?)))
+            .map_err(|it| it.to_string())?;
+        if code != 0 {
+            let cause = errors.lines().last().unwrap_or("no message");
+            return Err(format!(
+                "the update failed in the guest with exit code {code}: {cause}"
+            ));
+        }
+        if written.is_err() || !output.contains(&keys::confirmation(spec)) {
+            return Err("the guest reported success without running the update".to_owned());
+        }
+        Ok(match output.contains(keys::UNFINISHED) {
+            true => KeysInstalled::ForNow,
+            false => KeysInstalled::Finally,
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Measures what the running instances use, from the host's side.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_types::InstanceId;
+
+use super::LocalDriver;
+use crate::driver::Counters;
+use crate::guest::GuestSpec;
+use crate::host::lock;
+use crate::network::tenant::tap_name;
+
+/// QEMU answers within milliseconds, unless its disk is stuck.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Parses `/proc/net/dev` into the bytes that each device has sent and received.
+fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
+    text.lines().filter_map(|line| {
+        let (name, numbers) = line.split_once(':')?;
+        let mut numbers = numbers.split_whitespace().map(|it| it.parse().ok());
+        let (received, sent) = (numbers.next()??, numbers.nth(7)??);
+        Some((name.trim().to_owned(), [sent, received]))
+    })
+}
+
+impl LocalDriver {
+    pub(super) async fn measure(&self) -> BTreeMap<InstanceId, Counters> {
+        let present = self.host.guests.watch().borrow().clone();
+        let networks: BTreeSet<_> = present.values().map(|it| it.port.network_number).collect();
+        let mut ports = BTreeMap::new();
+        for number in networks {
+            let read = || std::fs::read_to_string("/proc/thread-self/net/dev");
+            match self.host.networks.namespace(number).run(read).await {
+                Ok(text) => ports.extend(traffic(&text)),
+                Err(error) => tracing::debug!(number, %error, "cannot measure a network"),
+            }
+        }
+        let measure = async |spec: &GuestSpec| {
+            let measured = self.measure_one(spec).await.inspect_err(|error| {
+                tracing::debug!(instance = %spec.instance, %error, "cannot measure an instance");
+            });
+            let counters = Counters {
+                // What the host's end sends, the guest receives.
+                network_bytes: ports.get(&tap_name(spec.instance)).copied(),
+                ..measured.ok()??
+            };
+            Some((spec.instance, counters))
+        };
+        let all = futures::future::join_all(
+            present
+                .values()
+                .map(|guest| measure(guest))
+                .collect::<Vec<_>>(),
+        );
+        all.await.into_iter().flatten().collect()
+    }
+
+    /// `None` unless the instance is running and unlocked.
+    async fn measure_one(&self, spec: &GuestSpec) -> io::Result<Option<Counters>> {
+        let slot = lock(&self.slots).get(&spec.instance).map(Arc::clone);
+        let slot = slot.and_then(|slot| slot.try_lock_owned().ok());
+        let Some(live) = slot.as_ref().and_then(|slot| slot.running()) else {
+            return Ok(None);
+        };
+        let gauges = self.host.cgroups.gauges(&spec.instance.hex());
+        let usage = gauges
+            .ok_or_else(|| io::Error::other("no cgroup"))?
+            .read()?;
+        let runtime = self.runtime(spec);
+        let disk_bytes = tokio::time::timeout(ANSWER_MAX, runtime.disk_traffic(live)).await;
+        let working_set = usage
+            .memory_bytes
+            .saturating_sub(usage.memory.inactive_file);
+        Ok(Some(Counters {
+            cpu: usage.user + usage.system,
+            // The cgroup also holds QEMU or the container shim.
+            memory_bytes: working_set.min(spec.memory_mib << 20),
+            disk_used_bytes: runtime.disk_file(spec).metadata()?.blocks() * 512,
+            disk_bytes: disk_bytes.ok().flatten(),
+            network_bytes: None,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod test {
+    #[test]
+    fn the_kernels_table_is_read_as_sent_and_received() {
+        let text = "Inter-|   Receive   |  Transmit\n face |bytes    packets errs|bytes\n\
+            t0a1b2c3d4e5f60:1200 10 0 0 0 0 0 0 3400 20 0 0 0 0 0 0\n";
+        let all: Vec<_> = super::traffic(text).collect();
+        assert_eq!(all, [("t0a1b2c3d4e5f60".to_owned(), [3400, 1200])]);
+    }
+}

@@ -1,0 +1,156 @@
+//! Keeps the SSH keys of running guests up to date, and reports the results. Nothing is stored: an
+//! update is safe to repeat, so each run of a guest, and of the agent, gets one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_proto::agent::v1::{KeyReport, KeyResult, agent_message};
+use nube_proto::v1::InstanceState;
+use nube_types::InstanceId;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::driver::{Driver, KeysInstalled};
+use crate::guest::GuestSpec;
+use crate::reconciler::report::{View, shorten};
+
+/// Reports are not acknowledged.
+const REPORT_EVERY: Duration = Duration::from_secs(3);
+/// Both double after each failure. A hung guest is reported soon, and a slow one still succeeds.
+const PAUSE: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+const DEADLINE: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
+/// After this long, a guest has finished booting, and attempts become rare.
+const BOOT_MAX: Duration = Duration::from_secs(600);
+const PAUSE_AFTER_BOOT: Duration = Duration::from_secs(60);
+
+/// The instances that should run and whose keys have changed since their launch.
+pub type Changed = Vec<Arc<GuestSpec>>;
+
+/// The update of one run to one version.
+struct Update {
+    spec: Arc<GuestSpec>,
+    run_id: String,
+    /// The latest problem, or an empty text for success.
+    result: watch::Receiver<Option<String>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// The task, and the channel that tells it which instances to update.
+pub fn task<D: Driver>(
+    driver: Arc<D>,
+    view: watch::Receiver<View>,
+    leader: mpsc::Sender<agent_message::Message>,
+) -> (watch::Sender<Changed>, impl Future<Output = ()>) {
+    let (sender, changed) = watch::channel(Vec::new());
+    (sender, run(driver, changed, view, leader))
+}
+
+async fn run<D: Driver>(
+    driver: Arc<D>,
+    mut changed: watch::Receiver<Changed>,
+    mut view: watch::Receiver<View>,
+    leader: mpsc::Sender<agent_message::Message>,
+) {
+    let mut updates: BTreeMap<InstanceId, Update> = BTreeMap::new();
+    let news = Arc::new(tokio::sync::Notify::new());
+    let mut ticks = tokio::time::interval(REPORT_EVERY);
+    loop {
+        let is_due = tokio::select! {
+            Ok(()) = changed.changed() => false,
+            Ok(()) = view.changed() => false,
+            () = news.notified() => true,
+            _ = ticks.tick() => true,
+        };
+        let mut earlier = std::mem::take(&mut updates);
+        for (spec, run_id) in running(&changed.borrow(), &view.borrow()) {
+            let update = earlier.remove(&spec.instance);
+            let update = update.filter(|it| it.run_id == run_id && it.spec.login == spec.login);
+            let update = update.unwrap_or_else(|| {
+                let (sender, result) = watch::channel(None);
+                let task = install(
+                    Arc::clone(&driver),
+                    Arc::clone(&spec),
+                    sender,
+                    Arc::clone(&news),
+                );
+                let _task = AbortOnDropHandle::new(tokio::spawn(task));
+                Update {
+                    spec,
+                    run_id,
+                    result,
+                    _task,
+                }
+            });
+            updates.insert(update.spec.instance, update);
+        }
+        drop(earlier);
+        let instances: Vec<_> = updates.values().filter_map(result).collect();
+        if is_due && !instances.is_empty() {
+            let report = agent_message::Message::Keys(KeyReport { instances });
+            if leader.send(report).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+fn running(changed: &Changed, view: &View) -> Vec<(Arc<GuestSpec>, String)> {
+    let run = |spec: &Arc<GuestSpec>| {
+        let seen = view.instances.get(&spec.instance)?;
+        let is_running =
+            seen.state() == InstanceState::Running && seen.placement_epoch == spec.epoch.0;
+        is_running.then(|| (Arc::clone(spec), seen.run_id.clone()))
+    };
+    changed.iter().filter_map(run).collect()
+}
+
+fn result(update: &Update) -> Option<KeyResult> {
+    Some(KeyResult {
+        instance_id: update.spec.instance.to_string(),
+        placement_epoch: update.spec.epoch.0,
+        version: update.spec.login.version,
+        problem: update.result.borrow().clone()?,
+    })
+}
+
+async fn install<D: Driver>(
+    driver: Arc<D>,
+    spec: Arc<GuestSpec>,
+    result: watch::Sender<Option<String>>,
+    news: Arc<tokio::sync::Notify>,
+) {
+    let (begun, mut pause, mut deadline) = (Instant::now(), PAUSE[0], DEADLINE[0]);
+    // Each new text is a log entry, and a guest could vary its errors forever.
+    let mut problems_left = 5_u32;
+    loop {
+        let installed = timeout(deadline, driver.install_keys(&spec)).await;
+        let installed = installed.unwrap_or_else(|_| {
+            deadline = DEADLINE[1].min(deadline * 2);
+            Err("the guest did not answer in time".to_owned())
+        });
+        let problem = Some(
+            installed
+                .as_ref()
+                .err()
+                .map_or_else(String::new, |it| shorten(it)),
+        );
+        if *result.borrow() != problem && (installed.is_ok() || problems_left > 0) {
+            problems_left = problems_left.saturating_sub(installed.is_err().into());
+            result.send_replace(problem);
+            news.notify_one();
+        }
+        let is_booting = begun.elapsed() < BOOT_MAX;
+        match installed {
+            Ok(KeysInstalled::ForNow) if is_booting => sleep(PAUSE[1]).await,
+            Ok(_) => return,
+            Err(_) if is_booting => sleep(pause).await,
+            Err(_) => sleep(PAUSE_AFTER_BOOT).await,
+        }
+        pause = PAUSE[1].min(pause * 2);
+    }
+}
+
+#[cfg(test)]
+mod test;

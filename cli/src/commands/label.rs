@@ -1,0 +1,137 @@
+//! `label`: shows and changes the labels of any resource.
+
+use clap::{Args, ValueEnum};
+use nube_client::error::{Error, Result};
+use nube_proto::v1::label_service_client::LabelServiceClient;
+use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
+use nube_types::{Labels, label};
+
+use super::App;
+use crate::output::table::Table;
+
+/// Show, set or remove the labels of a resource.
+///
+/// A resource has up to 50 labels, with keys of 128 and values of 256 characters. Every `list`
+/// command takes --label. Past usage keeps the labels that it had.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl label instance web team=shop env=prod
+  cloudctl label network default 'Cost center=R&D' old-
+  cloudctl label image debian-12")]
+pub struct Label {
+    /// Kind of the resource.
+    #[arg(value_enum)]
+    pub kind: Kind,
+    /// Name or id. A subnet outside the default network is NETWORK/NAME.
+    #[arg(value_name = "NAME")]
+    pub resource: String,
+    /// KEY=VALUE sets a label, KEY- removes it.
+    #[arg(value_name = "CHANGE", value_parser = parse_label_edit)]
+    pub edits: Vec<LabelEdit>,
+    /// Exit with 5 and change nothing if the resource has changed since this revision.
+    #[arg(long, value_name = "REVISION", requires = "edits")]
+    pub if_revision: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Kind {
+    Instance,
+    Image,
+    Snapshot,
+    #[value(alias = "ssh_key")]
+    SshKey,
+    Network,
+    Subnet,
+    #[value(alias = "security_group")]
+    SecurityGroup,
+    Address,
+    #[value(alias = "load_balancer")]
+    LoadBalancer,
+    Project,
+}
+
+pub async fn run(app: &App, args: Label) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let kind = args.kind.to_possible_value().unwrap_or_default();
+    let (kind, resource) = (kind.get_name().replace('-', "_"), args.resource);
+    let now = if args.edits.is_empty() {
+        let request = GetLabelsRequest { kind, resource };
+        call!(client, "label", LabelServiceClient.get_labels(request))?
+    } else {
+        let (labels, remove) = merge(args.edits)?;
+        let request = SetLabelsRequest {
+            request_id: client.request_id(),
+            kind,
+            resource,
+            labels,
+            remove,
+            if_revision: args.if_revision.unwrap_or_default(),
+        };
+        call!(client, "label", LabelServiceClient.set_labels(request))?
+    };
+    app.output.message(&now, |style| {
+        let mut table = Table::new(style, &["KEY", "VALUE"]);
+        for (key, value) in &now.labels {
+            table.row([key.as_str().into(), value.as_str().into()]);
+        }
+        table.render_or("no labels")
+    })
+}
+
+/// Labels on one line.
+pub fn text(labels: &Labels) -> String {
+    let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// The labels to set, and the keys to remove.
+pub fn merge(edits: Vec<LabelEdit>) -> Result<(Labels, Vec<String>)> {
+    let (mut set, mut remove) = (Labels::new(), Vec::new());
+    for edit in edits {
+        match edit {
+            LabelEdit::Set(labels) => set.extend(labels),
+            LabelEdit::Remove(key) => remove.push(key),
+        }
+    }
+    match remove.iter().find(|key| set.contains_key(*key)) {
+        Some(key) => Err(Error::usage(format!("`{key}` is both set and removed"))),
+        None => Ok((set, remove)),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LabelEdit {
+    Set(Labels),
+    Remove(String),
+}
+
+pub fn parse_label_edit(text: &str) -> Result<LabelEdit, String> {
+    if let Ok(labels) = label::parse(text) {
+        return Ok(LabelEdit::Set(labels));
+    }
+    match text.strip_suffix('-') {
+        Some(key) if !key.is_empty() && !key.contains('=') => Ok(LabelEdit::Remove(key.to_owned())),
+        _ => Err("KEY=VALUE sets a label, KEY- removes it".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn labels_are_set_and_removed() {
+        let set = |key: &str, value: &str| Ok(LabelEdit::Set([(key.into(), value.into())].into()));
+        assert_eq!(parse_label_edit("disk=ssd"), set("disk", "ssd"));
+        assert_eq!(parse_label_edit("a=b-"), set("a", "b-"));
+        assert_eq!(
+            parse_label_edit("old-"),
+            Ok(LabelEdit::Remove("old".into()))
+        );
+        for bad in ["", "-", "=x", "old", "=-"] {
+            let outcome = parse_label_edit(bad);
+            assert!(outcome.is_err(), "{bad}: {outcome:?}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `login`: turns a credentials file into the current context.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_os::durable;
+use nube_present::text::escape;
+
+use super::{App, whoami};
+use crate::args::Global;
+use crate::config::credentials_file::CredentialsFile;
+use crate::config::{Contexts, LOCAL, check_context_name};
+use crate::files;
+use crate::output::progress::warn;
+
+/// Use a credentials file from `cloudctl project onboard`.
+///
+/// Checks the credentials with the cluster, and saves them as the current context. The file is not
+/// needed afterwards.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: cloudctl login acme.toml")]
+pub struct Login {
+    /// The credentials file; `-` is standard input.
+    pub file: PathBuf,
+    /// Name of the context. Default: the project's name.
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Replace a context of this name that is for another cluster or project.
+    #[arg(long)]
+    pub replace: bool,
+}
+
+fn context_name(project: &str) -> String {
+    let plain = |c: char| {
+        if c.is_ascii_alphanumeric() {
+            c.to_ascii_lowercase()
+        } else {
+            '-'
+        }
+    };
+    match project
+        .chars()
+        .map(plain)
+        .collect::<String>()
+        .trim_matches('-')
+    {
+        LOCAL => "local-project".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+pub async fn run(app: &App, args: Login) -> Result<()> {
+    app.output.refuse_csv()?;
+    let file = CredentialsFile::read(&args.file)?;
+    let name = args.name.unwrap_or_else(|| context_name(&file.project));
+    check_context_name(&name).map_err(|rule| Error::usage(format!("--name `{name}`: {rule}")))?;
+    let path = Contexts::path(&|name| std::env::var_os(name))?;
+    let dir = path.parent().unwrap_or(&path);
+    let ca = dir.join(format!("{name}.ca.pem"));
+    let profile = file
+        .profile(&ca)
+        .settle(&format!("`{}`", args.file.display()), dir)?;
+    let mut contexts = Contexts::read(&path)?;
+    let is_other = contexts.contexts.get(&name).is_some_and(|known| {
+        known.project != profile.project
+            || !files::read_text(&known.ca).is_ok_and(|it| it == file.ca)
+    });
+    if is_other && !args.replace {
+        let text = format!("context `{name}` is for another cluster or project");
+        return Err(Error::new(Exit::Conflict, text).hint("--name NAME, or --replace"));
+    }
+    files::private_dir(dir)?;
+    let global = Global {
+        project: None,
+        ..app.global.clone()
+    };
+    let client = crate::client::with(&global, dir, &profile, file.ca.clone())?;
+    let me = whoami::get(&client).await?;
+    durable::replace(&ca, file.ca.as_bytes(), durable::PUBLIC)
+        .context(format!("`{}`", ca.display()))?;
+    contexts.contexts.insert(name.clone(), profile);
+    contexts.current = Some(name.clone());
+    contexts.write(&path)?;
+    if app.locations()?.context.as_ref() != Some(&name) {
+        warn("a flag or environment variable selects another cluster than this context");
+    }
+    let (actor, project) = (escape(&me.actor), escape(&me.project_name));
+    app.output.message(&me, |_| {
+        format!("logged in to project {project} as {actor}; the current context is {name}\n")
+    })
+}

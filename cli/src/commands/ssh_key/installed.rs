@@ -1,0 +1,149 @@
+//! Changes the keys of existing instances, and shows whether their guests have followed.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use nube_client::Client;
+use nube_client::error::{Error, Result};
+use nube_present::text::{escape, or_dash, plural};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
+use nube_proto::v1::{
+    Instance, ListInstancesResponse, RevokeSshKeyRequest, SshKeyState, UpdateInstanceRequest,
+};
+use nube_types::Labels;
+
+use super::args::{Change, Wait};
+use crate::commands::{App, instance};
+use crate::output::progress::Progress;
+use crate::output::table::{Table, Tone, Value};
+
+const POLL: Duration = Duration::from_millis(250);
+
+/// `detach` is absent to attach, and otherwise says whether the last key may go.
+pub async fn change(app: &App, args: Change, detach: Option<bool>) -> Result<()> {
+    let client = app.client()?;
+    client.allow_mutations(args.instances.len())?;
+    let mut ids = Vec::new();
+    // A mistyped name must not leave the others half done.
+    for name in &args.instances {
+        ids.push(instance::get(&client, name).await?.id);
+    }
+    for id in &ids {
+        let mut request = UpdateInstanceRequest {
+            request_id: client.request_id(),
+            instance: id.clone(),
+            force: detach == Some(true),
+            ..UpdateInstanceRequest::default()
+        };
+        match detach {
+            None => request.add_ssh_keys.push(args.key.clone()),
+            Some(_) => request.remove_ssh_keys.push(args.key.clone()),
+        }
+        call!(
+            client,
+            "change keys",
+            InstanceServiceClient.update_instance(request)
+        )?;
+    }
+    follow(app, &client, args.wait, |it| ids.contains(&it.id)).await
+}
+
+pub async fn revoke(app: &App, ssh_key: String, wait: Wait) -> Result<()> {
+    let client = app.client()?;
+    let request = RevokeSshKeyRequest {
+        request_id: client.request_id(),
+        ssh_key: ssh_key.clone(),
+    };
+    call!(
+        client,
+        "revoke ssh key",
+        SshKeyServiceClient.revoke_ssh_key(request)
+    )?;
+    eprintln!("revoked {}", escape(&ssh_key));
+    follow(app, &client, wait, |_| true).await
+}
+
+pub async fn status(app: &App, labels: Labels) -> Result<()> {
+    let client = app.client()?;
+    show(app, &client, &list(&client, labels).await?).await
+}
+
+/// The instances that have a login, by name.
+async fn list(client: &Client, labels: Labels) -> Result<ListInstancesResponse> {
+    let mut all = instance::list_all(client, labels, false).await?;
+    all.instances
+        .retain(|it| it.ssh_key_state() != SshKeyState::Unspecified);
+    all.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(all)
+}
+
+/// Waits through failures too, because a guest that is booting fails at first.
+async fn follow(
+    app: &App,
+    client: &Client,
+    wait: Wait,
+    is_wanted: impl Fn(&Instance) -> bool,
+) -> Result<()> {
+    let is_behind = |it: &&Instance| {
+        matches!(
+            it.ssh_key_state(),
+            SshKeyState::Pending | SshKeyState::Failed
+        )
+    };
+    let (begun, progress) = (Instant::now(), Progress::new());
+    let track = progress.track("keys");
+    let (all, behind) = loop {
+        let mut all = list(client, Labels::new()).await?;
+        all.instances.retain(&is_wanted);
+        let behind = all.instances.iter().filter(is_behind).count();
+        if behind == 0 || begun.elapsed().as_secs() >= wait.wait_timeout {
+            break (all, behind);
+        }
+        track.doing(&format!("waiting for {}", plural(behind, "guest")));
+        tokio::time::sleep(POLL).await;
+    };
+    drop(track);
+    show(app, client, &all).await?;
+    if behind == 0 || wait.wait_timeout == 0 {
+        return Ok(());
+    }
+    Err(Error::failed(format!("{} not updated yet", plural(behind, "guest"))).hint(
+        "hosts keep trying, see `cloudctl ssh-key status`; a guest with cloud-init is also updated \
+         by `cloudctl reboot`",
+    ))
+}
+
+pub fn state(instance: &Instance) -> String {
+    match instance.ssh_key_state() {
+        SshKeyState::Unspecified | SshKeyState::Current => "up to date".to_owned(),
+        SshKeyState::Pending => "pending: its host has not reported yet".to_owned(),
+        SshKeyState::AtNextStart => "at its next start".to_owned(),
+        SshKeyState::Failed => format!("failed: {}", instance.ssh_key_problem),
+    }
+}
+
+async fn show(app: &App, client: &Client, all: &ListInstancesResponse) -> Result<()> {
+    let keys = super::list_all(client, Labels::new()).await?.ssh_keys;
+    let names: BTreeMap<_, _> = keys.iter().map(|key| (&key.id, &key.name)).collect();
+    app.output.message(all, |style| {
+        let mut table = Table::new(style, &["INSTANCE", "KEYS", "GUEST"]);
+        for instance in &all.instances {
+            let ids = instance.ssh_key_ids.iter();
+            let keys: Vec<_> = ids
+                .map(|id| names.get(id).map_or(id, |it| it).as_str())
+                .collect();
+            let tone = match instance.ssh_key_state() {
+                SshKeyState::Failed => Tone::Bad,
+                SshKeyState::Pending | SshKeyState::AtNextStart => Tone::Busy,
+                SshKeyState::Unspecified | SshKeyState::Current => Tone::Good,
+            };
+            table.row([
+                instance.name.as_str().into(),
+                or_dash(&keys.join(", ")).into(),
+                Value::new(state(instance), tone),
+            ]);
+        }
+        table.render_or("no instances with a login")
+    })
+}

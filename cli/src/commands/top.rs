@@ -1,0 +1,289 @@
+//! `top`: shows what instances use now, or one instance's last hour.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_present::text::{amount_mib, escape};
+use nube_proto::v1::metrics_service_client::MetricsServiceClient;
+use nube_proto::v1::{
+    GetInstanceMetricsRequest, InstanceMetrics, ListInstanceMetricsRequest, MetricsSample,
+};
+use nube_types::Labels;
+
+use super::App;
+use crate::args::Filter;
+use crate::complete;
+use crate::output::print_bytes;
+use crate::output::table::{Style, Table};
+
+const REFRESH: Duration = Duration::from_secs(2);
+/// Characters of a chart, so that its table fits 80 columns.
+const CHART_WIDTH: usize = 30;
+const HOUR_MS: u64 = 3_600_000;
+
+/// Show the CPU, memory, disk and network usage of instances.
+///
+/// With an instance, also shows its last hour. 100% CPU is all of an instance's vCPUs. Rates are
+/// per second. Everything is measured on the host, so the guest needs no software.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl top --watch
+  cloudctl top web -o json")]
+pub struct Top {
+    /// Name or id. Default: all running instances.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"), conflicts_with = "labels")]
+    pub instance: Option<String>,
+    #[command(flatten)]
+    pub filter: Filter,
+    /// Sort order; the largest first.
+    #[arg(long, value_enum, default_value_t = Order::Cpu)]
+    pub sort: Order,
+    /// Refresh every 2 seconds, until Ctrl-C.
+    #[arg(short, long)]
+    pub watch: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Order {
+    Cpu,
+    Memory,
+    Disk,
+    Network,
+    Name,
+}
+
+pub async fn run(app: &App, args: Top) -> Result<()> {
+    app.output.refuse_csv()?;
+    let (client, labels) = (app.client()?, args.filter.labels());
+    let redraws = args.watch && app.output.for_people() && app.output.style().terminal;
+    let clear = || {
+        if redraws {
+            print_bytes(b"\x1b[H\x1b[2J")
+        } else {
+            Ok(())
+        }
+    };
+    loop {
+        match &args.instance {
+            Some(name) => {
+                let request = GetInstanceMetricsRequest {
+                    instance: name.clone(),
+                };
+                let one = call!(
+                    client,
+                    "top",
+                    MetricsServiceClient.get_instance_metrics(request)
+                )?;
+                clear()?;
+                app.output.message(&one, |style| history(style, &one))?;
+            }
+            None => {
+                let all = list(&client, labels.clone(), args.sort).await?;
+                clear()?;
+                app.output
+                    .message(&all, |style| table(style, &all.instances))?;
+            }
+        }
+        if !args.watch {
+            return Ok(());
+        }
+        tokio::time::sleep(REFRESH).await;
+    }
+}
+
+async fn list(
+    client: &Client,
+    labels: Labels,
+    order: Order,
+) -> Result<nube_proto::v1::ListInstanceMetricsResponse> {
+    let request = ListInstanceMetricsRequest {
+        labels,
+        ..Default::default()
+    };
+    let mut all =
+        pages!(client, "top", MetricsServiceClient.list_instance_metrics(request) -> instances);
+    all.instances.sort_by_cached_key(|it| {
+        let now = it.current.unwrap_or_default();
+        let size = match order {
+            Order::Cpu => u64::from(now.cpu_millicores) * 1000 / u64::from(it.vcpus.max(1)),
+            Order::Memory => now.memory_bytes,
+            Order::Disk => now
+                .disk_read_bytes_per_second
+                .saturating_add(now.disk_write_bytes_per_second),
+            Order::Network => now
+                .network_in_bytes_per_second
+                .saturating_add(now.network_out_bytes_per_second),
+            Order::Name => 0,
+        };
+        (Reverse(size), it.instance_name.clone())
+    });
+    Ok(all)
+}
+
+/// At most five characters, with binary prefixes.
+fn bytes(amount: u64) -> String {
+    let (mut tenths, mut units) = (
+        u128::from(amount) * 10,
+        ["B", "K", "M", "G", "T", "P", "E"].iter(),
+    );
+    let mut unit = units.next();
+    while tenths >= 10_000 {
+        (tenths, unit) = (tenths / 1024, units.next());
+    }
+    match (tenths, unit.copied().unwrap_or_default()) {
+        (tenths @ ..100, unit) if unit != "B" => format!("{}.{}{unit}", tenths / 10, tenths % 10),
+        (tenths, unit) => format!("{}{unit}", tenths / 10),
+    }
+}
+
+fn percent(millicores: u64, vcpus: u32) -> String {
+    format!("{}%", (millicores / u64::from(vcpus.max(1)) + 5) / 10)
+}
+
+fn problems(instances: &[InstanceMetrics]) -> String {
+    let failed = instances.iter().filter(|it| !it.problem.is_empty());
+    failed
+        .map(|it| escape(&format!("{}: {}", it.instance_name, it.problem)) + "\n")
+        .collect()
+}
+
+fn table(style: Style, instances: &[InstanceMetrics]) -> String {
+    let header = [
+        "NAME", ">CPU", ">MEMORY", ">DISK", ">READ", ">WRITE", ">NET IN", ">NET OUT", "+>VCPUS",
+        "+ID",
+    ];
+    let mut table = Table::new(style, &header);
+    for it in instances {
+        let show =
+            |text: &dyn Fn(MetricsSample) -> String| it.current.map_or("-".to_owned(), text).into();
+        let of = |used, total_mib: u64| {
+            format!(
+                "{}/{}",
+                bytes(used),
+                bytes(total_mib.saturating_mul(1 << 20))
+            )
+        };
+        table.row([
+            it.instance_name.as_str().into(),
+            show(&|now| percent(now.cpu_millicores.into(), it.vcpus)),
+            show(&|now| of(now.memory_bytes, it.memory_mib)),
+            show(&|now| of(now.disk_used_bytes, it.disk_mib)),
+            show(&|now| bytes(now.disk_read_bytes_per_second)),
+            show(&|now| bytes(now.disk_write_bytes_per_second)),
+            show(&|now| bytes(now.network_in_bytes_per_second)),
+            show(&|now| bytes(now.network_out_bytes_per_second)),
+            it.vcpus.to_string().into(),
+            it.instance_id.as_str().into(),
+        ]);
+    }
+    table.render_or("no running instances") + &problems(instances)
+}
+
+/// The peak of every two minutes, scaled to the peak of the hour. A dot is a time without samples.
+fn chart(samples: &[&MetricsSample], value: fn(&MetricsSample) -> u64) -> String {
+    const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+    let end_ms = samples.last().map_or(0, |it| it.time_ms);
+    let mut peaks = [None; CHART_WIDTH];
+    for sample in samples {
+        let age = end_ms.saturating_sub(sample.time_ms) / (HOUR_MS / CHART_WIDTH as u64);
+        if let Some(peak) = peaks
+            .iter_mut()
+            .nth_back(usize::try_from(age).unwrap_or(usize::MAX))
+        {
+            *peak = Some(value(sample)).max(*peak);
+        }
+    }
+    let top = u128::from(peaks.iter().flatten().copied().max().unwrap_or(0).max(1));
+    let bar = |peak: u64| BARS[usize::try_from(u128::from(peak) * 7 / top).unwrap_or(7)];
+    peaks.iter().map(|peak| peak.map_or('·', bar)).collect()
+}
+
+fn history(style: Style, it: &InstanceMetrics) -> String {
+    type Row = (&'static str, fn(&MetricsSample) -> u64);
+    const ROWS: [Row; 7] = [
+        ("cpu", |it| it.cpu_millicores.into()),
+        ("memory", |it| it.memory_bytes),
+        ("disk used", |it| it.disk_used_bytes),
+        ("disk read", |it| it.disk_read_bytes_per_second),
+        ("disk write", |it| it.disk_write_bytes_per_second),
+        ("net in", |it| it.network_in_bytes_per_second),
+        ("net out", |it| it.network_out_bytes_per_second),
+    ];
+    let samples: Vec<_> = it.history.iter().chain(&it.current).collect();
+    let mut table = Table::new(style, &["", ">NOW", ">AVERAGE", ">PEAK", "LAST HOUR"]);
+    for (name, value) in ROWS.into_iter().filter(|_| !samples.is_empty()) {
+        let text = |amount| {
+            if name == "cpu" {
+                percent(amount, it.vcpus)
+            } else {
+                bytes(amount)
+            }
+        };
+        let values = || samples.iter().map(|sample| value(sample));
+        table.row([
+            name.into(),
+            it.current
+                .as_ref()
+                .map_or("-".to_owned(), |now| text(value(now)))
+                .into(),
+            text(values().fold(0, u64::saturating_add) / samples.len() as u64).into(),
+            text(values().max().unwrap_or(0)).into(),
+            chart(&samples, value).into(),
+        ]);
+    }
+    let (memory, disk) = (amount_mib(it.memory_mib), amount_mib(it.disk_mib));
+    let head = format!(
+        "{}: {} vCPU, {memory} memory, {disk} disk\n",
+        escape(&it.instance_name),
+        it.vcpus
+    );
+    head + &table.render_or("no measurements in the last hour")
+        + &problems(std::slice::from_ref(it))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn sizes_are_short() {
+        let all = [0, 999, 1000, 1536, 256 << 20, 20 << 30, u64::MAX].map(bytes);
+        assert_eq!(all, ["0B", "999B", "0.9K", "1.5K", "256M", "20G", "15E"]);
+    }
+
+    #[test]
+    fn tables_are_golden_and_fit_a_terminal() {
+        let sample = |step: u32| MetricsSample {
+            time_ms: 1_790_000_000_000 + u64::from(step) * 10_000,
+            cpu_millicores: step * 5,
+            memory_bytes: 300 << 20,
+            disk_used_bytes: 3 << 29,
+            disk_write_bytes_per_second: u64::from(step % 90) << 20,
+            network_in_bytes_per_second: 12_345,
+            ..MetricsSample::default()
+        };
+        let web = InstanceMetrics {
+            instance_name: "a-web-server".to_owned(),
+            vcpus: 2,
+            memory_mib: 2048,
+            disk_mib: 20_480,
+            current: Some(sample(360)),
+            history: (100..360).map(sample).collect(),
+            ..InstanceMetrics::default()
+        };
+        let lost = InstanceMetrics {
+            instance_name: "db".to_owned(),
+            problem: "its host did not answer".to_owned(),
+            ..InstanceMetrics::default()
+        };
+        let text = history(Style::default(), &web) + &table(Style::default(), &[web, lost]);
+        assert!(
+            text.lines().all(|line| line.chars().count() <= 80),
+            "{text}"
+        );
+        crate::golden::check("top", &text);
+    }
+}

@@ -1,0 +1,126 @@
+//! Waits for a guest's port. Shows the boot's progress meanwhile, and names the cause if the port
+//! does not open.
+
+use std::time::{Duration, Instant};
+
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+use nube_present::text::enum_word;
+use nube_proto::v1::{Instance, InstanceStage, InstanceState, TunnelOpen};
+
+use super::Open;
+use crate::commands::{instance, logs};
+use crate::output::progress::Progress;
+
+/// An ordinary connection is made within the first attempt, and prints nothing.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// A guest that keeps printing is not waited for beyond this.
+const BOOT_MAX: Duration = Duration::from_secs(600);
+const CONSOLE_BYTES: u64 = 1024;
+const CONSOLE_CHARS: usize = 100;
+
+/// What was last seen of a boot.
+#[derive(Default)]
+pub struct Boot {
+    shown: String,
+    console: String,
+}
+
+impl Boot {
+    /// A line about the boot, if it has advanced.
+    pub async fn news(&mut self, client: &Client, now: &Instance) -> Option<String> {
+        let line = match (now.state(), now.stage()) {
+            (InstanceState::Running, _) => {
+                // Progress is optional, and the caller reports what is wrong with the instance.
+                let log = tokio::time::timeout(ATTEMPT, logs::read(client, &now.id, CONSOLE_BYTES));
+                let log = logs::plain::plain(&log.await.ok()?.ok()?);
+                let last = log.lines().map(str::trim).rfind(|line| !line.is_empty());
+                self.console = last
+                    .unwrap_or_default()
+                    .chars()
+                    .take(CONSOLE_CHARS)
+                    .collect();
+                match self.console.as_str() {
+                    "" => "booting".to_owned(),
+                    last => format!("console: {last}"),
+                }
+            }
+            (_, InstanceStage::Image) => "its host is getting the image ready".to_owned(),
+            _ => "its host is preparing it".to_owned(),
+        };
+        (std::mem::replace(&mut self.shown, line.clone()) != line).then_some(line)
+    }
+}
+
+/// Fails unless the instance runs or is about to.
+pub fn check_state(now: &Instance) -> Result<()> {
+    use InstanceState::{Pending, Running, Starting};
+    let name = &now.name;
+    if nube_present::instance::is_paused(now) {
+        return Err(Error::failed(format!("`{name}` is paused")).detail(&now.reason));
+    }
+    if matches!(now.state(), Pending | Starting | Running) {
+        return Ok(());
+    }
+    let state = enum_word(now.state().as_str_name(), "INSTANCE_STATE");
+    let error = Error::failed(format!("`{name}` is {state}"));
+    Err(match now.reason.as_str() {
+        "" => error.hint(format!("`cloudctl start {name} --wait`")),
+        reason => error.detail(reason),
+    })
+}
+
+/// Gives up when the guest has made no progress for `wait`.
+pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> Result<Open> {
+    let attempt = ATTEMPT
+        .min(wait)
+        .min(client.deadline().map_or(ATTEMPT, |it| it / 2));
+    let (begun, progress, mut boot) = (Instant::now(), Progress::new(), Boot::default());
+    let mut advanced = begun;
+    loop {
+        let target = TunnelOpen {
+            instance: name.to_owned(),
+            port: port.into(),
+            wait_ms: u32::try_from(attempt.as_millis()).unwrap_or(u32::MAX),
+            knock: false,
+        };
+        let next_at = tokio::time::Instant::now() + attempt;
+        let cause = match super::open(client, target).await? {
+            Ok(open) => return Ok(open),
+            Err(cause) => cause,
+        };
+        let now = instance::get(client, name).await?;
+        check_state(&now)?;
+        let is_first = boot.shown.is_empty();
+        let news = boot.news(client, &now).await;
+        if news.is_some() && !is_first || now.state() != InstanceState::Running {
+            advanced = Instant::now();
+        }
+        if wait.is_zero() || advanced.elapsed() >= wait || begun.elapsed() >= BOOT_MAX {
+            return Err(gave_up(&now, port, &cause, &boot, begun.elapsed()));
+        }
+        if let Some(line) = news {
+            progress.say(&format!("{}: waiting for port {port}; {line}", now.name));
+        }
+        tokio::time::sleep_until(next_at).await;
+    }
+}
+
+fn gave_up(now: &Instance, port: u16, cause: &str, boot: &Boot, waited: Duration) -> Error {
+    let (name, seconds) = (&now.name, waited.as_secs());
+    let text = match now.state() {
+        InstanceState::Running => {
+            format!("`{name}` is running, but its port {port} did not open in {seconds} s")
+        }
+        _ => format!("`{name}` is still starting after {seconds} s"),
+    };
+    let mut error =
+        Error::new(Exit::Unavailable, text).detail(format!("its host reports: {cause}"));
+    if !boot.console.is_empty() {
+        error = error.detail(format!("last line on its console: {}", boot.console));
+    }
+    error.hint(format!(
+        "`cloudctl logs {name}` shows the boot; `cloudctl exec` and `console` work without SSH; \
+         `cloudctl ssh --boot-wait SECONDS` waits longer"
+    ))
+}

@@ -1,0 +1,215 @@
+//! `update`, `rename` and `rebuild`: change an existing instance.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use nube_client::error::Result;
+use nube_present::text::escape;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{
+    DesiredState, LaunchInstancesResponse, RebuildInstanceRequest, UpdateInstanceRequest,
+};
+
+use super::instance::args::Wait;
+use super::{App, instance, launch};
+use crate::args::{Confirm, parse_seconds, parse_span};
+use crate::{complete, confirm};
+
+/// Change an instance's name, delete protection or expiry time.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+#[command(after_help = "Examples:
+  cloudctl update db --protect
+  cloudctl update test --expires 8h
+  cloudctl update test --expires never")]
+pub struct Update {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    pub instance: String,
+    /// New name, as with `cloudctl rename`.
+    #[arg(long, value_name = "NAME", group = "change")]
+    pub name: Option<String>,
+    /// Refuse to delete the instance or to replace its disk.
+    #[arg(long, group = "change", conflicts_with = "unprotect")]
+    pub protect: bool,
+    /// Remove the protection.
+    #[arg(long, group = "change")]
+    pub unprotect: bool,
+    /// Delete the instance after this long, such as 90m, 8h or 7d, at a time such as
+    /// 2027-01-31T18:00Z, or `never`.
+    #[arg(long, value_name = "WHEN", value_parser = Expiry::parse, group = "change")]
+    pub expires: Option<Expiry>,
+    /// Exit with 5 and change nothing if the instance has changed since this revision.
+    #[arg(long, value_name = "REVISION")]
+    pub if_revision: Option<u64>,
+}
+
+/// Rename an instance.
+///
+/// Its DNS name changes at once, and the guest's host name at its next start.
+#[derive(Debug, Args)]
+pub struct Rename {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    pub instance: String,
+    /// 1 to 63 of a-z, 0-9 and '-', starting with a letter.
+    #[arg(value_name = "NEW")]
+    pub name: String,
+}
+
+/// Replace an instance's disk with a new one from an image.
+///
+/// All data on the disk is lost. Name, addresses, host key, SSH keys and labels stay. A running
+/// instance restarts, and a stopped one stays stopped. You must confirm by typing the name.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: cloudctl rebuild web debian-12 --yes")]
+pub struct Rebuild {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    pub instance: String,
+    /// An image of the instance's kind. Default: its current one.
+    #[arg(value_name = "IMAGE", add = complete::names("image"))]
+    pub image: Option<String>,
+    /// New user-data, as for `launch`. Default: the instance's runs again.
+    #[arg(long, value_name = "FILE")]
+    pub user_data: Option<PathBuf>,
+    #[command(flatten)]
+    pub confirm: Confirm,
+    /// Return when SSH responds, when the instance is running, or immediately.
+    #[arg(long, value_enum, default_value_t)]
+    pub wait: Wait,
+    /// Stop waiting after this long, 1 to 86400.
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
+    pub wait_timeout: Duration,
+}
+
+/// At most one field is set; none for `never`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Expiry {
+    pub at_ms: u64,
+    pub in_seconds: u64,
+}
+
+impl Expiry {
+    pub fn parse(text: &str) -> std::result::Result<Self, &'static str> {
+        let (text, never) = (text.trim(), Self::default());
+        let span = parse_span(&text.to_ascii_lowercase().replace(' ', ""));
+        let at = text
+            .parse::<jiff::Timestamp>()
+            .map(|at| u64::try_from(at.as_millisecond()));
+        match (span, at) {
+            _ if text.eq_ignore_ascii_case("never") => Ok(never),
+            (Some(in_seconds @ 1..), _) => Ok(Self {
+                in_seconds,
+                ..never
+            }),
+            (_, Ok(Ok(at_ms @ 1..))) => Ok(Self { at_ms, ..never }),
+            _ => Err(
+                "a duration such as 90m, 8h or 7d, a time with its zone such as \
+                      2027-01-31T18:00Z, or `never`",
+            ),
+        }
+    }
+}
+
+pub async fn update(app: &App, args: Update) -> Result<()> {
+    let request = UpdateInstanceRequest {
+        instance: args.instance,
+        name: args.name.unwrap_or_default(),
+        delete_protection: (args.protect || args.unprotect).then_some(args.protect),
+        expires_at_ms: args.expires.map(|expiry| expiry.at_ms),
+        expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
+        if_revision: args.if_revision.unwrap_or_default(),
+        ..UpdateInstanceRequest::default()
+    };
+    send(app, request, instance::details).await
+}
+
+pub async fn rename(app: &App, args: Rename) -> Result<()> {
+    let request = UpdateInstanceRequest {
+        instance: args.instance,
+        name: args.name,
+        ..UpdateInstanceRequest::default()
+    };
+    send(app, request, |now| {
+        let name = escape(&now.name);
+        format!("renamed to {name}; the guest's host name follows at its next start\n")
+    })
+    .await
+}
+
+async fn send(
+    app: &App,
+    mut request: UpdateInstanceRequest,
+    text: impl FnOnce(&nube_proto::v1::Instance) -> String,
+) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    request.request_id = client.request_id();
+    let now = call!(
+        client,
+        "update",
+        InstanceServiceClient.update_instance(request)
+    )?;
+    app.output.message(&now, |_| text(&now))
+}
+
+pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let user_data = args
+        .user_data
+        .as_deref()
+        .map(launch::user_data::read)
+        .transpose()?;
+    let before = instance::get(&client, &args.instance).await?;
+    confirm::ask(
+        args.confirm,
+        &format!("all data on the disk of {}", before.name),
+        &before.name,
+    )?;
+    let request = RebuildInstanceRequest {
+        request_id: client.request_id(),
+        instance: before.id,
+        image: args.image.unwrap_or_default(),
+        user_data: user_data.map(Into::into),
+    };
+    let now = call!(
+        client,
+        "rebuild",
+        InstanceServiceClient.rebuild_instance(request)
+    )?;
+    let goal = if now.desired_state() == DesiredState::Running {
+        args.wait
+    } else {
+        Wait::None
+    };
+    let answer = LaunchInstancesResponse {
+        revision: now.revision,
+        instances: vec![now],
+        runway: None,
+    };
+    launch::follow_all(app, &client, answer, goal, args.wait_timeout).await
+}
+
+#[cfg(test)]
+mod test {
+    use super::Expiry;
+
+    #[test]
+    fn an_expiry_is_a_duration_or_a_time_with_a_zone() {
+        let read = |text| Expiry::parse(text).map(|it| (it.in_seconds, it.at_ms));
+        assert_eq!(read("90m"), Ok((5400, 0)));
+        assert_eq!(read(" 8 H"), Ok((28_800, 0)));
+        assert_eq!(read("Never"), Ok((0, 0)));
+        assert_eq!(read("2027-01-31T18:00Z"), Ok((0, 1_801_418_400_000)));
+        assert_eq!(
+            read("2027-01-31 19:00:00+01:00"),
+            Ok((0, 1_801_418_400_000))
+        );
+        for bad in ["", "0h", "8", "-1d", "2027-01-31", "1969-01-01T00:00Z"] {
+            assert!(read(bad).is_err(), "{bad}");
+        }
+    }
+}

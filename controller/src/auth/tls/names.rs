@@ -1,0 +1,194 @@
+//! Chooses the server certificate by the name that a client dials.
+//!
+//! | Name | Certificate |
+//! |---|---|
+//! | [`SERVER_NAME`], which all of Nube's programs use | the controller's identity |
+//! | one in the operator's `api_certificate` | that one |
+//! | any other | one from the cluster's CA for this controller's addresses, kept in memory |
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use anyhow::Context;
+use nube_tls::{Identity, Life, SERVER_NAME, provider};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
+
+use crate::auth::pki::Issuer;
+use crate::config::{ApiCertificate, Config};
+use crate::replica::clock;
+
+pub struct Certificates {
+    identity: Arc<Identity>,
+    issuer: Issuer,
+    names: Vec<String>,
+    issued: Mutex<Option<(Life, Arc<CertifiedKey>)>>,
+    supplied: Option<Mutex<Supplied>>,
+}
+
+struct Supplied {
+    files: ApiCertificate,
+    /// Of both files, at the last attempt to read them.
+    modified: [Option<SystemTime>; 2],
+    key: Arc<CertifiedKey>,
+}
+
+impl fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Certificates").field(&self.names).finish()
+    }
+}
+
+fn certified(chain: &str, key: &str) -> anyhow::Result<Arc<CertifiedKey>> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.context("`chain` holds no PEM certificate")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
+    let key = key
+        .ok()
+        .context("`key` holds no unencrypted PEM private key")?;
+    let key = CertifiedKey::from_der(chain, key, &provider());
+    Ok(Arc::new(key.context(
+        "`key` must belong to the first certificate of `chain`",
+    )?))
+}
+
+fn modified(files: &ApiCertificate) -> [Option<SystemTime>; 2] {
+    [&files.chain, &files.key].map(|file| file.metadata().and_then(|it| it.modified()).ok())
+}
+
+fn read(files: &ApiCertificate) -> anyhow::Result<Arc<CertifiedKey>> {
+    let text = |file: &std::path::Path| {
+        let text = std::fs::read(file).and_then(|bytes| Ok(nube_types::text::decode(&bytes)?));
+        text.with_context(|| format!("reading {}", file.display()))
+    };
+    certified(&text(&files.chain)?, &text(&files.key)?)
+}
+
+/// Clients send no name when they dial an IP address.
+fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
+    let leaf = key.cert.first()?;
+    if let Some(name) = name {
+        let (leaf, name) = (
+            ParsedCertificate::try_from(leaf).ok()?,
+            ServerName::try_from(name).ok()?,
+        );
+        return Some(rustls::client::verify_server_name(&leaf, &name).is_ok());
+    }
+    let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
+    let names = &leaf.subject_alternative_name().ok()??.value.general_names;
+    Some(
+        names
+            .iter()
+            .any(|name| matches!(name, GeneralName::IPAddress(_))),
+    )
+}
+
+fn names(config: &Config) -> Vec<String> {
+    let own = config
+        .members
+        .iter()
+        .filter(|member| member.id == config.id);
+    let addresses = own.flat_map(|member| member.agent_address.iter().chain([&member.address]));
+    let hosts = addresses
+        .chain(&config.listen)
+        .filter_map(|it| it.rsplit_once(':'));
+    let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']']));
+    // Without it, the host name is only missing from the list.
+    let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let usual = [
+        SERVER_NAME,
+        "localhost",
+        "127.0.0.1",
+        "::1",
+        host_name.trim(),
+    ];
+    let is_name =
+        |host: &&str| !["0.0.0.0", "::"].contains(host) && ServerName::try_from(*host).is_ok();
+    let mut names: Vec<_> = hosts
+        .chain(usual)
+        .filter(is_name)
+        .map(str::to_owned)
+        .collect();
+    names.extend_from_slice(&config.api_names);
+    names.sort();
+    names.dedup();
+    names
+}
+
+impl Certificates {
+    pub fn load(identity: Arc<Identity>, config: &Config) -> anyhow::Result<Self> {
+        let supplied = config.api_certificate.clone().map(|files| {
+            let modified = modified(&files);
+            read(&files).map(|key| {
+                Mutex::new(Supplied {
+                    files,
+                    modified,
+                    key,
+                })
+            })
+        });
+        Ok(Self {
+            identity,
+            issuer: Issuer::load(&config.ca, &config.ca_key)?,
+            names: names(config),
+            issued: Mutex::default(),
+            supplied: supplied.transpose().context("api_certificate")?,
+        })
+    }
+
+    fn supplied(&self) -> Option<Arc<CertifiedKey>> {
+        let mut supplied = self
+            .supplied
+            .as_ref()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let now = modified(&supplied.files);
+        if std::mem::replace(&mut supplied.modified, now) != now {
+            match read(&supplied.files) {
+                Ok(key) => supplied.key = key,
+                Err(error) => tracing::warn!("api_certificate: keeping the earlier one: {error:#}"),
+            }
+        }
+        Some(Arc::clone(&supplied.key))
+    }
+
+    fn issued(&self) -> anyhow::Result<Arc<CertifiedKey>> {
+        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_s = clock::wall().seconds();
+        if let Some((life, key)) = &*issued
+            && life.issued_s <= now_s
+            && !life.is_due(now_s, 0.0)
+        {
+            return Ok(Arc::clone(key));
+        }
+        let leaf = self.issuer.issue_for_names(&self.names)?;
+        let key = certified(&leaf.certificate, &leaf.key)?;
+        *issued = Some((Life::of(key.end_entity_cert()?)?, Arc::clone(&key)));
+        Ok(key)
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name();
+        if name == Some(SERVER_NAME) {
+            return self.identity.resolve(hello);
+        }
+        self.supplied()
+            .filter(|key| covers(key, name) == Some(true))
+            .or_else(|| {
+                let issued = self.issued();
+                issued
+                    .inspect_err(|error| tracing::error!("issuing a certificate: {error:#}"))
+                    .ok()
+            })
+    }
+}
+
+#[cfg(test)]
+mod test;

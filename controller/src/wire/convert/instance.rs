@@ -1,0 +1,140 @@
+//! Converts instances.
+
+use nube_proto::{machine, v1};
+use nube_state as state;
+use nube_state::instance::keys::{self, KeyState};
+use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
+
+use super::{fingerprint, image, mac_text, network, price_of, reason};
+
+fn key_state(state: &State, instance: &state::Instance) -> (v1::SshKeyState, String) {
+    let state = match keys::state_of(state, instance) {
+        None => v1::SshKeyState::Unspecified,
+        Some(KeyState::Current) => v1::SshKeyState::Current,
+        Some(KeyState::Pending) => v1::SshKeyState::Pending,
+        Some(KeyState::AtNextStart) => v1::SshKeyState::AtNextStart,
+        Some(KeyState::Failed(problem)) => return (v1::SshKeyState::Failed, problem.to_owned()),
+    };
+    (state, String::new())
+}
+
+/// Converts an instance. Its host is named only with `sees_hosts`.
+pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> v1::Instance {
+    let node = state.nodes.get(&instance.node);
+    let image = state.images.get(&instance.image);
+    let image_name = image.map(|image| image::image_name(state, image, instance.project));
+    let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2);
+    let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
+    let mut message = v1::Instance {
+        id: instance.id.to_string(),
+        name: instance.name.to_string(),
+        project_id: instance.project.to_string(),
+        instance_type: instance.instance_type.clone(),
+        image_id: instance.image.to_string(),
+        image_name: image_name.unwrap_or_default(),
+        desired_state: desired(instance.desired).into(),
+        state: instance_state(instance.state).into(),
+        stage: stage(instance.stage).into(),
+        reason: instance.reason.clone(),
+        reason_code: reason::code(Reason::parse(&instance.reason)).into(),
+        vcpus: instance.vcpus,
+        memory_mib: instance.memory.0,
+        disk_mib: instance.disk.0,
+        node_id: if sees_hosts {
+            instance.node.to_string()
+        } else {
+            String::new()
+        },
+        node_name: node
+            .filter(|_| sees_hosts)
+            .map(|node| node.facts.name.to_string())
+            .unwrap_or_default(),
+        placement_epoch: instance.epoch.0,
+        network_id: instance.network.to_string(),
+        private_ip: std::net::Ipv4Addr::from(instance.address).to_string(),
+        mac_address: mac_text(instance.mac),
+        ssh_key_ids: instance.ssh_keys.iter().map(ToString::to_string).collect(),
+        ssh_host_public_key: instance.ssh_host_public_key.clone(),
+        ssh_host_key_fingerprint: fingerprint(&instance.ssh_host_public_key),
+        user: instance.user.clone(),
+        labels: instance.labels.clone(),
+        created_at_ms: instance.created_at.0,
+        state_changed_at_ms: instance.state_changed_at.0,
+        price_nanos_per_hour: price_of(state, &instance.instance_type, instance.disk),
+        currency: state.prices.currency.clone(),
+        revision: instance.revision,
+        generation: instance.generation,
+        applied_generation: instance.applied_generation,
+        node_reachable: node.is_some_and(|node| node.reachable),
+        zone: node.map(|node| node.facts.zone.clone()).unwrap_or_default(),
+        on_host_failure: host_failure(instance.on_host_failure).into(),
+        machine_uuid: machine::uuid(&instance.id.to_string(), metadata_only),
+        kind: kind(state, instance).into(),
+        has_user_data: !instance.user_data_sealed.is_empty()
+            && image.is_none_or(|image| image.spec.disk_format != state::DiskFormat::Application),
+        next_instance_type: instance
+            .next_type
+            .as_ref()
+            .map_or_else(String::new, |next| next.name.clone()),
+        delete_protection: instance.protected,
+        expires_at_ms: instance.expires_at.map_or(0, |at| at.0),
+        ssh_key_state: ssh_key_state.into(),
+        ssh_key_problem,
+        ..v1::Instance::default()
+    };
+    network::fill_network(state, instance, &mut message);
+    message
+}
+
+/// The instance's kind, which its image determines.
+pub fn kind(state: &State, instance: &state::Instance) -> v1::InstanceKind {
+    let image = state.images.get(&instance.image);
+    match image.map(|image| image.spec.disk_format) {
+        None => v1::InstanceKind::Unspecified,
+        Some(state::DiskFormat::Raw | state::DiskFormat::Qcow2 | state::DiskFormat::Cd) => {
+            v1::InstanceKind::Machine
+        }
+        Some(state::DiskFormat::Rootfs) => v1::InstanceKind::Container,
+        Some(state::DiskFormat::Application) => v1::InstanceKind::Application,
+    }
+}
+
+pub fn host_failure(policy: HostFailurePolicy) -> v1::HostFailurePolicy {
+    match policy {
+        HostFailurePolicy::Keep => v1::HostFailurePolicy::Keep,
+        HostFailurePolicy::Replace => v1::HostFailurePolicy::Replace,
+    }
+}
+
+pub fn desired(desired: DesiredState) -> v1::DesiredState {
+    match desired {
+        DesiredState::Running => v1::DesiredState::Running,
+        DesiredState::Stopped => v1::DesiredState::Stopped,
+        DesiredState::Deleted => v1::DesiredState::Deleted,
+    }
+}
+
+fn instance_state(state: InstanceState) -> v1::InstanceState {
+    match state {
+        InstanceState::Pending => v1::InstanceState::Pending,
+        InstanceState::Starting => v1::InstanceState::Starting,
+        InstanceState::Running => v1::InstanceState::Running,
+        InstanceState::Stopping => v1::InstanceState::Stopping,
+        InstanceState::Stopped => v1::InstanceState::Stopped,
+        InstanceState::Deleting => v1::InstanceState::Deleting,
+        InstanceState::Deleted => v1::InstanceState::Deleted,
+        InstanceState::Failed => v1::InstanceState::Failed,
+    }
+}
+
+fn stage(stage: InstanceStage) -> v1::InstanceStage {
+    match stage {
+        InstanceStage::None => v1::InstanceStage::Unspecified,
+        InstanceStage::Image => v1::InstanceStage::Image,
+        InstanceStage::Prepare => v1::InstanceStage::Prepare,
+        InstanceStage::Boot => v1::InstanceStage::Boot,
+        InstanceStage::Running => v1::InstanceStage::Running,
+        InstanceStage::Continued => v1::InstanceStage::Continued,
+        InstanceStage::Paused => v1::InstanceStage::Paused,
+    }
+}

@@ -1,0 +1,300 @@
+//! Changes the SSH keys of existing instances, and tracks whether their guests have followed.
+//! Keys are compared by their [`marker`], because a key that is imported again gets another id.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::{SSH_KEYS_PER_INSTANCE_MAX, SSH_KEYS_WITHDRAWN_MAX};
+use nube_types::ssh::marker;
+use nube_types::{InstanceId, NodeId, PlacementEpoch, ProjectId, SshKeyId};
+
+use crate::command::UpdateInstance;
+use crate::event::Note;
+use crate::image::{DiskFormat, Image};
+use crate::instance::{self, DesiredState, Instance, InstanceState};
+use crate::node::bounded;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+use crate::table::Record;
+use crate::{SshKey, project, resource, ssh_key};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyChanges {
+    /// The time of the latest change in ms, made unique. Guests store it, and unlike a log index
+    /// it does not go back when a backup is restored.
+    #[n(0)]
+    pub version: u64,
+    /// Markers of the keys that were removed, each with the version that did so. Oldest first.
+    #[n(1)]
+    pub removed: Vec<(String, u64)>,
+    /// The placement and version that the host has last reported on.
+    #[n(2)]
+    pub reported: Option<(PlacementEpoch, u64)>,
+    /// From that report; empty if the guest was updated.
+    #[n(3)]
+    pub problem: String,
+    /// One of its keys was revoked, and the host has not reported on that yet.
+    #[n(4)]
+    pub is_revoking: bool,
+    /// SSH tunnels end when this grows. That waits for the report, or the key's holder could
+    /// reconnect before the guest has dropped it.
+    #[n(5)]
+    pub revocations: u32,
+}
+
+/// Markers of the keys that a project has revoked, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RevokedKeys {
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub markers: Vec<String>,
+}
+
+impl Record for RevokedKeys {
+    type Key = ProjectId;
+
+    fn key(&self) -> ProjectId {
+        self.project
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RevokeSshKey {
+    #[n(0)]
+    pub project: ProjectId,
+    /// The id that the key has or had, for the audit log.
+    #[n(1)]
+    pub id: SshKeyId,
+    /// In OpenSSH form.
+    #[n(2)]
+    pub public_key: String,
+    /// For the audit log.
+    #[n(3)]
+    pub fingerprint: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportKeys {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub results: Vec<KeyResult>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct KeyResult {
+    #[n(0)]
+    pub instance: InstanceId,
+    #[n(1)]
+    pub epoch: PlacementEpoch,
+    #[n(2)]
+    pub version: u64,
+    /// Empty if the guest was updated.
+    #[n(3)]
+    pub problem: String,
+}
+
+/// Whether a guest has its instance's keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyState<'a> {
+    Current,
+    Pending,
+    AtNextStart,
+    Failed(&'a str),
+}
+
+/// `None` for an instance without a login.
+#[must_use]
+pub fn state_of<'a>(state: &State, instance: &'a Instance) -> Option<KeyState<'a>> {
+    if !has_login(state, instance) {
+        return None;
+    }
+    let Some(changes) = &instance.key_changes else {
+        return Some(KeyState::Current);
+    };
+    let is_reported = changes.reported == Some((instance.epoch, changes.version));
+    let node = state.nodes.get(&instance.node);
+    let is_reachable = node.is_some_and(|it| it.reachable);
+    let is_too_old = node.is_some_and(|it| it.facts.agent_version.starts_with("0.1."));
+    Some(match instance.state {
+        _ if is_reported && changes.problem.is_empty() => KeyState::Current,
+        InstanceState::Stopped => KeyState::AtNextStart,
+        _ if is_too_old => KeyState::Failed("its host's agent is older than 0.2.0"),
+        _ if !is_reachable => KeyState::Failed("its host is unreachable"),
+        InstanceState::Stopping | InstanceState::Failed => KeyState::AtNextStart,
+        InstanceState::Running if is_reported => KeyState::Failed(&changes.problem),
+        _ => KeyState::Pending,
+    })
+}
+
+fn has_login(state: &State, instance: &Instance) -> bool {
+    let image = state.images.get(&instance.image);
+    instance.desired != DesiredState::Deleted
+        && image.is_some_and(|image| image.spec.disk_format != DiskFormat::Application)
+}
+
+/// A new disk may hold a revoked key if it is a copy of a guest's, or the project has uploaded it.
+pub(crate) fn at_launch(
+    state: &State,
+    project: ProjectId,
+    image: &Image,
+) -> Option<Box<KeyChanges>> {
+    let spec = &image.spec;
+    let is_copy = spec.clones_of.is_some() || !spec.disk_use.is_unknown();
+    let is_suspect = (is_copy || spec.project == project)
+        && !matches!(spec.disk_format, DiskFormat::Application | DiskFormat::Cd)
+        && state.revoked_keys.get(&project).is_some();
+    is_suspect.then(|| {
+        Box::new(KeyChanges {
+            version: state.time.0.max(1),
+            ..KeyChanges::default()
+        })
+    })
+}
+
+fn next_version<'a>(state: &State, instance: &'a mut Instance) -> &'a mut KeyChanges {
+    let changes = instance.key_changes.get_or_insert_default();
+    changes.version = state.time.0.max(changes.version + 1);
+    changes
+}
+
+fn push_newest<T>(list: &mut Vec<T>, newest: T) {
+    list.push(newest);
+    list.drain(..list.len().saturating_sub(SSH_KEYS_WITHDRAWN_MAX));
+}
+
+/// Returns whether the instance had the key.
+fn remove(state: &State, instance: &mut Instance, key: &str) -> bool {
+    let mut lines = instance.authorized_keys.iter();
+    let Some(at) = lines.position(|line| marker(line) == key) else {
+        return false;
+    };
+    instance.authorized_keys.remove(at);
+    instance.ssh_keys.remove(at);
+    // One key may be registered under several names.
+    remove(state, instance, key);
+    let changes = next_version(state, instance);
+    changes.removed.retain(|(known, _)| known != key);
+    push_newest(&mut changes.removed, (key.to_owned(), changes.version));
+    true
+}
+
+pub(crate) fn change(
+    state: &State,
+    instance: &mut Instance,
+    command: &UpdateInstance,
+) -> Result<(), Refusal> {
+    if command.add_keys.is_empty() && command.remove_keys.is_empty() {
+        return Ok(());
+    }
+    if !has_login(state, instance) {
+        let rule = "an application container has no SSH login; use `cloudctl exec`";
+        return Err(Refusal::invalid("instance", rule));
+    }
+    let had_keys = !instance.ssh_keys.is_empty();
+    for id in &command.remove_keys {
+        if let Some(at) = instance.ssh_keys.iter().position(|own| own == id) {
+            let key = marker(&instance.authorized_keys[at]).to_owned();
+            remove(state, instance, &key);
+        }
+    }
+    for id in &command.add_keys {
+        let line = &resource::owned::<SshKey>(state, command.project, id)?.public_key;
+        let mut own = instance.authorized_keys.iter();
+        if let Some(at) = own.position(|own| marker(own) == marker(line)) {
+            instance.ssh_keys[at] = *id;
+            continue;
+        }
+        let count = instance.ssh_keys.len();
+        resource::check_room("ssh keys per instance", count, SSH_KEYS_PER_INSTANCE_MAX)?;
+        instance.ssh_keys.push(*id);
+        instance.authorized_keys.push(line.clone());
+        next_version(state, instance);
+    }
+    if had_keys && instance.ssh_keys.is_empty() && !command.force {
+        return Err(Refusal::LastKey(instance.name.clone()));
+    }
+    Ok(())
+}
+
+/// Every instance is updated, because its owner may have added the key by hand.
+pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcome, Refusal> {
+    let (project, key) = (command.project, marker(&command.public_key));
+    project::find(state, project)?;
+    let registered = ssh_key::of_project(state, project).find(|it| marker(&it.public_key) == key);
+    if let Some(id) = registered.map(|it| it.id) {
+        ssh_key::delete(state, project, id)?;
+    }
+    let mut markers = revoked(state, project).to_vec();
+    markers.retain(|known| known != key);
+    push_newest(&mut markers, key.to_owned());
+    state.revoked_keys.put(RevokedKeys { project, markers });
+    let all = state
+        .instances_of(project, None)
+        .filter(|it| has_login(state, it));
+    for mut instance in all.cloned().collect::<Vec<_>>() {
+        let had_it = remove(state, &mut instance, key);
+        let changes = next_version(state, &mut instance);
+        // A session may have outlived an earlier removal of the key.
+        changes.is_revoking |= had_it || changes.removed.iter().any(|(known, _)| known == key);
+        instance::store(state, instance);
+    }
+    Ok(Outcome::Done)
+}
+
+#[must_use]
+pub fn revoked(state: &State, project: ProjectId) -> &[String] {
+    state
+        .revoked_keys
+        .get(&project)
+        .map_or(&[], |it| &it.markers)
+}
+
+/// Importing a revoked key allows it again.
+pub(crate) fn reinstate(state: &mut State, project: ProjectId, public_key: &str) {
+    let key = marker(public_key);
+    if revoked(state, project).iter().any(|known| known == key) {
+        let forget = |revoked: &mut RevokedKeys| revoked.markers.retain(|known| known != key);
+        state.revoked_keys.update(&project, forget);
+    }
+}
+
+/// Whether the result is about the current keys of an instance on this node, and is not known yet.
+#[must_use]
+pub fn is_news(state: &State, node: NodeId, result: &KeyResult) -> bool {
+    let instance = state.instances.get(&result.instance);
+    let instance = instance.filter(|it| (it.node, it.epoch) == (node, result.epoch));
+    let changes = instance.and_then(|it| it.key_changes.as_ref());
+    changes.is_some_and(|changes| {
+        let is_known = changes.reported == Some((result.epoch, result.version))
+            && changes.problem == bounded(&result.problem);
+        changes.version == result.version && !is_known
+    })
+}
+
+pub(crate) fn report(state: &mut State, command: &ReportKeys) -> Result<Outcome, Refusal> {
+    for result in &command.results {
+        if is_news(state, command.node, result)
+            && let Some(mut instance) = state.instances.get(&result.instance).cloned()
+            && let Some(changes) = &mut instance.key_changes
+        {
+            let is_first = changes.reported != Some((result.epoch, result.version));
+            changes.reported = Some((result.epoch, result.version));
+            changes.problem = bounded(&result.problem);
+            let is_done = changes.problem.is_empty();
+            // After a failure the key still works, so tunnels end again once it is gone.
+            if changes.is_revoking && (is_first || is_done) {
+                changes.revocations = changes.revocations.wrapping_add(1);
+            }
+            changes.is_revoking &= !is_done;
+            instance::store(state, instance);
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_revoke(state: &State, c: &RevokeSshKey) -> Note {
+    let name = resource::name_of::<SshKey>(state, &c.id);
+    Note::new("ssh_key.revoke", Kind::SshKey, c.id, name)
+        .of(c.project)
+        .detail(&c.fingerprint)
+}

@@ -1,0 +1,117 @@
+//! Replaces an instance's disk, for a rebuild or to restore a snapshot. The instance gets a new
+//! placement on the same host, because a new placement starts with a new disk. Hosts, the ledger
+//! and deadlines treat it like any other placement.
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::{ImageId, InstanceId, PlacementEpoch, ProjectId};
+
+use crate::event::Note;
+use crate::image::{DiskFormat, Image};
+use crate::instance::{
+    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, resize,
+    update,
+};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::{resource, trust, usage};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RebuildInstance {
+    /// Another project's instance is not found.
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub instance: InstanceId,
+    #[n(2)]
+    pub image: ImageId,
+    /// Encrypted. `None` keeps the instance's.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub user_data_sealed: Option<Vec<u8>>,
+}
+
+fn kind(image: &Image) -> &'static str {
+    match image.spec.disk_format {
+        DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => "VM",
+        DiskFormat::Rootfs => "system container",
+        DiskFormat::Application => "application container",
+    }
+}
+
+pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Outcome, Refusal> {
+    let mut instance = instance::living(state, command.project, command.instance)?.clone();
+    let own = resource::get::<Image>(state, &instance.image)?;
+    let image = state.images.get(&command.image);
+    let image = image.filter(|image| image.id == own.id || image.is_for(command.project));
+    let image = image.ok_or_else(|| resource::absent::<Image>(&command.image))?;
+    let (name, needed) = (image.name(), image.spec.memory_min);
+    let next_type = instance.next_type.as_ref();
+    let memory = next_type.map_or(instance.memory, |it| it.memory);
+    if kind(image) != kind(own) {
+        let (is, wanted) = (kind(image), kind(own));
+        let rule = format!("`{name}` is for {is}s; choose an image for {wanted}s");
+        return Err(Refusal::invalid("image", rule));
+    }
+    if memory < needed {
+        let rule = format!("`{name}` needs {needed} of memory, not {memory}; resize the instance");
+        return Err(Refusal::invalid("image", rule));
+    }
+    if instance.key_changes.is_none() {
+        instance.key_changes = keys::at_launch(state, command.project, image);
+    }
+    if let Some(user_data) = &command.user_data_sealed {
+        instance.user_data_sealed.clone_from(user_data);
+    }
+    replace_disk(state, instance, command.image, "launch another one")
+}
+
+/// `advice` is for an instance that cannot get a new disk.
+pub(crate) fn replace_disk(
+    state: &mut State,
+    mut instance: Instance,
+    image: ImageId,
+    advice: &str,
+) -> Result<Outcome, Refusal> {
+    update::check_unprotected(&instance)?;
+    let refuse = |state: &str| Refusal::WrongState {
+        name: instance.name.clone(),
+        state: state.to_owned(),
+        advice: advice.to_owned(),
+    };
+    let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
+    if is_kept && trust::is_stranded(state, &instance) {
+        return Err(refuse("lost with its host"));
+    }
+    let epoch = instance.epoch.0.checked_add(1);
+    let epoch = epoch.ok_or_else(|| refuse("at its last placement"))?;
+    let before = instance.clone();
+    if let Some(image) = state.images.get(&image) {
+        instance.user.clone_from(&image.spec.user);
+        // As after a launch, the disk is at least as large as the image.
+        instance.disk = instance.disk.max(image.disk_min());
+    }
+    resize::check_room(state, &before, &instance)?;
+    usage::close(state, instance.id, state.time, EndReason::Stopped);
+    instance.image = image;
+    instance.epoch = PlacementEpoch(epoch);
+    instance.generation += 1;
+    // The host has applied nothing of this placement yet.
+    instance.applied_generation = 0;
+    instance.stage = InstanceStage::None;
+    if instance.desired == DesiredState::Running {
+        instance.take_next_type();
+        instance.state = InstanceState::Pending;
+        // It may have been pending already, so restart the deadline.
+        instance.state_changed_at = state.time;
+        instance.reason.clear();
+    }
+    let id = instance.id;
+    instance::store(state, instance);
+    Ok(Outcome::Instances(vec![id]))
+}
+
+pub(crate) fn note(state: &State, c: &RebuildInstance) -> Note {
+    let image = resource::name_of::<Image>(state, &c.image);
+    Note::of_instance("instance.rebuild", state, c.project, c.instance)
+        .detail(format!("from {image}"))
+}

@@ -1,0 +1,105 @@
+//! Changes an instance's name, delete protection, expiry time and SSH keys.
+
+use minicbor::{Decode, Encode};
+use nube_types::{InstanceId, Name, ProjectId, SshKeyId, TimestampMs};
+
+use crate::event::Note;
+use crate::instance::{self, Instance, keys};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+use crate::{SshKey, resource};
+
+/// What is `None` or empty stays as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct UpdateInstance {
+    /// Another project's instance is not found.
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub instance: InstanceId,
+    #[n(2)]
+    pub name: Option<Name>,
+    #[n(3)]
+    pub protected: Option<bool>,
+    /// Time 0 removes the expiry.
+    #[n(4)]
+    pub expires_at: Option<TimestampMs>,
+    #[n(5)]
+    pub add_keys: Vec<SshKeyId>,
+    /// Ids that the instance does not have are ignored.
+    #[n(6)]
+    pub remove_keys: Vec<SshKeyId>,
+    /// The last key may be removed.
+    #[n(7)]
+    pub force: bool,
+    /// Refuse if the instance has changed since.
+    #[n(8)]
+    pub if_revision: Option<u64>,
+}
+
+pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outcome, Refusal> {
+    let mut instance = instance::living(state, command.project, command.instance)?.clone();
+    resource::check_revision(Kind::Instance, instance.revision, command.if_revision)?;
+    if let Some(name) = &command.name {
+        let holder = instance::by_name(state, command.project, name.as_str());
+        resource::check_name(holder.into_iter().filter(|it| it.id != instance.id), name)?;
+        instance.name = name.clone();
+    }
+    instance.protected = command.protected.unwrap_or(instance.protected);
+    if let Some(at) = command.expires_at {
+        instance.expires_at = (at.0 > 0).then_some(at);
+    }
+    check_lifetime(instance.protected, instance.expires_at)?;
+    keys::change(state, &mut instance, command)?;
+    instance::store(state, instance);
+    Ok(Outcome::Instances(vec![command.instance]))
+}
+
+/// After a restore. An owner may have extended an expiry since the backup, and gets a day to do so
+/// again.
+pub(crate) fn postpone_expiries(state: &mut State) {
+    let earliest = TimestampMs(state.time.0.saturating_add(24 * 3600 * 1000));
+    let due = state.derived.expiring.iter();
+    let due = due.take_while(|(at, _)| *at < earliest);
+    let due = due.filter_map(|(_, id)| state.instances.get(id));
+    for mut instance in due.cloned().collect::<Vec<_>>() {
+        instance.expires_at = Some(earliest);
+        instance::store(state, instance);
+    }
+}
+
+pub(crate) fn check_lifetime(protected: bool, expiry: Option<TimestampMs>) -> Result<(), Refusal> {
+    if protected && expiry.is_some() {
+        let rule = "an instance cannot both be protected and expire; remove one of the two";
+        return Err(Refusal::invalid("delete_protection", rule));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_unprotected(instance: &Instance) -> Result<(), Refusal> {
+    match instance.protected {
+        true => Err(Refusal::Protected(instance.name.clone())),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn note(state: &State, c: &UpdateInstance) -> Note {
+    let mut parts = Vec::from_iter(c.name.as_ref().map(|name| format!("renamed to {name}")));
+    let protection = |on| if on { "protected" } else { "unprotected" };
+    parts.extend(c.protected.map(|on| protection(on).to_owned()));
+    parts.extend(c.expires_at.map(|at| match at.0 {
+        0 => "no expiry".to_owned(),
+        _ => format!("expires in {} s", at.since_ms(state.time) / 1000),
+    }));
+    let key = |id| match state.ssh_keys.get(id) {
+        Some(SshKey { name, .. }) => name.to_string(),
+        None => id.to_string(),
+    };
+    parts.extend(c.add_keys.iter().map(|id| format!("added key {}", key(id))));
+    parts.extend(
+        c.remove_keys
+            .iter()
+            .map(|id| format!("removed key {}", key(id))),
+    );
+    Note::of_instance("instance.update", state, c.project, c.instance).detail(parts.join(", "))
+}

@@ -1,0 +1,212 @@
+//! Labels of a project's resources. An instance has them in its record. All others are in one
+//! table, because some resources, such as a network's first subnet, have no record.
+
+pub mod history;
+
+use minicbor::{Decode, Encode};
+use nube_billing::Subject;
+use nube_types::{
+    AddressId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId, SecurityGroupId,
+    SnapshotId, SshKeyId, SubnetId, label,
+};
+
+use crate::event::Note;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::resource::{self, Resource};
+use crate::state::State;
+use crate::table::Record;
+use crate::{Address, Image, LoadBalancer, Snapshot, SshKey, Subnet};
+use crate::{instance, network, project, security_group, subnet};
+
+/// The labels of one resource; never empty.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct LabelSet {
+    #[n(0)]
+    pub kind: Kind,
+    /// The digits of the resource's id.
+    #[n(1)]
+    pub id: u64,
+    #[n(2)]
+    pub project: ProjectId,
+    #[n(3)]
+    pub labels: Labels,
+}
+
+impl Record for LabelSet {
+    type Key = (u32, u64);
+
+    fn key(&self) -> (u32, u64) {
+        (self.kind.number(), self.id)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SetLabels {
+    /// Another project's resource is not found.
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub kind: Kind,
+    /// The digits of the resource's id.
+    #[n(2)]
+    pub id: u64,
+    #[n(3)]
+    pub set: Labels,
+    #[n(4)]
+    pub remove: Vec<String>,
+    /// Refuse if the resource has changed since.
+    #[n(5)]
+    pub if_revision: Option<u64>,
+}
+
+/// A resource that can have labels.
+pub struct Target {
+    pub id: String,
+    pub name: String,
+    pub revision: u64,
+}
+
+impl Target {
+    fn of(record: &impl Resource) -> Self {
+        Self {
+            id: record.key().to_string(),
+            name: record.name().to_owned(),
+            revision: record.revision(),
+        }
+    }
+}
+
+pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Target, Refusal> {
+    use resource::owned;
+    Ok(match kind {
+        Kind::Instance => Target::of(instance::living(state, project, InstanceId(id))?),
+        Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
+        Kind::Snapshot => Target::of(owned::<Snapshot>(state, project, &SnapshotId(id))?),
+        Kind::SshKey => Target::of(owned::<SshKey>(state, project, &SshKeyId(id))?),
+        Kind::Address => Target::of(owned::<Address>(state, project, &AddressId(id))?),
+        Kind::Network => Target::of(network::find(state, project, NetworkId(id))?),
+        Kind::LoadBalancer => {
+            Target::of(owned::<LoadBalancer>(state, project, &LoadBalancerId(id))?)
+        }
+        Kind::Subnet => match network::find(state, project, NetworkId(id)) {
+            Ok(network) => Target {
+                id: subnet::first_id(network.id).to_string(),
+                name: network::DEFAULT.to_owned(),
+                revision: network.revision,
+            },
+            Err(_) => Target::of(owned::<Subnet>(state, project, &SubnetId(id))?),
+        },
+        Kind::SecurityGroup => {
+            let id = SecurityGroupId(id);
+            let group = security_group::find(state, project, id);
+            Target::of(&group.ok_or_else(|| resource::absent::<crate::SecurityGroup>(&id))?)
+        }
+        Kind::Project if id == project.0 => Target::of(project::find(state, project)?),
+        Kind::Project => return Err(resource::absent::<crate::Project>(&ProjectId(id))),
+        _ => return Err(Refusal::invalid("kind", format!("a {kind} has no labels"))),
+    })
+}
+
+/// Empty if there is no such resource.
+#[must_use]
+pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
+    static NONE: Labels = Labels::new();
+    let labels = match kind {
+        Kind::Instance => state.instances.get(&InstanceId(id)).map(|it| &it.labels),
+        _ => state.labels.get(&(kind.number(), id)).map(|it| &it.labels),
+    };
+    labels.unwrap_or(&NONE)
+}
+
+/// Whether the resource has every label of `selector`.
+#[must_use]
+pub fn selects(state: &State, kind: Kind, id: u64, selector: &Labels) -> bool {
+    selector.is_empty() || label::matches(of(state, kind, id), selector)
+}
+
+/// Called when a resource is removed.
+pub(crate) fn forget(state: &mut State, kind: Kind, id: u64) {
+    state.labels.remove(&(kind.number(), id));
+}
+
+pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Refusal> {
+    let &SetLabels {
+        project, kind, id, ..
+    } = command;
+    let target = find(state, project, kind, id)?;
+    resource::check_revision(kind, target.revision, command.if_revision)?;
+    let before = of(state, kind, id).clone();
+    let mut labels = before.clone();
+    for key in &command.remove {
+        labels.remove(key);
+    }
+    labels.extend(command.set.clone());
+    label::check(&labels).map_err(|rule| Refusal::invalid("labels", rule))?;
+    if labels == before {
+        return Ok(Outcome::Made(id));
+    }
+    let subject = match kind {
+        Kind::Instance => Some(Subject::Instance(InstanceId(id))),
+        Kind::Image => Some(Subject::Image(ImageId(id))),
+        Kind::Snapshot => Some(Subject::Snapshot(SnapshotId(id))),
+        Kind::Address => Some(Subject::Address(AddressId(id))),
+        _ => None,
+    };
+    if let Some(subject) = subject {
+        // The last check, and the first change.
+        history::keep(state, project, subject, before)?;
+    }
+    if kind == Kind::Instance {
+        let mut instance = instance::living(state, project, InstanceId(id))?.clone();
+        instance.labels = labels;
+        instance::store(state, instance);
+    } else {
+        match labels.is_empty() {
+            true => forget(state, kind, id),
+            false => state.labels.put(LabelSet {
+                kind,
+                id,
+                project,
+                labels,
+            }),
+        }
+        touch(state, project, kind, id);
+    }
+    Ok(Outcome::Made(id))
+}
+
+/// Gives the resource a new revision, so that watchers and conditional edits see the change.
+fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
+    let index = state.index;
+    macro_rules! touch {
+        ($table:ident, $id:ident) => {
+            state
+                .$table
+                .update(&$id(id), |record| record.revision = index)
+        };
+    }
+    let is_touched = match kind {
+        Kind::Image => touch!(images, ImageId),
+        Kind::Snapshot => touch!(snapshots, SnapshotId),
+        Kind::SshKey => touch!(ssh_keys, SshKeyId),
+        Kind::Address => touch!(addresses, AddressId),
+        Kind::Network => touch!(networks, NetworkId),
+        Kind::LoadBalancer => touch!(load_balancers, LoadBalancerId),
+        Kind::Subnet => touch!(subnets, SubnetId) || touch!(networks, NetworkId),
+        Kind::SecurityGroup => touch!(security_groups, SecurityGroupId),
+        _ => touch!(projects, ProjectId),
+    };
+    // The default group has no record until it is first changed.
+    if !is_touched && let Some(group) = security_group::find(state, project, SecurityGroupId(id)) {
+        security_group::store(state, group);
+    }
+}
+
+pub(crate) fn note(state: &State, c: &SetLabels) -> Option<Note> {
+    let target = find(state, c.project, c.kind, c.id).ok()?;
+    let set = c.set.iter().map(|(key, value)| format!("{key}={value}"));
+    let removed = c.remove.iter().map(|key| format!("{key}-"));
+    let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
+    let note = Note::new("labels.set", c.kind, target.id, target.name);
+    Some(note.of(c.project).detail(detail))
+}

@@ -1,0 +1,144 @@
+//! Remembers the controllers that responses name, so that a client outlives the ones in its
+//! configuration. Configured endpoints are tried first, because the controllers' own addresses may
+//! be unreachable from the client. Certificates are verified in either case.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use tonic::metadata::MetadataMap;
+
+/// Far more than any cluster has.
+pub const ENDPOINTS_MAX: usize = 64;
+
+/// `host:port`, without a scheme or a path.
+pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
+    let rule = "an endpoint has the form HOST:PORT";
+    let (host, port) = endpoint.rsplit_once(':').ok_or(rule)?;
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+    let port = nube_types::port::parse(port).is_ok();
+    match port && !host.is_empty() && host.len() <= 253 && host.chars().all(plain) {
+        true => Ok(()),
+        false => Err(rule),
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Discovery {
+    file: PathBuf,
+    configured: Vec<String>,
+    known: Mutex<Known>,
+}
+
+/// Stored as two lines of addresses with commas.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Known {
+    members: Vec<String>,
+    /// Configured endpoints that were members once.
+    removed: Vec<String>,
+}
+
+fn list(text: &str) -> Vec<String> {
+    let is_valid =
+        |it: &&str| check_endpoint(it).is_ok() && it.parse::<tonic::transport::Uri>().is_ok();
+    let addresses = text.split(',').filter(is_valid).take(ENDPOINTS_MAX);
+    addresses.map(str::to_owned).collect()
+}
+
+impl Discovery {
+    /// Each combination of endpoints and CA has its own file in `dir`.
+    pub(crate) fn open(dir: &Path, configured: &[String], ca_pem: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        (configured, ca_pem).hash(&mut hasher);
+        let file = dir.join(format!("{:016x}", hasher.finish()));
+        // It is only a cache, which the next response fills again.
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let mut lines = text.lines().map(list);
+        let known = Known {
+            members: lines.next().unwrap_or_default(),
+            removed: lines.next().unwrap_or_default(),
+        };
+        Self {
+            file,
+            configured: configured.to_vec(),
+            known: Mutex::new(known),
+        }
+    }
+
+    pub(crate) fn is_configured(&self, address: &String) -> bool {
+        self.configured.contains(address)
+    }
+
+    /// All addresses in the order in which to try them, and how many of them are equally good.
+    pub(crate) fn addresses(&self) -> (Vec<String>, usize) {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let (removed, mut all): (Vec<_>, Vec<_>) = self
+            .configured
+            .iter()
+            .partition(|it| known.removed.contains(it));
+        let preferred = if all.is_empty() {
+            known.members.len()
+        } else {
+            all.len()
+        };
+        all.extend(known.members.iter().filter(|it| !self.is_configured(it)));
+        (all.into_iter().chain(removed).cloned().collect(), preferred)
+    }
+
+    pub(crate) fn learn(&self, metadata: &MetadataMap) {
+        let header = metadata.get(nube_proto::CONTROLLERS_METADATA);
+        let members = list(header.and_then(|it| it.to_str().ok()).unwrap_or_default());
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if members.is_empty() || members == known.members {
+            return;
+        }
+        let was_member = |it: &&String| known.members.contains(it) || known.removed.contains(it);
+        let removed = self.configured.iter().filter(was_member);
+        let removed: Vec<_> = removed
+            .filter(|it| !members.contains(it))
+            .cloned()
+            .collect();
+        let text = format!("{}\n{}\n", members.join(","), removed.join(","));
+        *known = Known { members, removed };
+        let fresh = self.file.with_extension(std::process::id().to_string());
+        // A client whose directory is read-only keeps to its configuration.
+        let _ = std::fs::create_dir_all(self.file.parent().unwrap_or(Path::new(".")))
+            .and_then(|()| std::fs::write(&fresh, text))
+            .and_then(|()| std::fs::rename(&fresh, &self.file));
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn configured_endpoints_come_first_until_they_are_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let configured = ["a:1".to_owned()];
+        let after = |members: &str| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(
+                nube_proto::CONTROLLERS_METADATA,
+                members.parse().expect("ASCII"),
+            );
+            Discovery::open(dir.path(), &configured, "ca").learn(&metadata);
+            let (all, preferred) = Discovery::open(dir.path(), &configured, "ca").addresses();
+            (all.join(" "), preferred)
+        };
+        assert_eq!(after("private:1"), ("a:1 private:1".to_owned(), 1));
+        assert_eq!(
+            after("a:1,b:1,http://x/,c:1,[:1"),
+            ("a:1 b:1 c:1".to_owned(), 1)
+        );
+        assert_eq!(after("b:1,c:1"), ("b:1 c:1 a:1".to_owned(), 2));
+        assert_eq!(after(""), ("b:1 c:1 a:1".to_owned(), 2));
+        assert_eq!(after("c:1,a:1"), ("a:1 c:1".to_owned(), 1));
+        assert_eq!(
+            Discovery::open(dir.path(), &configured, "other")
+                .addresses()
+                .0,
+            configured
+        );
+    }
+}

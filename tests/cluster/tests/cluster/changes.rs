@@ -1,0 +1,158 @@
+//! Changes to existing resources, and a tenant who has only a credentials file. All checks share one
+//! cluster with a simulated host.
+
+mod labels;
+mod tenant;
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nube_harness::{Cloud, Size, eventually};
+use serde_json::Value;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const HOST_VCPUS: i64 = 4_096;
+
+fn up() -> Result<Cloud> {
+    // Another test in this process may have installed it already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let cloud = Cloud::up(Size {
+        controllers: 3,
+        nodes: 1,
+    })?;
+    cloud.process("node-1")?.kill()?;
+    let file = cloud.dir().join("node-1/agent.toml");
+    let mut config: toml::Table = fs::read_to_string(&file)?.parse()?;
+    config.insert("driver".to_owned(), "simulated".into());
+    config.insert("vcpus".to_owned(), HOST_VCPUS.into());
+    for key in ["memory_mib", "disk_mib"] {
+        config.insert(key.to_owned(), 10_000_000_i64.into());
+    }
+    fs::write(file, toml::to_string(&config)?)?;
+    cloud.start()?;
+    eventually("the simulated host is ready", LIMIT, || {
+        let node = json(&cloud, "node show node-1")?;
+        let is_ready = node["state"] == "NODE_STATE_READY";
+        ensure!(is_ready && node["vcpus_total"] == HOST_VCPUS, "{node}");
+        Ok(())
+    })?;
+    Ok(cloud)
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn ctl(cloud: &Cloud, line: &str) -> Result<String> {
+    cloud.ctl(&words(line))
+}
+
+fn json(cloud: &Cloud, line: &str) -> Result<Value> {
+    cloud.json(&words(line))
+}
+
+/// Standard error of a command that must exit with `code`.
+fn refused(cloud: &Cloud, line: &str, code: i32) -> Result<String> {
+    cloud.try_ctl(&words(line))?.refused(code)
+}
+
+fn text(value: &Value) -> Result<&str> {
+    value
+        .as_str()
+        .with_context(|| format!("{value} is no text"))
+}
+
+/// JSON has 64-bit numbers as text.
+fn number(value: &Value) -> Result<i64> {
+    value.as_i64().map_or_else(|| Ok(text(value)?.parse()?), Ok)
+}
+
+/// One field of each entry of a list.
+fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+    let entries = list.as_array().into_iter().flatten();
+    entries.filter_map(|it| it[field].as_str()).collect()
+}
+
+#[test]
+fn resources_change_and_a_tenant_needs_only_its_file() -> Result<()> {
+    let cloud = up()?;
+    let tenant = tenant::onboard(&cloud)?;
+    ctl(&cloud, "launch micro --name first --disk 3G --wait running")?;
+    let brief = json(&cloud, "launch micro --name brief --expires 2s --wait none")?;
+    let brief = &brief["instances"][0];
+    let life_ms = number(&brief["expires_at_ms"])? - number(&brief["created_at_ms"])?;
+    ensure!(life_ms <= 2_000 && brief["expires_at_ms"] != "0", "{brief}");
+    rename_and_protect(&cloud)?;
+    rebuild(&cloud)?;
+    labels::of_each_kind(&cloud)?;
+    labels::concurrent_edits(&cloud)?;
+    tenant.sees_only_its_project(&cloud)?;
+    tenant.past_usage_keeps_its_label()?;
+    change_keys(&cloud)?;
+    eventually("only the expired instance is deleted", LIMIT, || {
+        let list = json(&cloud, "list")?;
+        ensure!(column(&list["instances"], "name") == ["web"], "{list}");
+        Ok(())
+    })?;
+    labels::large_instances_are_paged(&cloud)?;
+    tenant.outlives_its_controller(&cloud)?;
+    tenant.forward_ends_with_its_key(&cloud)
+}
+
+/// Leaves the instance `web`, unprotected.
+fn rename_and_protect(cloud: &Cloud) -> Result<()> {
+    let first = json(cloud, "show first")?;
+    assert_eq!(first["disk_mib"], "3072");
+    ctl(cloud, "rename first web")?;
+    assert_eq!(json(cloud, "show web")?["id"], first["id"]);
+    refused(cloud, "show first", 3)?;
+
+    let protected = json(cloud, "update web --protect")?;
+    assert_eq!(protected["delete_protection"], true);
+    for line in ["delete web", "rebuild web --yes"] {
+        let error = refused(cloud, line, 1)?;
+        ensure!(error.contains("--unprotect"), "{line}: {error}");
+    }
+    let error = refused(cloud, "update web --expires 1h", 1)?;
+    ensure!(error.contains("both be protected and expire"), "{error}");
+    let expiring = json(cloud, "update web --unprotect --expires 1h")?;
+    let life_ms = number(&expiring["expires_at_ms"])? - number(&first["created_at_ms"])?;
+    ensure!((3_600_000..3_900_000).contains(&life_ms), "{expiring}");
+    let lasting = json(cloud, "update web --expires never")?;
+    assert_eq!(lasting["expires_at_ms"], "0");
+    assert_eq!(lasting["delete_protection"], false);
+    Ok(())
+}
+
+fn rebuild(cloud: &Cloud) -> Result<()> {
+    let before = json(cloud, "show web")?;
+    ctl(cloud, "rebuild web micro --yes --wait running")?;
+    let after = json(cloud, "show web")?;
+    assert_eq!(after["state"], "INSTANCE_STATE_RUNNING");
+    assert_eq!(
+        number(&after["placement_epoch"])?,
+        number(&before["placement_epoch"])? + 1
+    );
+    for field in words("id private_ip mac_address ssh_host_public_key disk_mib") {
+        assert_eq!(text(&after[field])?, text(&before[field])?, "{field}");
+    }
+    Ok(())
+}
+
+fn change_keys(cloud: &Cloud) -> Result<()> {
+    let error = refused(cloud, "ssh-key detach me web", 1)?;
+    ensure!(error.contains("--force"), "{error}");
+    ctl(cloud, "ssh-key generate spare")?;
+    let spare = json(cloud, "ssh-key show spare")?;
+    ctl(cloud, "ssh-key attach spare web")?;
+    ctl(cloud, "ssh-key detach me web")?;
+    let web = json(cloud, "show web")?;
+    assert_eq!(web["ssh_key_ids"], serde_json::json!([spare["id"]]));
+    assert_eq!(web["ssh_key_state"], "SSH_KEY_STATE_CURRENT");
+    // A lost key must go even if it is the last one.
+    ctl(cloud, "ssh-key revoke spare")?;
+    let web = json(cloud, "show web")?;
+    assert_eq!(web["ssh_key_ids"], serde_json::json!([]));
+    refused(cloud, "ssh-key show spare", 3).map(drop)
+}

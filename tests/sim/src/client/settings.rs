@@ -1,0 +1,159 @@
+//! Client operations on labels, instance settings and SSH keys, and onboarding. They are drawn from
+//! the reference state, so they may be outdated when they are applied.
+
+use nube_state::command::{
+    CreatePrincipal, CreateProject, LaunchOptions, OnboardProject, RebuildInstance, RevokeSshKey,
+    SetLabels, UpdateInstance,
+};
+use nube_state::{Command, DesiredState, Instance, Kind, PrincipalKind, SshKey, State, network};
+use nube_types::{AccessKeyId, Labels, Mib, NetworkId, PrincipalId, ProjectId, TimestampMs};
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+
+use super::ops::name;
+
+/// A run converges only after the last expiry, so this is far below the time allowed for that.
+const EXPIRY_MS_MAX: u64 = 10_000;
+
+/// `None` if the client makes another kind of call. `fresh` is an unused name.
+pub fn draw(
+    random: &mut StdRng,
+    state: &State,
+    project: ProjectId,
+    fresh: &str,
+) -> Option<Command> {
+    let all = state.instances_of(project, None);
+    let living = all.filter(|it| it.desired != DesiredState::Deleted);
+    let instance = living.choose(random);
+    let keys = state.ssh_keys.iter().filter(|it| it.project == project);
+    let key = keys.choose(random);
+    Some(match random.random_range(0..100) {
+        0..=3 => labels(random, project, (Kind::Instance, instance?.id.0)),
+        4..=7 => {
+            let resource = resource(random, state, project, key)?;
+            labels(random, project, resource)
+        }
+        8..=17 => update(random, state, instance?, key, fresh),
+        18..=20 => Command::RebuildInstance(RebuildInstance {
+            project,
+            instance: instance?.id,
+            image: instance?.image,
+            user_data_sealed: None,
+        }),
+        21..=22 => Command::RevokeSshKey(RevokeSshKey {
+            project,
+            id: key?.id,
+            public_key: key?.public_key.clone(),
+            fingerprint: key?.fingerprint.clone(),
+        }),
+        23 => onboard(random, fresh),
+        _ => return None,
+    })
+}
+
+pub fn launch_options(random: &mut StdRng, state: &State) -> Option<LaunchOptions> {
+    let mut options = LaunchOptions::default();
+    match random.random_range(0..12) {
+        0 => options.disk = Some(Mib(1_280)),
+        1 => options.protected = true,
+        2 => options.expires_at = Some(soon(random, state)),
+        _ => return None,
+    }
+    Some(options)
+}
+
+fn soon(random: &mut StdRng, state: &State) -> TimestampMs {
+    TimestampMs(state.time.0 + random.random_range(1..EXPIRY_MS_MAX))
+}
+
+fn resource(
+    random: &mut StdRng,
+    state: &State,
+    project: ProjectId,
+    key: Option<&SshKey>,
+) -> Option<(Kind, u64)> {
+    let network = network::default_of(state, project)?.id.0;
+    let image = state.images.iter().find(|it| it.spec.project == project);
+    Some(match random.random_range(0..6) {
+        0 => (Kind::Project, project.0),
+        1 => (Kind::SecurityGroup, project.0),
+        2 => (Kind::Network, network),
+        3 => (Kind::Subnet, network),
+        4 => (Kind::SshKey, key?.id.0),
+        _ => (Kind::Image, image?.id.0),
+    })
+}
+
+fn labels(random: &mut StdRng, project: ProjectId, (kind, id): (Kind, u64)) -> Command {
+    let mut word = || ["a", "b", "c"][random.random_range(0..3_usize)].to_owned();
+    Command::SetLabels(SetLabels {
+        project,
+        kind,
+        id,
+        set: Labels::from([(word(), word())]),
+        remove: vec![word()],
+        if_revision: None,
+    })
+}
+
+fn update(
+    random: &mut StdRng,
+    state: &State,
+    instance: &Instance,
+    key: Option<&SshKey>,
+    fresh: &str,
+) -> Command {
+    let mut command = UpdateInstance {
+        project: instance.project,
+        instance: instance.id,
+        name: None,
+        protected: None,
+        expires_at: None,
+        add_keys: Vec::new(),
+        remove_keys: Vec::new(),
+        force: random.random_bool(0.7),
+        if_revision: random.random_bool(0.2).then_some(instance.revision),
+    };
+    match random.random_range(0..8) {
+        // Clients forget an instance once they have tried to delete it, so let it expire.
+        _ if instance.protected => {
+            command.protected = Some(false);
+            command.expires_at = Some(soon(random, state));
+        }
+        0 => command.name = Some(name(fresh)),
+        1 => command.protected = Some(true),
+        2 => command.expires_at = Some(soon(random, state)),
+        3 if instance.expires_at.is_some() => command.expires_at = Some(TimestampMs(0)),
+        4 => command.remove_keys.clone_from(&instance.ssh_keys),
+        _ => command.add_keys.extend(key.map(|key| key.id)),
+    }
+    Command::UpdateInstance(command)
+}
+
+/// Clients do not use the new project.
+fn onboard(random: &mut StdRng, fresh: &str) -> Command {
+    // A taken user name refuses the command after its first step.
+    let user = if random.random_bool(0.5) {
+        fresh
+    } else {
+        "alice"
+    };
+    Command::OnboardProject(Box::new(OnboardProject {
+        project: CreateProject {
+            id: ProjectId(random.random()),
+            name: name(fresh),
+            network: NetworkId(random.random()),
+            quota: None,
+        },
+        user: CreatePrincipal {
+            id: PrincipalId(random.random()),
+            name: name(user),
+            kind: PrincipalKind::User,
+        },
+        key: AccessKeyId(random.random()),
+        secret_hash: random.random(),
+        ttl_ms: None,
+        made_with: None,
+    }))
+}
