@@ -64,6 +64,7 @@ mod price;
 mod principal;
 mod project;
 mod resize;
+mod scaling_group;
 mod scp;
 mod security_group;
 mod shell;
@@ -94,7 +95,7 @@ use crate::names;
 use crate::output::Output;
 
 /// The groups of `cloudctl --help`. A test checks that each command is in one.
-pub const TOPICS: [(&str, &str); 9] = [
+pub const TOPICS: [(&str, &str); 10] = [
     (
         "Instance",
         "launch list show start stop reboot resize rename update rebuild clone delete label top identity type",
@@ -103,6 +104,7 @@ pub const TOPICS: [(&str, &str); 9] = [
         "Guest access",
         "ssh scp exec cp console logs port-forward ssh-key ssh-config inventory",
     ),
+    ("Scaling", "scaling-group scale"),
     ("Image", "image snapshot"),
     (
         "Network",
@@ -179,6 +181,10 @@ pub enum Command {
     /// Get notified of budget thresholds and invoices.
     #[command(subcommand, arg_required_else_help = true)]
     Webhook(webhook::args::Webhook),
+    /// Keep a number of identical, healthy instances running.
+    #[command(subcommand, arg_required_else_help = true)]
+    ScalingGroup(scaling_group::args::ScalingGroup),
+    Scale(scaling_group::args::Scale),
     /// Build, import, share and export images.
     #[command(subcommand, arg_required_else_help = true)]
     Image(image::args::Image),
@@ -319,6 +325,8 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Resize(args) => resize::run(app, args).await?,
         Command::Console(args) => console::run(app, args).await?,
         Command::Logs(args) => logs::run(app, args).await?,
+        Command::ScalingGroup(verb) => scaling_group::run(app, verb).await?,
+        Command::Scale(args) => scaling_group::scale(app, args).await?,
         Command::Image(verb) => image::run(app, verb).await?,
         Command::Snapshot(verb) => snapshot::run(app, verb).await?,
         Command::Type(verb) => instance_type::run(app, verb).await?,

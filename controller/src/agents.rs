@@ -5,6 +5,7 @@ pub mod attach;
 pub mod desired;
 pub mod facts;
 pub mod lease;
+pub mod metrics;
 pub mod networks;
 mod news;
 pub mod protocol;

@@ -31,6 +31,7 @@ pub mod principal;
 pub mod project;
 pub mod resize;
 pub mod resolve;
+mod scaling_group;
 pub mod security_group;
 pub mod serial;
 pub mod snapshot;
@@ -78,6 +79,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         security_group: security_group_service_server::SecurityGroupServiceServer,
         address: address_service_server::AddressServiceServer,
         load_balancer: load_balancer_service_server::LoadBalancerServiceServer,
+        scaling_group: scaling_group_service_server::ScalingGroupServiceServer,
         principal: principal_service_server::PrincipalServiceServer,
         access_key: access_key_service_server::AccessKeyServiceServer,
         event: event_service_server::EventServiceServer,

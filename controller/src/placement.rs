@@ -10,8 +10,8 @@ use nube_scheduler::{
     Accelerator, Decision, Driver, DriverSet, Fleet, Host, Isolation, Request, Strategy, Verdict,
 };
 use nube_state::{Explanation, HostNeeds, HostVerdict, Image, Instance, State};
-use nube_types::NodeId;
 use nube_types::limits::{VERDICTS_KEPT_MAX, VERDICTS_SHOWN_MAX};
+use nube_types::{ImageId, Mib, NodeId};
 
 /// A host as the scheduler knows it.
 pub fn host(state: &State, node: &nube_state::Node) -> Host {
@@ -89,18 +89,24 @@ pub fn needs(request: &Request) -> HostNeeds {
 
 /// Reconstructs an instance's scheduling request.
 pub fn asked(state: &State, instance: &Instance) -> Request {
-    let (needs, kept) = (&instance.needs, instance.reserved());
+    let kept = instance.reserved();
+    let size = (kept.vcpus, kept.memory, kept.disk);
+    request(state, instance.image, size, &instance.needs)
+}
+
+/// `size` is vCPUs, memory and disk.
+pub fn request(state: &State, image: ImageId, size: (u32, Mib, Mib), needs: &HostNeeds) -> Request {
     Request {
-        vcpus: kept.vcpus,
-        memory: kept.memory,
-        disk: kept.disk,
+        vcpus: size.0,
+        memory: size.1,
+        disk: size.2,
         accelerator: needs.accelerator.map(|accelerator| match accelerator {
             nube_state::Accelerator::Kvm => Accelerator::Kvm,
             nube_state::Accelerator::Tcg => Accelerator::Tcg,
         }),
         isolation: needs.isolation.map_or(Isolation::None, isolation),
         zone: needs.zone.clone(),
-        driver: driver(state.images.get(&instance.image)),
+        driver: driver(state.images.get(&image)),
         strategy: match needs.pack {
             Some(true) => Strategy::Pack,
             _ => Strategy::Spread,

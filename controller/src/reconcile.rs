@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod member;
 pub mod node;
 pub mod replace;
+pub mod scaling;
 pub mod webhook;
 
 use std::collections::BTreeMap;

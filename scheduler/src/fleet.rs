@@ -149,6 +149,13 @@ impl Fleet {
         }
     }
 
+    /// Counts instances that a host already has as members of the current group.
+    pub fn add_to_group(&mut self, id: NodeId, count: u32) {
+        self.change(id, |host| {
+            host.same_group = host.same_group.saturating_add(count)
+        });
+    }
+
     /// The best of the hosts with instances of the group, which the index does not
     /// list.
     fn best_of_group(&self, request: &Request) -> Option<NodeId> {

@@ -285,6 +285,7 @@ pub fn details(i: &Instance) -> String {
     }
     fields.add("host key", &i.ssh_host_key_fingerprint);
     fields.add("user-data", user_data_line(i));
+    fields.add("scaling group", &i.scaling_group_id);
     fields.add("labels", label::text(&i.labels));
     fields.add(
         "protection",

@@ -47,6 +47,8 @@ pub enum Kind {
     Address,
     #[value(alias = "load_balancer")]
     LoadBalancer,
+    #[value(alias = "scaling_group")]
+    ScalingGroup,
     Project,
 }
 

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::{App, image, instance, tunnel};
 use crate::commands::instance::args::{
-    Accelerator, Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Wait,
+    Accelerator, Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Template, Wait,
 };
 use crate::output::now_ms;
 use crate::output::progress::{Progress, Track, warn};
@@ -93,10 +93,36 @@ async fn exposed_ports(client: &Client, answer: &LaunchInstancesResponse) -> Vec
     }
 }
 
-/// Builds the request from the flags, with the checks and warnings that only the client can give.
+/// Builds the request from the flags.
 pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
+    let strategy = match args.strategy {
+        Strategy::Spread => PlacementStrategy::Spread,
+        Strategy::Pack => PlacementStrategy::Pack,
+    };
+    let on_host_failure = match args.on_host_failure {
+        OnHostFailure::Keep => HostFailurePolicy::Keep,
+        OnHostFailure::Replace => HostFailurePolicy::Replace,
+    };
+    Ok(LaunchInstancesRequest {
+        request_id: client.request_id(),
+        name: args.name.unwrap_or_default(),
+        count: args.count,
+        node: args.node.unwrap_or_default(),
+        strategy: strategy as i32,
+        if_revision: args.if_revision,
+        on_host_failure: on_host_failure.into(),
+        ip: args.ip.map(|ip| ip.to_string()).unwrap_or_default(),
+        delete_protection: args.protect,
+        expires_at_ms: args.expires.unwrap_or_default().at_ms,
+        expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
+        ..checked_template(client, args.template).await?
+    })
+}
+
+/// The part that scaling groups share, with the checks and warnings that only the client can give.
+pub async fn checked_template(client: &Client, args: Template) -> Result<LaunchInstancesRequest> {
     let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
-    let request = request(client, args)?;
+    let request = template(args)?;
     if request.user_data.is_empty() {
         return Ok(request);
     }
@@ -112,24 +138,16 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
     Ok(request)
 }
 
-fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
+fn template(args: Template) -> Result<LaunchInstancesRequest> {
     let user_data = match &args.user_data {
         Some(file) => user_data::read(file)?,
         None => settings(&args),
-    };
-    let strategy = match args.strategy {
-        Strategy::Spread => PlacementStrategy::Spread,
-        Strategy::Pack => PlacementStrategy::Pack,
     };
     let isolation = match args.isolation {
         Isolation::Any => IsolationClass::Unspecified,
         Isolation::None => IsolationClass::None,
         Isolation::SharedKernel => IsolationClass::SharedKernel,
         Isolation::Hardware => IsolationClass::Hardware,
-    };
-    let on_host_failure = match args.on_host_failure {
-        OnHostFailure::Keep => HostFailurePolicy::Keep,
-        OnHostFailure::Replace => HostFailurePolicy::Replace,
     };
     let accelerator = match args.accelerator {
         None => "",
@@ -142,36 +160,26 @@ fn request(client: &Client, args: Launch) -> Result<LaunchInstancesRequest> {
         Some(Kind::Container) => InstanceKind::Container,
     };
     Ok(LaunchInstancesRequest {
-        request_id: client.request_id(),
-        name: args.name.unwrap_or_default(),
         image: args.image,
         instance_type: args.instance_type.unwrap_or_default(),
         ssh_keys: args.ssh_keys,
         user_data: user_data.into(),
         labels: args.labels.into_iter().flatten().collect(),
-        count: args.count,
         zone: args.zone.unwrap_or_default(),
-        node: args.node.unwrap_or_default(),
-        strategy: strategy as i32,
         isolation: isolation as i32,
         accelerator: accelerator.to_owned(),
-        if_revision: args.if_revision,
-        on_host_failure: on_host_failure.into(),
         network: args.network.unwrap_or_default(),
         subnet: args.subnet.unwrap_or_default(),
-        ip: args.ip.map(|ip| ip.to_string()).unwrap_or_default(),
         security_groups: args.security_groups,
         cold: args.cold,
         kind: kind.into(),
         disk_mib: args.disk.unwrap_or_default(),
-        delete_protection: args.protect,
-        expires_at_ms: args.expires.unwrap_or_default().at_ms,
-        expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
+        ..LaunchInstancesRequest::default()
     })
 }
 
 /// An application's settings are sent as JSON in the user-data field.
-fn settings(args: &Launch) -> Vec<u8> {
+fn settings(args: &Template) -> Vec<u8> {
     if args.env.is_empty() && args.command.is_empty() && args.restart.is_none() {
         return Vec::new();
     }

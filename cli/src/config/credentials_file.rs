@@ -43,6 +43,8 @@ impl CredentialsFile {
         file.token = check_token(&file.token)
             .map_err(|rule| refuse(&format!("`token`: {rule}")))?
             .0;
+        nube_types::Name::general(&file.project)
+            .map_err(|rule| refuse(&format!("`project`: {rule}")))?;
         let certificate = CertificateDer::from_pem_slice(file.ca.as_bytes());
         if !certificate.is_ok_and(|der| x509_parser::parse_x509_certificate(&der).is_ok()) {
             return Err(refuse("`ca` holds no complete PEM certificate"));

@@ -1,10 +1,12 @@
 //! Builds the desired state of a node. Secrets are added only here, so a guest's SSH host key and
 //! user-data reach only the host that runs it.
 
+use std::collections::BTreeMap;
+
 use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port};
 use nube_state::instance::keys;
 use nube_state::{DesiredState, Eviction, Instance, Snapshot, State};
-use nube_types::{NodeId, net};
+use nube_types::{InstanceId, NodeId, net};
 
 use crate::auth::secret;
 use crate::auth::secret::Secret;
@@ -14,9 +16,22 @@ use crate::wire::convert;
 /// would fragment packets between hosts.
 pub const MTU: u32 = 1370;
 
+/// The private SSH host keys of a node's last desired state. Deriving one takes much longer than the
+/// rest of an instance's specification.
+pub type HostKeys = BTreeMap<InstanceId, String>;
+
 #[must_use]
-pub fn of_node(state: &State, secret: &Secret, node: NodeId) -> Desired {
-    let instances = state.instances_on(node).map(|i| instance(state, secret, i));
+pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId) -> Desired {
+    let mut earlier = std::mem::take(keys);
+    let instances = state.instances_on(node).map(|placed| {
+        let mut desired = instance(state, secret, placed);
+        if let Some(spec) = &mut desired.spec {
+            let derive = || secret::private_text(&secret.ssh_host_key(placed.id));
+            spec.ssh_host_private_key = earlier.remove(&placed.id).unwrap_or_else(derive);
+            keys.insert(placed.id, spec.ssh_host_private_key.clone());
+        }
+        desired
+    });
     let known = state.nodes.get(&node);
     Desired {
         revision: state.index,
@@ -94,7 +109,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             revoked: keys::revoked(state, instance.project).to_vec(),
         }),
         user_data: user_data.unwrap_or_default().into(),
-        ssh_host_private_key: secret::private_text(&secret.ssh_host_key(instance.id)),
+        // Set by `of_node`.
+        ssh_host_private_key: String::new(),
         cold: instance.needs.cold == Some(true),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
     })

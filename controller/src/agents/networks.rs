@@ -23,8 +23,11 @@ use crate::wire::convert;
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
     let placed: BTreeSet<NetworkId> = state.instances_on(node).map(|i| i.network).collect();
     let networks = placed.iter().filter_map(|id| state.networks.get(id));
-    let ports = placed.iter().flat_map(|id| network::instances(state, *id));
-    let hosts: BTreeSet<NodeId> = ports.map(|instance| instance.node).collect();
+    let all = |id: &NetworkId| (*id, NodeId(0))..=(*id, NodeId(u64::MAX));
+    let hosts = placed
+        .iter()
+        .flat_map(|id| state.derived.network.port_hosts.range(all(id)));
+    let hosts: BTreeSet<NodeId> = hosts.map(|((_, node), _)| *node).collect();
     DesiredNetworks {
         revision: state.index,
         networks: networks.map(|one| desired(state, one, node)).collect(),
@@ -47,8 +50,7 @@ fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
     let mut carried = BTreeSet::new();
     let mut ports = Vec::new();
     for instance in network::instances(state, network.id) {
-        let groups = security_group::of_instance(state, instance);
-        let groups: Vec<SecurityGroupId> = groups.iter().map(|group| group.id).collect();
+        let groups: Vec<SecurityGroupId> = security_group::ids_of(instance).collect();
         carried.extend(&groups);
         ports.push(port(state, instance, node, &groups));
     }

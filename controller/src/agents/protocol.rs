@@ -87,6 +87,7 @@ pub struct AgentSession {
     node: NodeId,
     member_id: u64,
     secret: Secret,
+    host_keys: desired::HostKeys,
     /// From the newest hello.
     facts: Option<NodeFacts>,
     /// Leader flag, term and members table digest of the last `Leadership` message.
@@ -123,6 +124,7 @@ impl AgentSession {
             node,
             member_id,
             secret,
+            host_keys: desired::HostKeys::new(),
             facts: None,
             told_leadership: None,
             sent_revision: None,
@@ -445,7 +447,12 @@ impl AgentSession {
             return;
         }
         self.sent_revision = Some(now);
-        let desired = desired::of_node(controller_view.state, &self.secret, self.node);
+        let desired = desired::of_node(
+            controller_view.state,
+            &self.secret,
+            &mut self.host_keys,
+            self.node,
+        );
         out.push(Output::Down(Down::Desired(desired)));
     }
 }

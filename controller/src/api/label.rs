@@ -3,7 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::label_service_server::LabelService;
 use nube_state::command::SetLabels;
-use nube_state::{AccessRole, Command, Kind, Outcome, Snapshot, State, label};
+use nube_state::{AccessRole, Command, Kind, Outcome, ScalingGroup, Snapshot, State, label};
 use nube_types::limits::{LABEL_KEY_CHARS_MAX, LABELS_MAX};
 use tonic::{Request, Response, Status};
 
@@ -15,7 +15,7 @@ use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
 
-const KINDS: [Kind; 10] = [
+const KINDS: [Kind; 11] = [
     Kind::Instance,
     Kind::Image,
     Kind::Snapshot,
@@ -25,6 +25,7 @@ const KINDS: [Kind; 10] = [
     Kind::SecurityGroup,
     Kind::Address,
     Kind::LoadBalancer,
+    Kind::ScalingGroup,
     Kind::Project,
 ];
 
@@ -62,6 +63,11 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
                 .0
         }
         Kind::LoadBalancer => resolve::load_balancer(state, project, reference)?.id.0,
+        Kind::ScalingGroup => {
+            resolve::owned::<ScalingGroup>(state, project, reference)?
+                .id
+                .0
+        }
         _ => resolve::project_of(state, caller, reference)?.id.0,
     })
 }

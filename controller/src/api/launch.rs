@@ -343,7 +343,7 @@ fn host_failure(request: &v1::LaunchInstancesRequest) -> Result<HostFailurePolic
 }
 
 /// The named keys. If none is named and the project has exactly one key, that key.
-fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
+pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
     if names.len() > SSH_KEYS_PER_INSTANCE_MAX {
         return Err(status::invalid(
             "ssh_keys",

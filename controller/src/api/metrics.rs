@@ -1,95 +1,18 @@
 //! The metrics service. Controllers store nothing: each call asks the instances' hosts.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use futures::StreamExt;
-use nube_proto::agent::v1::{MetricsReport, MetricsTarget, open_stream};
 use nube_proto::v1;
 use nube_proto::v1::metrics_service_server::MetricsService;
-use nube_state::{Instance, InstanceState};
+use nube_state::InstanceState;
 use nube_types::label;
-use nube_types::limits::{MESSAGE_BYTES_MAX, METRICS_SAMPLES_MAX};
-use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::stream;
-use crate::agents::attach::FromGuest;
+use crate::agents::metrics::measure;
 use crate::auth;
-use crate::context::{Context, SharedContext};
+use crate::context::SharedContext;
 use crate::wire::page;
 
 pub struct Service(pub SharedContext);
-
-/// For all hosts together, so that a silent one does not make the client retry.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Each takes one of the project's streams.
-const HOSTS_AT_ONCE: usize = 64;
-
-async fn ask(
-    context: &Context,
-    own: &[&Instance],
-    with_history: bool,
-) -> Result<MetricsReport, Status> {
-    let kind = open_stream::Kind::Metrics(MetricsTarget {
-        instance_ids: own.iter().map(|it| it.id.to_string()).collect(),
-        with_history,
-    });
-    let mut attached = stream::open(context, own[0], kind, 0).await?;
-    let mut bytes = Vec::new();
-    while bytes.len() < MESSAGE_BYTES_MAX
-        && let Some(FromGuest::Data(data)) = attached.up.next().await.transpose()?
-    {
-        bytes.extend_from_slice(&data);
-    }
-    MetricsReport::decode(&*bytes).map_err(|_| Status::unknown("its host's answer is malformed"))
-}
-
-/// The metrics of instances that are all on one host.
-async fn of_host(
-    context: &Context,
-    own: Vec<&Instance>,
-    with_history: bool,
-    deadline: tokio::time::Instant,
-) -> Vec<v1::InstanceMetrics> {
-    let report = tokio::time::timeout_at(deadline, ask(context, &own, with_history)).await;
-    let (report, problem) = match report {
-        Ok(Ok(report)) => (report, "it has not been measured yet".to_owned()),
-        Ok(Err(status)) => (MetricsReport::default(), status.message().to_owned()),
-        Err(_) => (
-            MetricsReport::default(),
-            "its host did not answer".to_owned(),
-        ),
-    };
-    let by_id = report
-        .instances
-        .into_iter()
-        .map(|it| (it.instance_id.clone(), it));
-    let mut measured: BTreeMap<_, _> = by_id.collect();
-    let show = |instance: &Instance| {
-        let instance_id = instance.id.to_string();
-        let mut measured = measured.remove(&instance_id).unwrap_or_default();
-        measured
-            .history
-            .truncate(if with_history { METRICS_SAMPLES_MAX } else { 0 });
-        let is_missing = measured.current.is_none() && instance.state == InstanceState::Running;
-        v1::InstanceMetrics {
-            instance_id,
-            instance_name: instance.name.to_string(),
-            vcpus: instance.vcpus,
-            memory_mib: instance.memory.0,
-            disk_mib: instance.disk.0,
-            current: measured.current,
-            history: measured.history,
-            problem: if is_missing {
-                problem.clone()
-            } else {
-                String::new()
-            },
-        }
-    };
-    own.into_iter().map(show).collect()
-}
 
 #[tonic::async_trait]
 impl MetricsService for Service {
@@ -99,8 +22,7 @@ impl MetricsService for Service {
     ) -> Result<Response<v1::InstanceMetrics>, Status> {
         let (caller, message) = auth::take(request)?;
         let instance = stream::find(&self.0, caller.project, &message.instance).await?;
-        let deadline = tokio::time::Instant::now() + ANSWER_MAX;
-        let mut one = of_host(&self.0, vec![&instance], true, deadline).await;
+        let mut one = measure(&self.0, vec![&instance], true).await;
         Ok(Response::new(one.pop().unwrap_or_default()))
     }
 
@@ -116,17 +38,7 @@ impl MetricsService for Service {
             .filter(|it| label::matches(&it.labels, &message.labels));
         let (page, next_page_token) =
             page::cut(wanted, |it| it.id, message.page_size, &message.page_token)?;
-        let mut by_host: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for instance in page {
-            by_host.entry(instance.node).or_default().push(instance);
-        }
-        let deadline = tokio::time::Instant::now() + ANSWER_MAX;
-        let asking = by_host
-            .into_values()
-            .map(|own| of_host(&self.0, own, false, deadline));
-        let asking = futures::stream::iter(asking.collect::<Vec<_>>());
-        let mut instances = asking.buffer_unordered(HOSTS_AT_ONCE).concat().await;
-        instances.sort_by(|a, b| a.instance_id.cmp(&b.instance_id));
+        let instances = measure(&self.0, page, false).await;
         Ok(Response::new(v1::ListInstanceMetricsResponse {
             instances,
             next_page_token,

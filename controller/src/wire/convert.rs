@@ -6,6 +6,7 @@ mod instance;
 pub mod invoice;
 mod network;
 mod reason;
+mod scaling_group;
 
 use nube_billing::Unit;
 use nube_proto::v1;
@@ -20,6 +21,11 @@ pub use network::{
     address, address_pool, elastic_of, load_balancer, network, protocol_word, security_group,
     subnet, subnet_of, subnet_record,
 };
+pub use scaling_group::{group_member, scaling_group};
+
+fn id_or_empty(id: Option<impl ToString>) -> String {
+    id.map(|id| id.to_string()).unwrap_or_default()
+}
 
 /// Price of a type now, in nano-units per hour; 0 when it has none.
 pub fn price(state: &State, resource: &str, at: TimestampMs) -> i64 {
@@ -31,8 +37,10 @@ pub fn price(state: &State, resource: &str, at: TimestampMs) -> i64 {
 }
 
 /// Formats a MAC address as colon-separated hex.
+#[allow(clippy::many_single_char_names, reason = "the six octets")]
 pub fn mac_text(mac: [u8; 6]) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
+    let [a, b, c, d, e, f] = mac;
+    format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}")
 }
 
 pub fn fingerprint(public_key: &str) -> String {
@@ -347,6 +355,7 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::Subnet(one) => Object::Subnet(subnet_record(view, one)),
         Watched::SecurityGroup(one) => Object::SecurityGroup(security_group(view, one)),
         Watched::Address(one) => Object::Address(address(view, one)),
+        Watched::ScalingGroup(one) => Object::ScalingGroup(scaling_group(view, one)),
         Watched::Snapshot(one) => Object::Snapshot(snapshot(view, one)),
         Watched::LoadBalancer(one) => Object::LoadBalancer(load_balancer(view, one)),
     }

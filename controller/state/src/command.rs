@@ -8,8 +8,8 @@ use nube_billing::party::{Party, Seller};
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
     AccessKeyId, AddressId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId, PrincipalId,
-    ProjectId, RequestId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId,
-    TimestampMs,
+    ProjectId, RequestId, ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId,
+    SubnetId, TimestampMs,
 };
 
 pub use crate::access_key::CreateAccessKey;
@@ -47,6 +47,9 @@ use crate::operator::RevokeOperatorCertificates;
 pub use crate::price::ApplyPrices;
 pub use crate::principal::{CreatePrincipal, SetRole};
 pub use crate::project::command::{CreateProject, SetProjectIsolation};
+pub use crate::scaling_group::autoscale::AutoscaleGroup;
+pub use crate::scaling_group::change::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
+pub use crate::scaling_group::step::StepScalingGroup;
 pub use crate::security_group::command::{AddSecurityRule, CreateSecurityGroup};
 use crate::snapshot::CreateSnapshot;
 pub use crate::ssh_key::ImportSshKey;
@@ -62,8 +65,8 @@ use crate::{
     InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address, archive,
     budget, closing, eviction, exec, hash_check, image, instance, instance_type, invoice,
     join_token, label, load_balancer, member, network, node, onboarding, operator, price,
-    principal, project, security_group, snapshot, ssh_key, state, subnet, tick, traffic, trust,
-    upload, version, webhook,
+    principal, project, scaling_group, security_group, snapshot, ssh_key, state, subnet, tick,
+    traffic, trust, upload, version, webhook,
 };
 
 /// One log entry.
@@ -336,4 +339,13 @@ commands! {
     89 ReportKeys(c: ReportKeys) => instance::keys::report;
     /// A project, its first user and an access key, or none of them.
     90 OnboardProject(c: Box<OnboardProject>) => onboarding::onboard, After onboarding::note;
+    91 CreateScalingGroup(c: Box<CreateScalingGroup>)
+        => scaling_group::change::create, After scaling_group::change::note_create;
+    92 UpdateScalingGroup(c: Box<UpdateScalingGroup>)
+        => scaling_group::change::update, After scaling_group::change::note_update;
+    /// Also deletes its members.
+    93 DeleteScalingGroup { 0 project: ProjectId, 1 id: ScalingGroupId }
+        => scaling_group::change::delete, Before scaling_group::change::note_delete;
+    94 StepScalingGroup(c: StepScalingGroup) => scaling_group::step::step;
+    95 AutoscaleGroup(c: AutoscaleGroup) => scaling_group::autoscale::apply;
 }

@@ -328,6 +328,7 @@ pub(crate) fn expire(state: &mut State) {
         image.spec.clones_of.is_some()
             && !state.derived.image_use.contains_key(&image.id)
             && snapshot::of_image(state, image.id).is_none()
+            && !crate::scaling_group::uses_image(state, image.id)
             && state.time.0 >= image.created_at.0.saturating_add(UNUSED_MS_MAX)
     };
     let over: Vec<ImageId> = state.images.iter().filter(is_over).map(|i| i.id).collect();
@@ -394,6 +395,8 @@ pub(crate) fn forget(state: &mut State, id: ImageId) {
 /// Refuses an image that instances or a snapshot use: a host may have to fetch it again.
 fn check_unused(state: &State, image: &Image) -> Result<(), Refusal> {
     let (kind, name) = (Kind::Image, image.spec.name.clone());
+    let uses = |group: &crate::ScalingGroup| group.template.image == image.id;
+    crate::scaling_group::check_unused(state, image.spec.project, (kind, &name), uses)?;
     let all = state.derived.image_use.get(&image.id).copied();
     let all = all.unwrap_or_default();
     if all > 0 {

@@ -26,7 +26,7 @@ pub mod update;
 use minicbor::{Decode, Encode};
 use nube_types::{
     ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, PlacementEpoch, ProjectId,
-    SecurityGroupId, SshKeyId, TimestampMs,
+    ScalingGroupId, SecurityGroupId, SshKeyId, TimestampMs,
 };
 
 use crate::instance_type::InstanceType;
@@ -251,6 +251,9 @@ pub struct Instance {
     /// `None` while the guest needs only the keys of its launch.
     #[n(38)]
     pub key_changes: Option<Box<keys::KeyChanges>>,
+    /// The group that launched it. A deleted instance may outlive the group.
+    #[n(39)]
+    pub scaling_group: Option<ScalingGroupId>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes);

@@ -6,8 +6,8 @@ pub mod history;
 use minicbor::{Decode, Encode};
 use nube_billing::Subject;
 use nube_types::{
-    AddressId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId, SecurityGroupId,
-    SnapshotId, SshKeyId, SubnetId, label,
+    AddressId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId, ScalingGroupId,
+    SecurityGroupId, SnapshotId, SshKeyId, SubnetId, label,
 };
 
 use crate::event::Note;
@@ -15,7 +15,7 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource::{self, Resource};
 use crate::state::State;
 use crate::table::Record;
-use crate::{Address, Image, LoadBalancer, Snapshot, SshKey, Subnet};
+use crate::{Address, Image, LoadBalancer, ScalingGroup, Snapshot, SshKey, Subnet};
 use crate::{instance, network, project, security_group, subnet};
 
 /// The labels of one resource; never empty.
@@ -87,6 +87,9 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         Kind::Network => Target::of(network::find(state, project, NetworkId(id))?),
         Kind::LoadBalancer => {
             Target::of(owned::<LoadBalancer>(state, project, &LoadBalancerId(id))?)
+        }
+        Kind::ScalingGroup => {
+            Target::of(owned::<ScalingGroup>(state, project, &ScalingGroupId(id))?)
         }
         Kind::Subnet => match network::find(state, project, NetworkId(id)) {
             Ok(network) => Target {
@@ -192,6 +195,7 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
         Kind::Address => touch!(addresses, AddressId),
         Kind::Network => touch!(networks, NetworkId),
         Kind::LoadBalancer => touch!(load_balancers, LoadBalancerId),
+        Kind::ScalingGroup => touch!(scaling_groups, ScalingGroupId),
         Kind::Subnet => touch!(subnets, SubnetId) || touch!(networks, NetworkId),
         Kind::SecurityGroup => touch!(security_groups, SecurityGroupId),
         _ => touch!(projects, ProjectId),

@@ -17,7 +17,9 @@ use crate::security_group::Protocol;
 use crate::state::State;
 use crate::table::Record;
 
-pub(crate) use change::{create, delete, drain, forget_former_target, forget_target};
+pub(crate) use change::{
+    create, delete, drain, drain_everywhere, forget_former_target, forget_target,
+};
 use health::forget_verdicts;
 pub(crate) use health::{forget_of_instance, report};
 
@@ -129,6 +131,14 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Lo
 /// A network's load balancers in id order.
 pub fn of_network(state: &State, network: NetworkId) -> impl Iterator<Item = &LoadBalancer> {
     network::load_balancers(state, network).filter_map(|id| state.load_balancers.get(&id))
+}
+
+/// The load balancers that select the instance.
+pub(crate) fn of_target<'a>(
+    state: &'a State,
+    instance: &'a Instance,
+) -> impl Iterator<Item = &'a LoadBalancer> {
+    of_network(state, instance.network).filter(|balancer| is_target(balancer, instance))
 }
 
 pub(crate) fn is_target(balancer: &LoadBalancer, instance: &Instance) -> bool {

@@ -298,6 +298,8 @@ pub(crate) fn delete(
             rule: "the default network stays as long as its project".to_owned(),
         });
     };
+    let uses = |group: &crate::ScalingGroup| group.template.network == id;
+    crate::scaling_group::check_unused(state, project, (Kind::Network, &name), uses)?;
     for (what, count) in [
         ("instances", u64::from(port_count(state, id))),
         ("load balancers", load_balancers(state, id).count() as u64),

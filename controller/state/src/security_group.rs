@@ -107,7 +107,7 @@ pub fn default_id(project: ProjectId) -> SecurityGroupId {
     SecurityGroupId(project.0)
 }
 
-pub(crate) fn ids_of(instance: &Instance) -> impl Iterator<Item = SecurityGroupId> + '_ {
+pub fn ids_of(instance: &Instance) -> impl Iterator<Item = SecurityGroupId> + '_ {
     let none = instance.security_groups.is_empty();
     let default = none.then(|| default_id(instance.project));
     default

@@ -2,7 +2,7 @@
 //!
 //! The data is an image whose id has the same digits as the snapshot's. It counts towards the
 //! project's images. It is removed with the snapshot or, later, with the last instance based on it,
-//! so a delete is never refused.
+//! so only a scaling group's template prevents a delete.
 
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
@@ -15,7 +15,7 @@ use crate::instance::{self, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::resource::{name_of, owned_resource};
 use crate::state::State;
-use crate::{Kind, resource, usage};
+use crate::{Kind, resource, scaling_group, usage};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Snapshot {
@@ -113,7 +113,9 @@ pub(crate) fn delete(
     project: ProjectId,
     id: SnapshotId,
 ) -> Result<Outcome, Refusal> {
-    let image = resource::owned::<Snapshot>(state, project, &id)?.image();
+    let snapshot = resource::owned::<Snapshot>(state, project, &id)?;
+    let (image, named) = (snapshot.image(), (Kind::Snapshot, &snapshot.name));
+    scaling_group::check_unused(state, project, named, |it| it.template.image == image)?;
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
     state.snapshots.remove(&id);

@@ -207,6 +207,8 @@ pub(crate) fn delete(
         return Err(invalid("subnet", rule));
     }
     let subnet = resource::owned::<Subnet>(state, project, &id)?.clone();
+    let uses = |group: &crate::ScalingGroup| group.template.subnet == Some(id);
+    crate::scaling_group::check_unused(state, project, (Kind::Subnet, &subnet.name), uses)?;
     let count = held(state, subnet.network, subnet.range).into();
     if count > 0 {
         return Err(Refusal::NotEmpty {

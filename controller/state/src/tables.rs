@@ -35,6 +35,7 @@ use crate::placement::Placement;
 use crate::principal::Principal;
 use crate::project::Project;
 use crate::request::RememberedRequest;
+use crate::scaling_group::{GroupMember, ScalingGroup};
 use crate::security_group::SecurityGroup;
 use crate::snapshot::Snapshot;
 use crate::ssh_key::SshKey;
@@ -97,6 +98,7 @@ kinds! {
     18: Price "price";
     19: Invoice "invoice";
     20: Webhook "webhook";
+    21: ScalingGroup "scaling_group";
 }
 
 /// Watched records report their owner.
@@ -220,6 +222,8 @@ tables! {
     36: labels: LabelSet;
     37: past_labels: PastLabels;
     38: revoked_keys: RevokedKeys;
+    39: scaling_groups: ScalingGroup, watched;
+    40: group_members: GroupMember;
 }
 
 impl State {

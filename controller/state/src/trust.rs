@@ -238,7 +238,8 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     }
     if instance.on_host_failure == HostFailurePolicy::Replace {
         // If a start superseded the stop, fencing the host does the rest.
-        if (instance.desired, instance.state) == (DesiredState::Stopped, InstanceState::Stopping) {
+        let is_stopping = instance.state == InstanceState::Stopping;
+        if instance.desired == DesiredState::Stopped && (is_stopping || is_owed(state, &instance)) {
             instance::lifecycle::conclude_stop(&mut instance);
             return instance::store(state, instance);
         }
@@ -250,6 +251,14 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     instance.stage = InstanceStage::None;
     instance.reason = Reason::HostRemoved { host }.to_string();
     instance::store(state, instance);
+}
+
+/// Whether a stopped instance still waits for its host to confirm a new disk. Version 0 leaves that
+/// open for ever on a removed host.
+pub(crate) fn is_owed(state: &State, instance: &Instance) -> bool {
+    instance.state == InstanceState::Stopped
+        && instance.applied_generation < instance.generation
+        && crate::version::of(state) >= 1
 }
 
 /// Whether the instance's host was removed.

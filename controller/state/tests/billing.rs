@@ -1,6 +1,7 @@
 //! Prices, budgets, invoices, archives and webhooks. The type `t1.unit` costs 1.00 an hour, so that
 //! every expected amount can be computed by hand. Invariants are checked after each entry.
-//! The modules in `settings` use the same cluster for labels, instance settings and SSH keys.
+//! The modules in `settings` use the same cluster for labels, instance settings, SSH keys and
+//! scaling groups.
 
 #[path = "billing/archives.rs"]
 mod archives;
@@ -9,6 +10,8 @@ mod budgets;
 #[path = "billing/catalog.rs"]
 mod catalog;
 mod fixture;
+#[path = "settings/groups.rs"]
+mod groups;
 #[path = "settings/history.rs"]
 mod history;
 #[path = "settings/instances.rs"]

@@ -30,8 +30,8 @@ use nube_types::{
 };
 
 use fixture::{
-    ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, launch_one, networks as net,
-    observed, request, settings,
+    ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, groups, launch_one,
+    networks as net, observed, request, settings,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -126,6 +126,7 @@ fn listed() -> Vec<(&'static str, Command)> {
     ];
     let all = all.into_iter().chain(about_networks());
     let all = all.chain(fixture::billing::all()).chain(settings::all());
+    let all = all.chain(groups::all());
     let named = |command: Command| {
         let name = match &command {
             Command::InitCluster(_) => "init_cluster",
@@ -197,6 +198,11 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::RevokeSshKey(_) => "revoke_ssh_key",
             Command::ReportKeys(_) => "report_keys",
             Command::OnboardProject(_) => "onboard_project",
+            Command::CreateScalingGroup(_) => "create_scaling_group",
+            Command::UpdateScalingGroup(_) => "update_scaling_group",
+            Command::DeleteScalingGroup(..) => "delete_scaling_group",
+            Command::StepScalingGroup(_) => "step_scaling_group",
+            Command::AutoscaleGroup(_) => "autoscale_group",
             other if other.number() >= 62 => "billing",
             other => panic!("{other:?} has no name here"),
         };
@@ -494,6 +500,24 @@ fn edited_state() -> State {
     state
 }
 
+/// A state with a scaling group that has one member and is blocked by the quota.
+fn grouped_state() -> State {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    let quota = Quota {
+        instances: 1,
+        ..Quota::UNLIMITED
+    };
+    cluster.done(Command::SetProjectQuota(PROJECT, quota));
+    cluster.done(groups::create(2, |_| ()));
+    for id in [1, 2] {
+        cluster.done(groups::step(&groups::template(), &[(id, NODE.0)], false));
+    }
+    let state = cluster.state;
+    assert!(state.scaling_groups.iter().any(|it| it.obstacle.is_some()));
+    assert_eq!(state.group_members.len(), 1);
+    state
+}
+
 fn edit_refusals() -> [Refusal; 3] {
     [
         Refusal::Protected(fixture::name("web")),
@@ -647,6 +671,7 @@ fn outcomes() -> Vec<Outcome> {
     kept.into_iter()
         .chain(refusals.chain(billing_refusals()).map(Outcome::Refused))
         .chain(edit_refusals().map(Outcome::Refused))
+        .chain([Outcome::Refused(of_kind(Kind::ScalingGroup))])
         .collect()
 }
 
@@ -785,6 +810,19 @@ fn a_snapshot_with_edits_has_its_bytes() {
     );
 }
 
+#[test]
+fn a_snapshot_with_a_scaling_group_has_its_bytes() {
+    let state = grouped_state();
+    let bytes = codec::encode_snapshot(&state);
+    let read = codec::decode_snapshot(&bytes).expect("own bytes");
+    assert_eq!(codec::encode_snapshot(&read), bytes);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_groups.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
 /// A state has one encoding: tables are never written empty or out of order.
 #[test]
 fn only_tables_with_records_are_written_and_in_order() {
@@ -906,6 +944,7 @@ fn damaged_snapshots_never_panic() {
         networked_state(),
         billed_state(),
         edited_state(),
+        grouped_state(),
     ] {
         no_damage_panics(&state);
     }
@@ -951,6 +990,7 @@ fn rows_are_bound_to_their_keys_and_to_singletons() {
         networked_state(),
         billed_state(),
         edited_state(),
+        grouped_state(),
     ] {
         rows_are_bound(&state);
     }

@@ -8,6 +8,8 @@
 )]
 
 mod fixture;
+#[path = "property/groups.rs"]
+mod groups;
 #[path = "property/networks.rs"]
 mod networks;
 #[path = "property/settings.rs"]
@@ -232,12 +234,15 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 6] = [
+const CONSEQUENCES: [&str; 9] = [
     "budget.threshold",
     "credit.exhausted",
     "instance.expire",
     "invoice.close",
     "invoice.issue",
+    "scaling_group.failure",
+    "scaling_group.replace",
+    "scaling_group.scale",
     "webhook.failed",
 ];
 
@@ -291,6 +296,8 @@ fn quota_and_audit_hold(
             | Command::IssueInvoices(_)
             | Command::ArchiveRows(_)
             | Command::RecordDelivery(_)
+            | Command::StepScalingGroup(_)
+            | Command::AutoscaleGroup(_)
     );
     // A join has no request id, and is audited once.
     let spent = |state: &State| {
@@ -454,6 +461,7 @@ fn command() -> impl Strategy<Value = Command> {
         20 => networks::command(),
         8 => money(),
         12 => settings::command(),
+        6 => groups::command(),
     ]
 }
 
@@ -474,6 +482,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         60 => command().prop_map(|one| vec![one]),
         2 => lost_host(),
         2 => settings::sequence(),
+        1 => groups::sequence(),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);
@@ -486,7 +495,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
     prop::collection::vec(entry, 1..120).prop_map(move |entries| {
         let mut now = i64::try_from(BEGIN_MS).expect("the start time fits");
         let mut sequence = 0;
-        let (mut latest, mut revoked_at) = (BEGIN_MS, 0);
+        let (mut latest, mut revoked_at, mut created_at) = (BEGIN_MS, 0, 0);
         let envelope = |(step, request, mut command): (i64, Option<(u8, u8)>, Command)| {
             now += step;
             sequence += 1;
@@ -500,6 +509,8 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
             latest = latest.max(at.0);
             match &mut command {
                 Command::RevokeSshKey(_) => revoked_at = latest,
+                Command::CreateScalingGroup(_) => created_at = latest,
+                Command::AutoscaleGroup(it) => it.scaled_at = TimestampMs(created_at),
                 Command::ReportKeys(report) => {
                     for result in report.results.iter_mut().filter(|it| it.version == 0) {
                         result.version = revoked_at;

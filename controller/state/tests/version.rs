@@ -66,6 +66,15 @@ fn edits_and_launch_options_need_version_1() {
 }
 
 #[test]
+fn scaling_groups_need_version_1() {
+    let commands = fixture::groups::all();
+    assert!(commands.iter().map(Command::number).eq(91..=95));
+    for command in &commands {
+        assert_eq!(version::needed(command), 1, "{command:?}");
+    }
+}
+
+#[test]
 fn a_load_balancer_needs_version_1_only_for_labels_that_version_0_refuses() {
     for (key, needed) in [("team", 0), ("cost center", 1)] {
         let mut balancer = fixture::networks::balancer(60, "front");

@@ -56,11 +56,13 @@ enum Name {
     Memory,
     /// Launch and list in a small and in a large cluster
     Scale,
+    /// A scaling group that grows to 1,000 and to 10,000 simulated instances
+    ScalingGroup,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
     Billing,
 }
 
-const ALL: [Name; 12] = [
+const ALL: [Name; 13] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -72,6 +74,7 @@ const ALL: [Name; 12] = [
     Name::Mutations,
     Name::Failover,
     Name::Scale,
+    Name::ScalingGroup,
     Name::Billing,
 ];
 
@@ -89,6 +92,7 @@ impl Name {
             Self::Placement => "placement",
             Self::Memory => "memory",
             Self::Scale => "scale",
+            Self::ScalingGroup => "scaling-group",
             Self::Billing => "billing",
         }
     }
@@ -153,6 +157,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Network,
         Name::Mutations,
         Name::Scale,
+        Name::ScalingGroup,
     ];
     let systems = [Name::Images, Name::Debian];
     let contains = [Name::Containers, Name::Network];

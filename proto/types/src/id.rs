@@ -104,6 +104,10 @@ typed_id!(
     SnapshotId, "snap-"
 );
 typed_id!(
+    /// A set of identical instances whose size the cluster maintains.
+    ScalingGroupId, "asg-"
+);
+typed_id!(
     /// A registered SSH public key.
     SshKeyId, "key-"
 );

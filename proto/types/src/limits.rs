@@ -127,6 +127,10 @@ pub const LOAD_BALANCERS_PER_PROJECT_MAX: usize = 100;
 pub const LISTENERS_PER_LOAD_BALANCER_MAX: usize = 10;
 /// All targets of a load balancer are in one map of the packet filter.
 pub const TARGETS_PER_LOAD_BALANCER_MAX: usize = 256;
+/// The leader examines every group twice per tick.
+pub const SCALING_GROUPS_PER_PROJECT_MAX: usize = 50;
+/// A group is deleted in one log entry, and with a rollout's extra members must fit one network.
+pub const SCALING_GROUP_SIZE_MAX: u32 = 10_000;
 /// How often a host reports what its guests sent and received.
 pub const TRAFFIC_REPORT_MS: u64 = 60 * 1000;
 /// Assumed link speed of a host in each direction (10 Gbit/s), which caps reported traffic. Larger:

@@ -22,6 +22,7 @@ mod memory;
 mod mutations;
 mod network;
 mod scale;
+mod scaling_group;
 mod simulated;
 mod write;
 
@@ -58,6 +59,7 @@ enum Part {
     Failover,
     Memory,
     Scale,
+    ScalingGroup,
     Billing,
 }
 
@@ -78,6 +80,7 @@ fn main() -> anyhow::Result<()> {
         Part::Failover => runtime.block_on(failover::run(args.quick))?,
         Part::Memory => memory::run(args.quick)?,
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
+        Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
     };
     measurement::write(&measurements, args.json.as_deref())

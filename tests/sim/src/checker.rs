@@ -6,6 +6,7 @@
 
 pub mod books;
 pub mod calls;
+pub mod groups;
 pub mod reference;
 pub mod registers;
 mod settings;
@@ -37,7 +38,7 @@ pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String)
 pub struct Checker {
     /// One leader per term (A6).
     pub terms: terms::Terms,
-    /// The reference history (A4, A5, A6, C2, C3, D2, D4, D8, D9, H).
+    /// The reference history (A4, A5, A6, C2, C3, C14, D2, D4, D8, D9, H).
     pub reference: reference::Reference,
     /// What clients saw (A1, A2, A3).
     pub calls: calls::Calls,

@@ -2,6 +2,7 @@
 //! same request id on other controllers until it gets an answer.
 
 pub mod billing;
+pub mod groups;
 pub mod ops;
 pub mod settings;
 pub mod watch;

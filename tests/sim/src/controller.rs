@@ -3,6 +3,7 @@
 
 pub mod billing;
 pub mod calls;
+pub mod groups;
 pub mod leader;
 pub mod lifecycle;
 pub mod raft;

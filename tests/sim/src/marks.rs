@@ -73,4 +73,8 @@ pub const SOMETIMES: &[&str] = &[
     "an SSH key was revoked",
     "a host reported on SSH keys",
     "a project was onboarded",
+    "a group replaced a member",
+    "a new member of a group failed",
+    "a group was scaled automatically",
+    "a group was blocked",
 ];

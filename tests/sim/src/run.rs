@@ -8,7 +8,7 @@ use nube_state::{DesiredState, Instance, InstanceState, State, member};
 
 use crate::agent::Agent;
 use crate::agent::host::Guest;
-use crate::checker::{Violation, fail, hold};
+use crate::checker::{Violation, fail, groups, hold};
 use crate::marks::Marks;
 use crate::scenario::{Mode, Scenario};
 use crate::world::World;
@@ -17,6 +17,8 @@ use crate::world::World;
 const CONVERGE_MS: u64 = 60_000;
 /// After that, nothing may change on the hosts for this long.
 const QUIET_MS: u64 = 15_000;
+/// Scaling groups may need minutes for the pauses after failures, but never this long.
+const CHANGING_MS: u64 = 15 * 60_000;
 /// Leases are renewed every second, so a host that the leader reaches always has more than this
 /// left.
 const LEASE_LEFT_MS: u64 = 8_000;
@@ -132,12 +134,12 @@ fn converge(world: &mut World) -> u64 {
         });
     }
     loop {
-        let stops = world.check.reference.books.stops;
+        let changes = own_changes(world);
         world.run_for(QUIET_MS);
-        if world.check.reference.books.stops == stops {
+        if own_changes(world) == changes {
             break;
         }
-        // A hard limit has changed the desired state, so the quiet period starts again.
+        // The leader has changed the desired state, so the quiet period starts again.
         wait_until_settled(world);
         effects = world.effects();
     }
@@ -156,7 +158,18 @@ fn converge(world: &mut World) -> u64 {
     took_ms
 }
 
-/// Returns the time since the call, or since a hard limit last changed the desired state.
+/// How often hard limits and scaling groups have changed the desired state. Fails a run in which
+/// they never stop doing so.
+fn own_changes(world: &World) -> u64 {
+    let is_in_time = world.now_ms < world.scenario.trouble_ms + CHANGING_MS;
+    hold("A10", is_in_time, || {
+        format!("the desired state still changes {CHANGING_MS} ms after the last fault")
+    });
+    let reference = &world.check.reference;
+    reference.books.stops + reference.groups.changes
+}
+
+/// Returns the time since the call, or since the leader last changed the desired state or paused.
 fn wait_until_settled(world: &mut World) -> u64 {
     let mut begun_ms = world.now_ms;
     while let Some(lack) = world.unsettled() {
@@ -166,9 +179,9 @@ fn wait_until_settled(world: &mut World) -> u64 {
                 format!("{lack}, {CONVERGE_MS} ms after the last fault"),
             );
         }
-        let stops = world.check.reference.books.stops;
+        let changes = own_changes(world);
         world.run_for(STEP_MS);
-        if world.check.reference.books.stops != stops {
+        if own_changes(world) != changes || groups::is_backing_off(world.check.reference.state()) {
             begun_ms = world.now_ms;
         }
     }
@@ -296,7 +309,8 @@ impl World {
             let Instance { id, state, .. } = instance;
             return Some(format!("{id} is still {}", state.word()));
         }
-        (0..self.agents.len()).find_map(|agent| self.differs(state, agent))
+        let differs = (0..self.agents.len()).find_map(|agent| self.differs(state, agent));
+        differs.or_else(|| groups::unsettled(state))
     }
 
     /// Whether a host is about to lose its leased guests, because its lease is not being renewed.

@@ -128,6 +128,8 @@ pub struct Scenario {
     pub bills: bool,
     /// Clients also change labels, instance settings and SSH keys.
     pub edits: bool,
+    /// Clients also create, change and delete scaling groups.
+    pub groups: bool,
     pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
@@ -167,6 +169,7 @@ impl Scenario {
             upgraded_at_ms: 0,
             bills: false,
             edits: false,
+            groups: false,
             calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
@@ -191,6 +194,7 @@ impl Scenario {
             };
         }
         scenario.edits = random.random_bool(0.4);
+        scenario.groups = random.random_bool(0.25);
         scenario.cut(cut);
         scenario
     }

@@ -24,84 +24,31 @@ use crate::complete;
   cloudctl launch micro --count 3 --dry-run
   cloudctl launch micro --user-data setup.sh")]
 pub struct Launch {
-    /// Name or id of the image (`cloudctl image list`).
-    #[arg(value_name = "IMAGE", add = complete::names("image"))]
-    pub image: String,
-
     /// Host name: 1 to 63 of a-z, 0-9 and '-', starting with a letter. With --count, -1, -2, … is
     /// appended. Default: generated.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
-    /// Kind of instance, if the image supports both. Default: the kind of --type, otherwise a VM.
-    #[arg(long, value_enum)]
-    pub kind: Option<Kind>,
+    #[command(flatten)]
+    pub template: Template,
 
-    /// Instance type, from `cloudctl type list`. Default: the smallest that fits the image.
-    #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
-    pub instance_type: Option<String>,
-
-    /// Disk size, such as 20G or 1.5T; a bare number is GiB. Default and minimum: the type's.
-    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
-    pub disk: Option<u64>,
-    /// Refuse to delete or rebuild the instance until `cloudctl update --unprotect`.
+    /// Refuse to delete the instance or to replace its disk, until `cloudctl update --unprotect`.
     #[arg(long)]
     pub protect: bool,
+
     /// Delete the instance after this long, such as 90m, 8h or 7d, or at a time such as
     /// 2027-01-31T18:00Z.
     #[arg(long, value_name = "WHEN", value_parser = Expiry::parse, conflicts_with = "protect")]
     pub expires: Option<Expiry>,
-    /// Registered key that may log in, name or id; repeat for several, 16 at
-    /// most. Default: the project's only key.
-    #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
-    pub ssh_keys: Vec<String>,
-
-    /// A script (`#!`) or cloud-config that runs once as root, 16 KiB at most; `-` is standard
-    /// input. `cloudctl show` reports the result.
-    #[arg(long, value_name = "FILE")]
-    pub user_data: Option<PathBuf>,
-
-    /// Set or override an environment variable of an application; repeat for several.
-    #[arg(long, value_name = "NAME=VALUE", conflicts_with = "user_data")]
-    pub env: Vec<String>,
-
-    /// Replace the command of an application's image; repeat for each argument, in order.
-    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
-    #[arg(conflicts_with = "user_data")]
-    pub command: Vec<String>,
-
-    /// Whether to restart an application when it exits. Default: no.
-    #[arg(long, value_enum, conflicts_with = "user_data")]
-    pub restart: Option<Restart>,
-
-    /// Labels, such as team=web or env=prod,team=web; 50 at most. `\,` is a literal comma.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
-    pub labels: Vec<Labels>,
 
     /// Number of instances, 1 to 100. All are created, or none.
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     pub count: u32,
 
-    /// Network, by name or id. Default: the network `default`.
-    #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
-    pub network: Option<String>,
-
-    /// Subnet of that network, name or id. Default: the first with a free address.
-    #[arg(long, value_name = "SUBNET", add = complete::names("subnet"))]
-    pub subnet: Option<String>,
-
     /// An unused IPv4 address in the network; not with --count. Default: the next free address.
     #[arg(long, value_name = "ADDRESS")]
     pub ip: Option<std::net::Ipv4Addr>,
-
-    /// Security group, by name or id; repeat for several, 5 at most. Default: the group `default`.
-    #[arg(long = "security-group", value_name = "GROUP", add = complete::names("security_group"))]
-    pub security_groups: Vec<String>,
-
-    /// Use only hosts in this zone.
-    #[arg(long, value_name = "ZONE")]
-    pub zone: Option<String>,
 
     /// Use only this node. Requires the cluster admin role.
     #[arg(long, value_name = "NODE", add = complete::names("node"))]
@@ -110,19 +57,6 @@ pub struct Launch {
     /// Prefer the emptiest host (spread) or the fullest that fits (pack).
     #[arg(long, value_enum, default_value_t)]
     pub strategy: Strategy,
-
-    /// Isolation between guests that the host must provide.
-    #[arg(long, value_enum, default_value_t)]
-    pub isolation: Isolation,
-
-    /// Minimum accelerator of the host. tcg is software emulation, so any host has it.
-    #[arg(long, value_enum)]
-    pub accelerator: Option<Accelerator>,
-
-    /// Perform a full boot. By default, a VM resumes from the image's boot snapshot if the host has
-    /// one, which is faster.
-    #[arg(long)]
-    pub cold: bool,
 
     /// What to do if the host is lost. keep waits for the host and its disk. replace starts the
     /// instance on another host with the same name, address and host key, but with a NEW disk from
@@ -152,6 +86,82 @@ pub struct Launch {
     /// Stop waiting after this long, 1 to 86400. The instance is kept.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
+}
+
+// No doc comment: clap would show it instead of the command's help.
+#[derive(Debug, Args)]
+pub struct Template {
+    /// Name or id of the image (`cloudctl image list`).
+    #[arg(value_name = "IMAGE", add = complete::names("image"))]
+    pub image: String,
+
+    /// Kind of instance, if the image supports both. Default: the kind of --type, otherwise a VM.
+    #[arg(long, value_enum)]
+    pub kind: Option<Kind>,
+
+    /// Instance type, from `cloudctl type list`. Default: the smallest that fits the image.
+    #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
+    pub instance_type: Option<String>,
+
+    /// Disk size, such as 20G or 1.5T; a bare number is GiB. Default and minimum: the type's.
+    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
+    pub disk: Option<u64>,
+
+    /// Registered key that may log in, name or id; repeat for several, 16 at
+    /// most. Default: the project's only key.
+    #[arg(long = "ssh-key", value_name = "KEY", add = complete::names("ssh_key"))]
+    pub ssh_keys: Vec<String>,
+
+    /// A script (`#!`) or cloud-config that runs once as root, 16 KiB at most; `-` is standard
+    /// input. `cloudctl show` reports the result.
+    #[arg(long, value_name = "FILE")]
+    pub user_data: Option<PathBuf>,
+
+    /// Set or override an environment variable of an application; repeat for several.
+    #[arg(long, value_name = "NAME=VALUE", conflicts_with = "user_data")]
+    pub env: Vec<String>,
+
+    /// Replace the command of an application's image; repeat for each argument, in order.
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
+    #[arg(conflicts_with = "user_data")]
+    pub command: Vec<String>,
+
+    /// Whether to restart an application when it exits. Default: no.
+    #[arg(long, value_enum, conflicts_with = "user_data")]
+    pub restart: Option<Restart>,
+
+    /// Labels, such as team=web or env=prod,team=web; 50 at most. `\,` is a literal comma.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
+    pub labels: Vec<Labels>,
+
+    /// Network, by name or id. Default: the network `default`.
+    #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
+    pub network: Option<String>,
+
+    /// Subnet of that network, name or id. Default: the first with a free address.
+    #[arg(long, value_name = "SUBNET", add = complete::names("subnet"))]
+    pub subnet: Option<String>,
+
+    /// Security group, by name or id; repeat for several, 5 at most. Default: the group `default`.
+    #[arg(long = "security-group", value_name = "GROUP", add = complete::names("security_group"))]
+    pub security_groups: Vec<String>,
+
+    /// Use only hosts in this zone.
+    #[arg(long, value_name = "ZONE")]
+    pub zone: Option<String>,
+
+    /// Isolation between guests that the host must provide.
+    #[arg(long, value_enum, default_value_t)]
+    pub isolation: Isolation,
+
+    /// Minimum accelerator of the host. tcg is software emulation, so any host has it.
+    #[arg(long, value_enum)]
+    pub accelerator: Option<Accelerator>,
+
+    /// Perform a full boot. By default, a VM resumes from the image's boot snapshot if the host has
+    /// one, which is faster.
+    #[arg(long)]
+    pub cold: bool,
 }
 
 /// Launch copies of an instance, each with its own identity.

@@ -76,13 +76,24 @@ fn plain(text: &std::ffi::OsStr) -> Result<&str> {
 fn program(locations: &Locations, project: &str) -> Result<String> {
     let program = std::env::current_exe().context("this program's path")?;
     let [flag, value] = locations.flags();
-    let words = [
+    let mut words = Vec::new();
+    // OpenSSH may run without this shell's variables, for example from cron.
+    if let Some(base) = locations
+        .config_dir()
+        .parent()
+        .filter(|_| flag == "--context")
+    {
+        let mut variable = std::ffi::OsString::from("XDG_CONFIG_HOME=");
+        variable.push(base);
+        words.extend(["env".into(), variable]);
+    }
+    words.extend([
         program.into(),
         flag,
         value,
         "--project".into(),
         project.into(),
-    ];
+    ]);
     let words = words.iter().map(|word| plain(word).map(quote));
     Ok(words.collect::<Result<Vec<_>>>()?.join(" "))
 }

@@ -109,6 +109,10 @@ fn summary(object: &Object) -> Option<(String, String, Tone)> {
             let what = format!("{healthy} of {} targets healthy", one.targets.len());
             (one.name.clone(), what, Tone::Plain)
         }
+        Object::ScalingGroup(one) => {
+            let what = format!("{} of {} members healthy", one.healthy, one.desired);
+            (one.name.clone(), what, Tone::Plain)
+        }
         Object::Snapshot(one) => {
             let whose = format!("of {}", one.instance_name);
             (one.name.clone(), whose, Tone::Plain)

@@ -320,7 +320,8 @@ fn the_host_is_told_which_vms_require_kvm() {
         (instance.needs.accelerator, instance.needs.isolation) = (accelerator, isolation);
         cluster.state.instances.put(instance);
         let secret = crate::auth::secret::Secret::new([1; 32]);
-        let desired = crate::agents::desired::of_node(&cluster.state, &secret, OTHER);
+        let keys = &mut crate::agents::desired::HostKeys::new();
+        let desired = crate::agents::desired::of_node(&cluster.state, &secret, keys, OTHER);
         let spec = desired.instances[0].spec.as_ref().expect("it should run");
         assert_eq!(spec.requires_kvm, required, "{accelerator:?} {isolation:?}");
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_types::limits::{INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX};
-use nube_types::{Name, NetworkId, NodeId, PlacementEpoch};
+use nube_types::{Name, NetworkId, NodeId, PlacementEpoch, ScalingGroupId};
 
 use crate::command::{LaunchInstances, NewInstance};
 use crate::image::{self, Image};
@@ -24,6 +24,14 @@ pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
 }
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
+    launch_into(state, command, None)
+}
+
+pub(crate) fn launch_into(
+    state: &mut State,
+    command: &LaunchInstances,
+    group: Option<ScalingGroupId>,
+) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     budget::admit(state, command.project)?;
     check_revision(state, command)?;
@@ -49,6 +57,7 @@ pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Out
     let addresses = network::allocate(state, &ask)?;
     for (new, address) in command.instances.iter().zip(addresses) {
         let mut instance = record(state, command, new, &image, &size);
+        instance.scaling_group = group;
         instance.network = network;
         instance.address = address;
         instance.authorized_keys.clone_from(&authorized_keys);
@@ -101,7 +110,7 @@ fn check_count(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
     Ok(())
 }
 
-fn check_image_and_type(
+pub(crate) fn check_image_and_type(
     state: &State,
     command: &LaunchInstances,
 ) -> Result<(Image, InstanceType), Refusal> {
@@ -255,5 +264,6 @@ fn record(
         protected: command.options.is_some_and(|options| options.protected),
         expires_at: command.options.and_then(|options| options.expires_at),
         key_changes: keys::at_launch(state, command.project, image),
+        scaling_group: None,
     }
 }

@@ -105,6 +105,9 @@ pub(crate) fn replace_disk(
         instance.state_changed_at = state.time;
         instance.reason.clear();
     }
+    if trust::is_stranded(state, &instance) && trust::is_owed(state, &instance) {
+        instance::lifecycle::conclude_stop(&mut instance);
+    }
     let id = instance.id;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))

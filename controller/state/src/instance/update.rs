@@ -50,6 +50,10 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
         instance.expires_at = (at.0 > 0).then_some(at);
     }
     check_lifetime(instance.protected, instance.expires_at)?;
+    if instance.protected && instance.scaling_group.is_some() {
+        let rule = "a scaling group must be able to delete its members; clone this one to keep it";
+        return Err(Refusal::invalid("delete_protection", rule));
+    }
     keys::change(state, &mut instance, command)?;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![command.instance]))

@@ -152,12 +152,26 @@ pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Ou
     done
 }
 
+/// Takes an instance that is about to be deleted out of service. The lists stay bounded, because
+/// its deletion removes it again.
+pub(crate) fn drain_everywhere(state: &mut State, instance: &Instance) {
+    let serving =
+        super::of_target(state, instance).filter(|it| !it.draining.contains(&instance.id));
+    for mut balancer in serving.cloned().collect::<Vec<_>>() {
+        balancer.draining.push(instance.id);
+        store(state, balancer);
+    }
+}
+
 pub(crate) fn delete(
     state: &mut State,
     project: ProjectId,
     id: LoadBalancerId,
 ) -> Result<Outcome, Refusal> {
     let balancer = resource::owned::<LoadBalancer>(state, project, &id)?.clone();
+    let uses = |group: &crate::ScalingGroup| group.load_balancer == Some(id);
+    let named = (crate::Kind::LoadBalancer, &balancer.name);
+    crate::scaling_group::check_unused(state, project, named, uses)?;
     address::forget_balancer(state, id);
     super::forget_verdicts(state, id);
     let place = (balancer.network, balancer.address);

@@ -188,6 +188,8 @@ pub(crate) fn delete(
         return Err(invalid("security_group", rule));
     }
     let (kind, name) = (Kind::SecurityGroup, group.name.clone());
+    let uses = |it: &crate::ScalingGroup| it.template.security_groups.contains(&id);
+    crate::scaling_group::check_unused(state, project, (kind, &name), uses)?;
     let count = super::instance_count(state, id);
     if count > 0 {
         let what = "instances that carry it".to_owned();

@@ -13,7 +13,7 @@ use nube_types::{
 };
 
 use crate::fixture::{
-    self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, networks as net, settings,
+    self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, groups, networks as net, settings,
 };
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -383,6 +383,27 @@ fn edits(t: &mut Teller) {
     }));
 }
 
+/// A group grows, has a member that fails to start, shrinks and is deleted.
+fn scaling(t: &mut Teller) {
+    let node = NodeId(78);
+    let step = |id| groups::step(&groups::template(), &[(id, node.0)], false);
+    t.tell(fixture::node(node, 1));
+    t.ask(groups::create(1, |_| ()));
+    let created_at = t.state.time;
+    t.tell(step(200));
+    t.report(InstanceId(200), InstanceState::Running);
+    t.tell(groups::autoscale(created_at, 2));
+    t.tell(step(201));
+    t.report(InstanceId(201), InstanceState::Failed);
+    t.tell(step(202));
+    t.wait(10);
+    t.tell(step(203));
+    t.report(InstanceId(203), InstanceState::Running);
+    t.ask(groups::scale(1));
+    t.tell(step(204));
+    t.ask(groups::delete());
+}
+
 /// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
     let mut teller = Teller::default();
@@ -399,6 +420,7 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     }
     money(&mut teller);
     edits(&mut teller);
+    scaling(&mut teller);
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));

@@ -59,6 +59,8 @@ PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
+ScalingGroupService: CreateScalingGroup m, DeleteScalingGroup m, GetScalingGroup v
+ScalingGroupService: ListScalingGroupMembers v, ListScalingGroups v, UpdateScalingGroup m
 SecurityGroupService: AddSecurityRule m, CreateSecurityGroup m, DeleteSecurityGroup m
 SecurityGroupService: GetSecurityGroup v, ListSecurityGroups v, RemoveSecurityRule m
 SecurityGroupService: SetInstanceSecurityGroups m
@@ -159,12 +161,14 @@ impl World {
         assert_eq!(kept["snapshots"][0]["labels"]["keep"], "yes");
         let rest = other(&["snapshot", "list", "--label", "keep=no"])?;
         assert_eq!(find_id(&rest), None);
+        let group = other(&["scaling-group", "create", "theirs", "micro", "--size", "0"])?;
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");
         anyhow::ensure!(find_id(&image).is_some(), "{image}");
         Ok(BTreeMap::from([
             ("ssh_key", id(&key)?),
             ("image", id(&theirs)?),
             ("instance", id(&instance)?),
+            ("scaling_group", id(&group)?),
             ("snapshot", id(&snapshot)?),
         ]))
     }
@@ -456,6 +460,10 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
             "request_id": request_id, "name": "spoilt", "elastic_address": nowhere,
             "listeners": [{"protocol": "tcp", "port": 80}], "target_labels": {"app": "web"}
         }),
+        "ScalingGroupService/CreateScalingGroup" => {
+            serde_json::json!({"name": "spoilt", "template": {"image": nowhere}})
+        }
+        "ScalingGroupService/UpdateScalingGroup" => serde_json::json!({"scaling_group": nowhere}),
         "NetworkService/ExplainPath" => {
             serde_json::json!({"from": nowhere, "to": nowhere, "port": 80})
         }

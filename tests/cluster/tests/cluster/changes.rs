@@ -14,29 +14,35 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_secs(60);
 const HOST_VCPUS: i64 = 4_096;
 
-fn up() -> Result<Cloud> {
+/// Three controllers, and a simulated host for each entry of `zones`.
+pub fn up(zones: &[&str]) -> Result<Cloud> {
     // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let cloud = Cloud::up(Size {
         controllers: 3,
-        nodes: 1,
+        nodes: u32::try_from(zones.len())?,
     })?;
-    cloud.process("node-1")?.kill()?;
-    let file = cloud.dir().join("node-1/agent.toml");
-    let mut config: toml::Table = fs::read_to_string(&file)?.parse()?;
-    config.insert("driver".to_owned(), "simulated".into());
-    config.insert("vcpus".to_owned(), HOST_VCPUS.into());
-    for key in ["memory_mib", "disk_mib"] {
-        config.insert(key.to_owned(), 10_000_000_i64.into());
+    for (n, zone) in (1..).zip(zones) {
+        cloud.process(&format!("node-{n}"))?.kill()?;
+        let file = cloud.dir().join(format!("node-{n}/agent.toml"));
+        let mut config: toml::Table = fs::read_to_string(&file)?.parse()?;
+        config.insert("driver".to_owned(), "simulated".into());
+        config.insert("zone".to_owned(), (*zone).into());
+        config.insert("vcpus".to_owned(), HOST_VCPUS.into());
+        for key in ["memory_mib", "disk_mib"] {
+            config.insert(key.to_owned(), 10_000_000_i64.into());
+        }
+        fs::write(file, toml::to_string(&config)?)?;
     }
-    fs::write(file, toml::to_string(&config)?)?;
     cloud.start()?;
-    eventually("the simulated host is ready", LIMIT, || {
-        let node = json(&cloud, "node show node-1")?;
-        let is_ready = node["state"] == "NODE_STATE_READY";
-        ensure!(is_ready && node["vcpus_total"] == HOST_VCPUS, "{node}");
-        Ok(())
-    })?;
+    for n in 1..=zones.len() {
+        eventually("the simulated host is ready", LIMIT, || {
+            let node = json(&cloud, &format!("node show node-{n}"))?;
+            let is_ready = node["state"] == "NODE_STATE_READY";
+            ensure!(is_ready && node["vcpus_total"] == HOST_VCPUS, "{node}");
+            Ok(())
+        })?;
+    }
     Ok(cloud)
 }
 
@@ -44,16 +50,16 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn ctl(cloud: &Cloud, line: &str) -> Result<String> {
+pub fn ctl(cloud: &Cloud, line: &str) -> Result<String> {
     cloud.ctl(&words(line))
 }
 
-fn json(cloud: &Cloud, line: &str) -> Result<Value> {
+pub fn json(cloud: &Cloud, line: &str) -> Result<Value> {
     cloud.json(&words(line))
 }
 
 /// Standard error of a command that must exit with `code`.
-fn refused(cloud: &Cloud, line: &str, code: i32) -> Result<String> {
+pub fn refused(cloud: &Cloud, line: &str, code: i32) -> Result<String> {
     cloud.try_ctl(&words(line))?.refused(code)
 }
 
@@ -69,14 +75,14 @@ fn number(value: &Value) -> Result<i64> {
 }
 
 /// One field of each entry of a list.
-fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+pub fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
     let entries = list.as_array().into_iter().flatten();
     entries.filter_map(|it| it[field].as_str()).collect()
 }
 
 #[test]
 fn resources_change_and_a_tenant_needs_only_its_file() -> Result<()> {
-    let cloud = up()?;
+    let cloud = up(&["default"])?;
     let tenant = tenant::onboard(&cloud)?;
     ctl(&cloud, "launch micro --name first --disk 3G --wait running")?;
     let brief = json(&cloud, "launch micro --name brief --expires 2s --wait none")?;

@@ -14,6 +14,7 @@ mod membership;
 mod partitions;
 mod renewal;
 mod replace;
+mod scaling_group;
 mod shared_images;
 mod shares;
 mod ssh_keys;

@@ -159,7 +159,7 @@ fn a_closed_port_is_named(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
 
 fn a_rebuild_replaces_only_the_disk(cloud: &Cloud, name: &str, image: &str) -> anyhow::Result<()> {
     let before = cloud.json(&["show", name])?;
-    let error = cloud.try_ctl(&["rebuild", name, "--yes"])?.refused(2)?;
+    let error = cloud.try_ctl(&["rebuild", name, "--yes"])?.refused(1)?;
     assert!(error.contains("comes from a snapshot"), "{error}");
     cloud.ctl(&["rebuild", name, image, "--yes"])?;
     let after = cloud.json(&["show", name])?;

@@ -34,6 +34,7 @@ mod metadata;
 mod networks;
 mod packed;
 mod resize;
+mod scaling_group;
 mod scenario;
 mod slow_link;
 mod snapshot;

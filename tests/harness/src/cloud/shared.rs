@@ -73,6 +73,12 @@ impl Cloud {
         if self.project.is_none() {
             return Ok(());
         }
+        // A group would replace its deleted members.
+        let groups = self.json(&["scaling-group", "list"])?;
+        let groups = groups["scaling_groups"].as_array().context("groups")?;
+        for id in groups.iter().filter_map(|group| group["id"].as_str()) {
+            self.ctl(&["scaling-group", "delete", id, "--yes"])?;
+        }
         let list = self.json(&["list"])?;
         let instances = list["instances"].as_array().context("instances")?;
         let ids: Vec<&str> = instances.iter().filter_map(|i| i["id"].as_str()).collect();

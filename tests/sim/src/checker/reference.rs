@@ -16,6 +16,7 @@ use nube_types::{ProjectId, RequestId, TimestampMs};
 use prost::Message;
 
 use super::books::Books;
+use super::groups::Groups;
 use super::{fail, hold, settings};
 use crate::clock::{Calendar, Clock};
 
@@ -85,6 +86,7 @@ pub struct Reference {
     revoked: Vec<u64>,
     pub calendar: Calendar,
     pub books: Books,
+    pub groups: Groups,
 }
 
 impl Reference {
@@ -189,6 +191,7 @@ impl Reference {
         self.books.applied(&self.state, &envelope.command, &outcome);
         let marks = &mut self.books.marks;
         settings::mark(&self.state, &envelope.command, &outcome, marks);
+        self.groups.applied(&self.state, &envelope.command, marks);
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
         if !seen.is_empty() {
@@ -282,7 +285,7 @@ impl Reference {
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
             let invariant = [
-                "A5", "A7", "C13", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H",
+                "A5", "A7", "C13", "C14", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H",
             ];
             let invariant = invariant
                 .into_iter()

@@ -19,7 +19,7 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Client, Known, billing, settings};
+use super::{Client, Known, billing, groups, settings};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
 use crate::scenario::Scenario;
@@ -82,7 +82,7 @@ pub enum Op {
     List {
         project: ProjectId,
     },
-    /// See [`billing::draw`] and [`settings::draw`].
+    /// See [`billing::draw`], [`groups::draw`] and [`settings::draw`].
     Prepared(Box<Command>),
 }
 
@@ -395,6 +395,11 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         return Op::Prepared(Box::new(command));
     }
     if edits && let Some(command) = settings::draw(random, state, project, &fresh("e", known)) {
+        return Op::Prepared(Box::new(command));
+    }
+    if scenario.groups
+        && let Some(command) = groups::draw(random, state, project, &fresh("g", known))
+    {
         return Op::Prepared(Box::new(command));
     }
     match random.random_range(0..100) {

@@ -108,6 +108,7 @@ impl World {
         if controller.state.cluster.is_some() || controller.cluster_clock.is_set() {
             self.lead(at, term, mono_ms - since_ms);
             self.bill(at, mono_ms - since_ms);
+            self.scale(at);
         }
     }
 

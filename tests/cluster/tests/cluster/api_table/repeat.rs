@@ -145,6 +145,18 @@ const CALLS: &[(&str, &str)] = &[
         "LoadBalancerService/DeleteLoadBalancer",
         r#"{"load_balancer": "frontend"}"#,
     ),
+    (
+        "ScalingGroupService/CreateScalingGroup",
+        r#"{"name": "pool", "template": {"image": "micro"}, "desired": 0}"#,
+    ),
+    (
+        "ScalingGroupService/UpdateScalingGroup",
+        r#"{"scaling_group": "pool", "policy": {"max": 5}}"#,
+    ),
+    (
+        "ScalingGroupService/DeleteScalingGroup",
+        r#"{"scaling_group": "pool"}"#,
+    ),
     ("NodeService/DrainNode", r#"{"node": "node-1"}"#),
     ("NodeService/UncordonNode", r#"{"node": "node-1"}"#),
     (

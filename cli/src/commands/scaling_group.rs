@@ -1,0 +1,312 @@
+//! The `scaling-group` commands and `scale`.
+
+pub mod args;
+#[cfg(test)]
+mod test;
+
+use std::time::{Duration, Instant};
+
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+use nube_present::text::{age, enum_word, escape, mib, or_dash, plural, time};
+use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
+use nube_proto::v1::{
+    CreateScalingGroupRequest, DeleteScalingGroupRequest, GetScalingGroupRequest,
+    ListScalingGroupMembersRequest, ListScalingGroupsRequest, ScalingGroup, ScalingGroupMember,
+    ScalingGroupState, ScalingPolicy, UpdateScalingGroupRequest,
+};
+
+use self::args::{Create, Policy, Scale, ScalingGroup as Verb, Update, Wait};
+use super::{App, label, launch};
+use crate::args::Confirm;
+use crate::output::now_ms;
+use crate::output::progress::Progress;
+use crate::output::table::{Fields, Style, Table};
+
+/// The leader takes a step twice per second.
+const POLL: Duration = Duration::from_millis(250);
+/// A blocked group tries every 10 seconds, and members that were just deleted free their quota.
+const BLOCKED_MAX: Duration = Duration::from_secs(12);
+
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    match verb {
+        Verb::Create(args) => create(app, &client, *args).await,
+        Verb::Update(args) => update(app, &client, *args).await,
+        Verb::Delete { group, confirm } => delete(app, &client, &group.name, confirm).await,
+        Verb::Show(group) => {
+            let group = get(&client, &group.name).await?;
+            app.output.message(&group, |_| details(&group))
+        }
+        Verb::List(filter) => {
+            let request = ListScalingGroupsRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
+            let all = pages!(client, "list scaling groups", ScalingGroupServiceClient.list_scaling_groups(request) -> scaling_groups);
+            app.output
+                .message(&all, |style| table(style, &all.scaling_groups))
+        }
+        Verb::Members(group) => {
+            let request = ListScalingGroupMembersRequest {
+                scaling_group: group.name,
+                ..Default::default()
+            };
+            let all = pages!(client, "list members", ScalingGroupServiceClient.list_scaling_group_members(request) -> members);
+            app.output
+                .message(&all, |style| members(style, &all.members, now_ms()))
+        }
+    }
+}
+
+async fn get(client: &Client, name: &str) -> Result<ScalingGroup> {
+    let scaling_group = name.to_owned();
+    let request = GetScalingGroupRequest { scaling_group };
+    call!(
+        client,
+        "show scaling group",
+        ScalingGroupServiceClient.get_scaling_group(request)
+    )
+}
+
+fn policy(args: Policy) -> ScalingPolicy {
+    ScalingPolicy {
+        min: args.min,
+        max: args.max,
+        cpu_target_percent: args.cpu_target,
+        cooldown_seconds: args.cooldown,
+        warmup_seconds: args.warmup,
+        grace_seconds: args.grace,
+        drain_seconds: args.drain,
+    }
+}
+
+async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
+    let request = CreateScalingGroupRequest {
+        request_id: client.request_id(),
+        name: args.name,
+        template: Some(launch::checked_template(client, args.template).await?),
+        desired: args.size,
+        policy: Some(policy(args.policy)),
+        load_balancer: args.load_balancer.unwrap_or_default(),
+    };
+    let group = call!(
+        client,
+        "create scaling group",
+        ScalingGroupServiceClient.create_scaling_group(request)
+    )?;
+    finish(app, client, group, args.wait).await
+}
+
+async fn update(app: &App, client: &Client, args: Update) -> Result<()> {
+    let user_data = args.user_data.as_deref().map(launch::user_data::read);
+    let request = UpdateScalingGroupRequest {
+        request_id: client.request_id(),
+        scaling_group: args.group.name,
+        desired: args.size,
+        policy: Some(policy(args.policy)),
+        image: args.image.unwrap_or_default(),
+        instance_type: args.instance_type.unwrap_or_default(),
+        user_data: user_data.transpose()?.map(Into::into),
+        ssh_keys: args.ssh_keys,
+        if_revision: args.if_revision.unwrap_or_default(),
+    };
+    let group = call!(
+        client,
+        "update scaling group",
+        ScalingGroupServiceClient.update_scaling_group(request)
+    )?;
+    finish(app, client, group, args.wait).await
+}
+
+pub async fn scale(app: &App, args: Scale) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let request = UpdateScalingGroupRequest {
+        request_id: client.request_id(),
+        scaling_group: args.group.name,
+        desired: Some(args.size),
+        ..Default::default()
+    };
+    let group = call!(
+        client,
+        "scale",
+        ScalingGroupServiceClient.update_scaling_group(request)
+    )?;
+    finish(app, &client, group, args.wait).await
+}
+
+async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Result<()> {
+    let group = get(client, name).await?;
+    let count = group.starting + group.healthy + group.unhealthy + group.leaving;
+    let members = plural(count as usize, "member");
+    if count > 0 {
+        let loss = format!(
+            "scaling group {} and the disks of its {members}",
+            group.name
+        );
+        crate::confirm::ask(confirm, &loss, &group.name)?;
+    }
+    let request = DeleteScalingGroupRequest {
+        request_id: client.request_id(),
+        scaling_group: group.id,
+    };
+    let done = call!(
+        client,
+        "delete scaling group",
+        ScalingGroupServiceClient.delete_scaling_group(request)
+    )?;
+    let say = format!("deleted {} and its {members}\n", escape(&group.name));
+    app.output.message(&done, |_| say)
+}
+
+/// Waits until the group is steady, and prints it.
+async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait) -> Result<()> {
+    let (progress, begun) = (Progress::new(), Instant::now());
+    let track = progress.track(&group.name);
+    let (mut shown, mut unblocked_at) = (String::new(), begun);
+    while !wait.no_wait && group.state() != ScalingGroupState::Steady {
+        let (name, problem) = (&group.name, &group.problem);
+        let line = match problem.as_str() {
+            "" => summary(&group),
+            _ => format!("{}; {problem}", summary(&group)),
+        };
+        if line != shown {
+            track.done(&escape(&line));
+            shown = line;
+        }
+        let look = format!("`cloudctl scaling-group members {name}` shows their health");
+        match group.state() {
+            ScalingGroupState::GaveUp => {
+                let hint = format!("fix the cause, then `cloudctl scaling-group update {name}`");
+                return Err(Error::failed(format!("`{name}` has given up: {problem}")).hint(hint));
+            }
+            ScalingGroupState::Blocked if unblocked_at.elapsed() >= BLOCKED_MAX => {
+                let text = format!("`{name}` cannot launch a member: {problem}");
+                return Err(Error::new(Exit::NoCapacity, text).hint("the group keeps trying"));
+            }
+            _ if begun.elapsed() >= wait.wait_timeout => {
+                let seconds = wait.wait_timeout.as_secs();
+                let text = format!("`{name}` is still changing after {seconds} s");
+                return Err(Error::new(Exit::Unavailable, text).detail(shown).hint(look));
+            }
+            ScalingGroupState::Blocked => {}
+            _ => unblocked_at = Instant::now(),
+        }
+        tokio::time::sleep(POLL).await;
+        group = get(client, &group.id).await?;
+    }
+    app.output
+        .message(&group, |style| table(style, std::slice::from_ref(&group)))
+}
+
+fn summary(group: &ScalingGroup) -> String {
+    let others = [
+        (group.starting, "starting"),
+        (group.unhealthy, "unhealthy"),
+        (group.leaving, "leaving"),
+        (group.outdated, "outdated"),
+    ];
+    let others = others.into_iter().filter(|(count, _)| *count > 0);
+    let healthy = format!("{} of {} healthy", group.healthy, group.desired);
+    others.fold(healthy, |text, (count, word)| {
+        format!("{text}, {count} {word}")
+    })
+}
+
+fn state(group: &ScalingGroup) -> String {
+    enum_word(group.state().as_str_name(), "SCALING_GROUP_STATE")
+}
+
+fn table(style: Style, groups: &[ScalingGroup]) -> String {
+    let header = [
+        "NAME", "STATE", ">HEALTHY", ">SIZE", "RANGE", ">CPU", "IMAGE", "TYPE", "+ID",
+    ];
+    let mut table = Table::new(style, &header);
+    for group in groups {
+        let policy = group.policy.unwrap_or_default();
+        let template = group.template.clone().unwrap_or_default();
+        let target = match policy.cpu_target_percent() {
+            0 => "-".to_owned(),
+            percent => format!("{percent}%"),
+        };
+        table.row([
+            group.name.as_str().into(),
+            state(group).into(),
+            group.healthy.to_string().into(),
+            group.desired.to_string().into(),
+            format!("{}-{}", policy.min.unwrap_or(0), policy.max.unwrap_or(0)).into(),
+            target.into(),
+            or_dash(&template.image_name).into(),
+            template.instance_type.into(),
+            group.id.as_str().into(),
+        ]);
+    }
+    table.render_or("no scaling groups; `cloudctl scaling-group create NAME IMAGE` makes one")
+}
+
+fn members(style: Style, members: &[ScalingGroupMember], now_ms: u64) -> String {
+    let header = ["NAME", "STATE", ">FOR", "TEMPLATE", "ZONE", "REASON", "+ID"];
+    let mut table = Table::new(style, &header);
+    for member in members {
+        table.row([
+            member.instance_name.as_str().into(),
+            enum_word(member.state().as_str_name(), "SCALING_MEMBER_STATE").into(),
+            age(member.since_ms, now_ms).into(),
+            if member.outdated {
+                "outdated"
+            } else {
+                "current"
+            }
+            .into(),
+            member.zone.as_str().into(),
+            or_dash(&member.reason).into(),
+            member.instance_id.as_str().into(),
+        ]);
+    }
+    table.render_or("no members; `cloudctl scale GROUP N` adds some")
+}
+
+fn details(group: &ScalingGroup) -> String {
+    let policy = group.policy.unwrap_or_default();
+    let template = group.template.clone().unwrap_or_default();
+    let mut fields = Fields::default();
+    fields.add("name", &group.name);
+    fields.add("id", &group.id);
+    fields.add("state", state(group));
+    fields.add("problem", &group.problem);
+    fields.add("members", summary(group));
+    let (min, max) = (policy.min.unwrap_or(0), policy.max.unwrap_or(0));
+    fields.add("range", format!("{min} to {max}"));
+    if let percent @ 1.. = policy.cpu_target_percent() {
+        let cooldown = policy.cooldown_seconds();
+        fields.add("CPU target", format!("{percent}%, cooldown {cooldown} s"));
+    }
+    let (warmup, grace) = (policy.warmup_seconds(), policy.grace_seconds());
+    let drain = policy.drain_seconds();
+    fields.add(
+        "timing",
+        format!("warm-up {warmup} s, grace {grace} s, drain {drain} s"),
+    );
+    fields.add("load balancer", &group.load_balancer_id);
+    fields.add(
+        "image",
+        format!("{} ({})", or_dash(&template.image_name), template.image_id),
+    );
+    fields.add("type", &template.instance_type);
+    if template.disk_mib > 0 {
+        fields.add("disk", mib(template.disk_mib));
+    }
+    fields.add("zone", &template.zone);
+    fields.add("network", &template.network_id);
+    fields.add("subnet", &template.subnet_id);
+    fields.add("security groups", template.security_group_ids.join(", "));
+    fields.add("SSH keys", template.ssh_key_ids.join(", "));
+    fields.add("user-data", if template.has_user_data { "yes" } else { "" });
+    fields.add("member labels", label::text(&template.labels));
+    fields.add("labels", label::text(&group.labels));
+    fields.add("resized", time(group.scaled_at_ms));
+    fields.add("created", time(group.created_at_ms));
+    fields.render()
+}

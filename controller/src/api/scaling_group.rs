@@ -1,0 +1,249 @@
+//! The scaling group service. `reconcile::scaling` launches and deletes the members.
+
+use nube_proto::v1;
+use nube_proto::v1::scaling_group_service_server::ScalingGroupService;
+use nube_state::command::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
+use nube_state::scaling_group::{self, GroupMember, Template};
+use nube_state::{Command, Kind, Outcome, ScalingGroup, State, label};
+use nube_types::ScalingGroupId;
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, Done, mutate};
+use super::{launch, resolve};
+use crate::auth::{self, Caller};
+use crate::context::{Context, SharedContext};
+use crate::wire::{convert, field, page, status};
+
+pub struct Service(pub SharedContext);
+
+fn shown(done: &Done) -> Result<Response<v1::ScalingGroup>, Status> {
+    let Outcome::Made(id) = done.outcome else {
+        return Err(status::fault(
+            "changing a scaling group",
+            &format!("{:?}", done.outcome),
+        ));
+    };
+    let id = ScalingGroupId(id);
+    let group = done.state.scaling_groups.get(&id);
+    let group = group.ok_or_else(|| status::not_found(Kind::ScalingGroup, &id.to_string()))?;
+    Ok(Response::new(convert::scaling_group(&done.state, group)))
+}
+
+fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {
+    let message = message.unwrap_or_default();
+    PolicyChange {
+        min: message.min,
+        max: message.max,
+        cpu_target_percent: message.cpu_target_percent,
+        cooldown_s: message.cooldown_seconds,
+        warmup_s: message.warmup_seconds,
+        grace_s: message.grace_seconds,
+        drain_s: message.drain_seconds,
+    }
+}
+
+/// Refuses what has a meaning only for single instances.
+fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
+    let replaces = it.on_host_failure() == v1::HostFailurePolicy::Replace;
+    let fields = [
+        ("name", !it.name.is_empty()),
+        ("count", it.count > 1),
+        ("ip", !it.ip.is_empty()),
+        ("node", !it.node.is_empty()),
+        ("if_revision", it.if_revision != 0),
+        ("delete_protection", it.delete_protection),
+        ("expires_at_ms", it.expires_at_ms != 0),
+        ("expires_in_seconds", it.expires_in_seconds != 0),
+        ("strategy", it.strategy() == v1::PlacementStrategy::Pack),
+        ("on_host_failure", replaces),
+    ];
+    match fields.into_iter().find(|(_, is_set)| *is_set) {
+        None => Ok(()),
+        Some((name, _)) => Err(status::invalid(
+            &format!("template.{name}"),
+            "a scaling group decides this for its members; leave it out",
+        )),
+    }
+}
+
+fn create(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::CreateScalingGroupRequest,
+) -> Result<Command, Status> {
+    let name = field::host_name("name", &request.name)?;
+    let template = request.template.clone();
+    let mut template = template.ok_or_else(|| status::invalid("template", "required"))?;
+    check_template(&template)?;
+    let balancer = match request.load_balancer.as_str() {
+        "" => None,
+        named => Some(resolve::load_balancer(state, caller.project, named)?),
+    };
+    if let Some(balancer) = balancer.filter(|_| template.network.is_empty()) {
+        template.network = balancer.network.to_string();
+    }
+    let image = launch::image(state, caller.project, &template)?;
+    let validated = launch::check(context, state, caller, &template, image)?;
+    let each = launch::propose(context, validated, Vec::new());
+    let default = || resolve::network(state, caller.project, "").map(|network| network.id);
+    Ok(Command::CreateScalingGroup(Box::new(CreateScalingGroup {
+        id: ScalingGroupId(rand::random()),
+        project: caller.project,
+        name,
+        template: Template {
+            instance_type: each.instance_type,
+            image: each.image,
+            ssh_keys: each.ssh_keys,
+            user_data_sealed: each.user_data_sealed,
+            labels: each.labels,
+            needs: each.needs,
+            network: each.network.map_or_else(default, Ok)?,
+            subnet: each.subnet,
+            security_groups: each.security_groups,
+            disk: each.options.and_then(|options| options.disk),
+        },
+        load_balancer: balancer.map(|balancer| balancer.id),
+        policy: policy(request.policy),
+        desired: request.desired,
+    })))
+}
+
+fn update(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::UpdateScalingGroupRequest,
+) -> Result<Command, Status> {
+    let project = caller.project;
+    let group: &ScalingGroup = resolve::owned(state, project, &request.scaling_group)?;
+    let size = Some(field::instance_type(&request.instance_type)).filter(|it| !it.is_empty());
+    let image = (!request.image.is_empty()).then(|| {
+        // The type selects between the image's versions for VMs and for containers.
+        let wanted = v1::LaunchInstancesRequest {
+            image: request.image.clone(),
+            instance_type: size
+                .as_ref()
+                .unwrap_or(&group.template.instance_type)
+                .clone(),
+            ..Default::default()
+        };
+        launch::image(state, project, &wanted).map(|image| image.id)
+    });
+    // Encryption is randomized, and the same text must not replace the members.
+    let sealed = &group.template.user_data_sealed;
+    let is_new = |data: &&[u8]| context.secret.open(project, sealed).as_deref() != Some(*data);
+    let user_data = request.user_data.as_deref().filter(is_new);
+    let user_data = user_data.map(|data| launch::user_data(context, project, data));
+    let keys =
+        (!request.ssh_keys.is_empty()).then(|| launch::keys(state, project, &request.ssh_keys));
+    Ok(Command::UpdateScalingGroup(Box::new(UpdateScalingGroup {
+        project,
+        id: group.id,
+        policy: policy(request.policy),
+        desired: request.desired,
+        image: image.transpose()?,
+        instance_type: size,
+        user_data_sealed: user_data.transpose()?,
+        ssh_keys: keys.transpose()?,
+        if_revision: (request.if_revision != 0).then_some(request.if_revision),
+    })))
+}
+
+#[tonic::async_trait]
+impl ScalingGroupService for Service {
+    async fn create_scaling_group(
+        &self,
+        request: Request<v1::CreateScalingGroupRequest>,
+    ) -> Result<Response<v1::ScalingGroup>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        // The template keeps the image version and the key that the names mean now.
+        self.0.read().await?;
+        let command = |state: &State| create(&self.0, state, &permit, &change);
+        shown(&mutate(&self.0, &change, &permit, command).await?)
+    }
+
+    async fn get_scaling_group(
+        &self,
+        request: Request<v1::GetScalingGroupRequest>,
+    ) -> Result<Response<v1::ScalingGroup>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let group = resolve::owned(&state, caller.project, &message.scaling_group)?;
+        Ok(Response::new(convert::scaling_group(&state, group)))
+    }
+
+    async fn list_scaling_groups(
+        &self,
+        request: Request<v1::ListScalingGroupsRequest>,
+    ) -> Result<Response<v1::ListScalingGroupsResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = scaling_group::of_project(&state, caller.project)
+            .filter(|it| label::selects(&state, Kind::ScalingGroup, it.id.0, &message.labels));
+        let show = |it: &_| convert::scaling_group(&state, it);
+        let (scaling_groups, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListScalingGroupsResponse {
+            scaling_groups,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn list_scaling_group_members(
+        &self,
+        request: Request<v1::ListScalingGroupMembersRequest>,
+    ) -> Result<Response<v1::ListScalingGroupMembersResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let group: &ScalingGroup = resolve::owned(&state, caller.project, &message.scaling_group)?;
+        let (all, template) = (
+            scaling_group::members(&state, group.id),
+            group.template.digest(),
+        );
+        let show = |it: &GroupMember| convert::group_member(&state, group, template, it);
+        let (members, next_page_token) = page::messages(
+            all,
+            |it| it.instance,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListScalingGroupMembersResponse {
+            members,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn update_scaling_group(
+        &self,
+        request: Request<v1::UpdateScalingGroupRequest>,
+    ) -> Result<Response<v1::ScalingGroup>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        // An image's name must mean its newest version.
+        self.0.read().await?;
+        let command = |state: &State| update(&self.0, state, &permit, &change);
+        shown(&mutate(&self.0, &change, &permit, command).await?)
+    }
+
+    async fn delete_scaling_group(
+        &self,
+        request: Request<v1::DeleteScalingGroupRequest>,
+    ) -> Result<Response<v1::DeleteScalingGroupResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            let group: &ScalingGroup =
+                resolve::owned(state, permit.project, &change.scaling_group)?;
+            Ok(Command::DeleteScalingGroup(permit.project, group.id))
+        };
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteScalingGroupResponse {}))
+    }
+}

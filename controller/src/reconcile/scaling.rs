@@ -1,0 +1,223 @@
+//! The leader's loops for scaling groups: one proposes their steps, and one follows CPU targets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use nube_scheduler::Request;
+use nube_state::command::{NewInstance, StepScalingGroup};
+use nube_state::scaling_group::autoscale::{Load, Window};
+use nube_state::scaling_group::{Phase, members, plan, step};
+use nube_state::{Command, Explanation, InstanceType, ScalingGroup, State};
+use nube_types::limits::TICK_MS;
+use nube_types::{InstanceId, NodeId, ScalingGroupId};
+
+use super::replace::Avoid;
+use super::{leading_term, propose};
+use crate::agents::metrics::measure;
+use crate::auth::secret;
+use crate::context::{Context, SharedContext};
+use crate::placement;
+use crate::placement::fleet::Hosts;
+
+const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
+const MEASURE_EVERY: Duration = Duration::from_secs(5);
+/// Groups that are measured at the same time.
+const AT_ONCE: usize = 16;
+
+/// Generates a new instance's id and its public SSH host key.
+pub type Identify<'a> = &'a mut dyn FnMut() -> (InstanceId, String);
+
+/// Chooses hosts for up to `count` new members: the zone with the fewest members, and in it the
+/// host with the fewest.
+fn place(
+    state: &State,
+    group: &ScalingGroup,
+    (size, count): (InstanceType, u32),
+    hosts: &Hosts,
+    avoid: Avoid<'_>,
+) -> Vec<(NodeId, Explanation)> {
+    let template = &group.template;
+    let size = (size.vcpus, size.memory, size.disk);
+    let mut request = placement::request(state, template.image, size, &template.needs);
+    let project = state.projects.get(&group.project);
+    let image = state.images.get(&template.image);
+    if let Some(Ok(needed)) = project
+        .zip(image)
+        .map(|(it, image)| it.isolation_of_host(image))
+    {
+        request.isolation = request.isolation.max(placement::isolation(needed));
+    }
+    let (digest, mut by_host) = (template.digest(), BTreeMap::<NodeId, u32>::new());
+    let staying = members(state, group.id).filter(|it| it.template == digest);
+    let staying = staying.filter(|it| !matches!(it.phase, Phase::Unhealthy | Phase::Leaving));
+    for instance in staying.filter_map(|it| state.instances.get(&it.instance)) {
+        *by_host.entry(instance.node).or_default() += 1;
+    }
+    let mut by_zone = BTreeMap::<&String, u32>::new();
+    for facts in state.hosts().map(|node| &node.facts) {
+        if request.zone.as_ref().is_none_or(|zone| *zone == facts.zone) {
+            *by_zone.entry(&facts.zone).or_default() += by_host.get(&facts.id).unwrap_or(&0);
+        }
+    }
+    let avoid = avoid(&request);
+    let fleet = &mut hosts.at(state).fleet;
+    fleet.start_group();
+    for (node, count) in by_host {
+        fleet.add_to_group(node, count);
+    }
+    let mut chosen = Vec::new();
+    while chosen.len() < count as usize
+        && let Some((&zone, _)) = by_zone.iter().min_by_key(|(_, count)| **count)
+    {
+        let there = Request {
+            zone: Some(zone.clone()),
+            ..request.clone()
+        };
+        let Some(best) = placement::choose(state, fleet, &there, &avoid, false) else {
+            by_zone.remove(zone);
+            continue;
+        };
+        fleet.reserve(best.0, &request);
+        *by_zone.entry(zone).or_default() += 1;
+        chosen.push(best);
+    }
+    for (node, _) in &chosen {
+        fleet.release(*node, &request);
+    }
+    fleet.start_group();
+    chosen
+}
+
+/// The group's next step, if one is due. No I/O.
+pub fn next_step(
+    state: &State,
+    group: &ScalingGroup,
+    hosts: &Hosts,
+    avoid: Avoid<'_>,
+    identify: Identify<'_>,
+) -> Option<Command> {
+    let plan = plan::plan(state, group);
+    if !plan.is_due(state, group) {
+        return None;
+    }
+    let (chosen, wanted) = match step::admit(state, group, plan.launch) {
+        Ok((size, count @ 1..)) => (place(state, group, (size, count), hosts, avoid), count),
+        // `apply` finds the same refusal, and records it.
+        Ok(_) | Err(_) => (Vec::new(), 0),
+    };
+    let is_full = chosen.len() < wanted as usize;
+    let candidate = |(node, why)| {
+        let (id, ssh_host_public_key) = identify();
+        Some(NewInstance {
+            id,
+            name: step::member_name(group, id)?,
+            node,
+            ssh_host_public_key,
+            explanation: Some(why),
+        })
+    };
+    Some(Command::StepScalingGroup(StepScalingGroup {
+        id: group.id,
+        candidates: chosen.into_iter().filter_map(candidate).collect(),
+        template: group.template.digest(),
+        is_full,
+    }))
+}
+
+/// The steps of all groups. Groups may choose the same capacity; the loser tries again.
+fn due(context: &Context) -> Vec<Command> {
+    let state = context.views.now();
+    let avoid = |request: &Request| context.agents.to_avoid(request);
+    let mut identify = || {
+        let id = InstanceId(rand::random());
+        (id, secret::public_text(&context.secret.ssh_host_key(id)))
+    };
+    let step = |group| next_step(&state, group, &context.hosts, &avoid, &mut identify);
+    state.scaling_groups.iter().filter_map(step).collect()
+}
+
+pub async fn run(context: SharedContext) {
+    let mut has_more = false;
+    loop {
+        if !std::mem::take(&mut has_more) {
+            tokio::time::sleep(EVERY).await;
+        }
+        let term =
+            leading_term(&context).filter(|_| !context.views.now().scaling_groups.is_empty());
+        let Some(term) = term else { continue };
+        let shared = Arc::clone(&context);
+        // A panic aborts the process, so the task fails only when the runtime shuts down.
+        let Ok(commands) = tokio::task::spawn_blocking(move || due(&shared)).await else {
+            return;
+        };
+        let before = context.views.now().group_members.len();
+        for chunk in commands.chunks(64) {
+            let each = |command: &Command| propose(&context, term, command.clone());
+            futures::future::join_all(chunk.iter().map(each)).await;
+        }
+        let launched = context
+            .views
+            .now()
+            .group_members
+            .len()
+            .saturating_sub(before);
+        has_more = launched >= plan::LAUNCHES_MAX as usize;
+    }
+}
+
+/// `None` unless most healthy members were measured. A new member's use is not representative.
+async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<Load> {
+    let healthy = members(state, group.id).filter(|it| it.phase == Phase::Healthy);
+    let healthy: Vec<_> = healthy
+        .filter_map(|it| state.instances.get(&it.instance))
+        .collect();
+    let all = healthy.len();
+    let percent = |it: nube_proto::v1::InstanceMetrics| {
+        let percent =
+            u64::from(it.current?.cpu_millicores).checked_div(u64::from(it.vcpus) * 10)?;
+        Some(percent.min(100))
+    };
+    let measured = measure(context, healthy, false).await;
+    let measured: Vec<u64> = measured.into_iter().filter_map(percent).collect();
+    let average = measured
+        .iter()
+        .sum::<u64>()
+        .checked_div(measured.len() as u64)?;
+    (measured.len() * 2 > all).then_some(Load {
+        members: u32::try_from(all).ok()?,
+        cpu_percent: u32::try_from(average).ok()?,
+    })
+}
+
+pub async fn follow_cpu(context: SharedContext) {
+    let mut windows = BTreeMap::<ScalingGroupId, Window>::new();
+    loop {
+        tokio::time::sleep(MEASURE_EVERY).await;
+        let mut earlier = std::mem::take(&mut windows);
+        let Some(term) = leading_term(&context) else {
+            continue;
+        };
+        let state = context.views.now();
+        let groups = state.scaling_groups.iter();
+        let groups: Vec<_> = groups
+            .filter(|it| it.policy.cpu_target_percent > 0)
+            .collect();
+        let loads: Vec<_> = groups.iter().map(|it| load(&context, &state, it)).collect();
+        let loads: Vec<_> = futures::stream::iter(loads)
+            .buffered(AT_ONCE)
+            .collect()
+            .await;
+        for (group, load) in groups.into_iter().zip(loads) {
+            let mut window = earlier.remove(&group.id).unwrap_or_default();
+            if let Some(command) = window.observe(group, state.time, load) {
+                // A failure is logged, and the next measurement leads to the same proposal.
+                propose(&context, term, Command::AutoscaleGroup(command))
+                    .await
+                    .ok();
+            }
+            windows.insert(group.id, window);
+        }
+    }
+}

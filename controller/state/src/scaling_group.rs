@@ -1,0 +1,325 @@
+//! Scaling groups: identical instances whose number the cluster maintains. `change` has the owner's
+//! commands, `plan` decides what happens next, `step` carries that out, and `autoscale` follows a
+//! CPU target.
+//!
+//! ```text
+//!  starting ◄─► warming ─► healthy ◄─► unhealthy
+//!     └────────────┴──────────┴─► leaving ─┴─► deleted
+//! ```
+
+pub mod autoscale;
+pub mod change;
+pub mod plan;
+pub mod step;
+
+use minicbor::{Decode, Encode};
+use nube_types::{
+    ImageId, InstanceId, Labels, LoadBalancerId, Mib, Name, NetworkId, ProjectId, ScalingGroupId,
+    SecurityGroupId, SshKeyId, SubnetId, TimestampMs,
+};
+
+use crate::outcome::{Kind, Refusal};
+use crate::placement::HostNeeds;
+use crate::resource::owned_resource;
+use crate::state::State;
+use crate::table::Record;
+
+/// After this many failed attempts in a row, a group launches nothing until its owner changes it.
+pub const FAILURES_MAX: u32 = 6;
+
+/// What members are launched with. See `LaunchInstances` for the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Template {
+    #[n(0)]
+    pub instance_type: String,
+    #[n(1)]
+    pub image: ImageId,
+    /// Keys that no longer exist are skipped.
+    #[n(2)]
+    pub ssh_keys: Vec<SshKeyId>,
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub user_data_sealed: Vec<u8>,
+    #[n(4)]
+    pub labels: Labels,
+    #[n(5)]
+    pub needs: HostNeeds,
+    #[n(6)]
+    pub network: NetworkId,
+    #[n(7)]
+    pub subnet: Option<SubnetId>,
+    #[n(8)]
+    pub security_groups: Vec<SecurityGroupId>,
+    #[n(9)]
+    pub disk: Option<Mib>,
+}
+
+impl Template {
+    /// Of the parts whose change replaces members. After a rollback, members that were not replaced
+    /// are current again.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.image.0.to_be_bytes());
+        hasher.update(self.instance_type.as_bytes());
+        hasher.update(&[0]);
+        hasher.update(&self.user_data_sealed);
+        let mut bytes = [0; 8];
+        hasher.finalize_xof().fill(&mut bytes);
+        u64::from_be_bytes(bytes)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Policy {
+    #[n(0)]
+    pub min: u32,
+    #[n(1)]
+    pub max: u32,
+    /// Average use of the members' vCPUs; 0 if only the owner sets the size.
+    #[n(2)]
+    pub cpu_target_percent: u32,
+    /// Between a change of the size and the next automatic one.
+    #[n(3)]
+    pub cooldown_s: u32,
+    /// A new member counts once it has been healthy this long.
+    #[n(4)]
+    pub warmup_s: u32,
+    /// A new member that is not healthy this long after its launch has failed.
+    #[n(5)]
+    pub grace_s: u32,
+    /// For a leaving member's open connections.
+    #[n(6)]
+    pub drain_s: u32,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            min: 0,
+            max: 10,
+            cpu_target_percent: 0,
+            cooldown_s: 120,
+            warmup_s: 30,
+            grace_s: 300,
+            drain_s: 30,
+        }
+    }
+}
+
+/// Members by phase.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Counts {
+    /// Starting or warming.
+    #[n(0)]
+    pub starting: u32,
+    #[n(1)]
+    pub healthy: u32,
+    #[n(2)]
+    pub unhealthy: u32,
+    #[n(3)]
+    pub leaving: u32,
+    /// From an earlier template, in any phase.
+    #[n(4)]
+    pub outdated: u32,
+}
+
+/// Why the last launch fell short. No text is stored, because it would become part of the hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Obstacle {
+    #[n(0)]
+    NoHost,
+    #[n(1)]
+    NoAddress,
+    #[n(2)]
+    Quota,
+    /// Such as a budget or a retired type; [`step::admit`] has the details.
+    #[n(3)]
+    Refused,
+}
+
+impl From<Refusal> for Obstacle {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NoAddress => Self::NoAddress,
+            Refusal::QuotaExceeded { .. } => Self::Quota,
+            _ => Self::Refused,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ScalingGroup {
+    #[n(0)]
+    pub id: ScalingGroupId,
+    #[n(1)]
+    pub project: ProjectId,
+    /// Unique in the project. Members' names start with it.
+    #[n(2)]
+    pub name: Name,
+    #[n(3)]
+    pub template: Template,
+    /// Members are its targets, and its health check decides their health.
+    #[n(4)]
+    pub load_balancer: Option<LoadBalancerId>,
+    #[n(5)]
+    pub policy: Policy,
+    #[n(6)]
+    pub desired: u32,
+    /// When `desired` last changed.
+    #[n(7)]
+    pub scaled_at: TimestampMs,
+    /// As of the last step.
+    #[n(8)]
+    pub counts: Counts,
+    #[n(9)]
+    pub obstacle: Option<Obstacle>,
+    /// Attempts whose new members failed, since one last became healthy.
+    #[n(10)]
+    pub failures: u32,
+    /// The last failed member's name and reason.
+    #[n(11)]
+    pub last_failure: String,
+    /// Nothing is launched before this time. Its change is not a new revision.
+    #[n(12)]
+    pub retry_at: TimestampMs,
+    #[n(13)]
+    pub created_at: TimestampMs,
+    #[n(14)]
+    pub revision: u64,
+    /// Steps in close succession that replaced a member soon after its warm-up.
+    #[n(15)]
+    pub crashes: u32,
+    /// When `failures` or `crashes` last grew.
+    #[n(16)]
+    pub failed_at: TimestampMs,
+}
+
+owned_resource!(ScalingGroup, ScalingGroupId);
+
+impl ScalingGroup {
+    /// It has the desired number of members, all healthy and current.
+    #[must_use]
+    pub fn is_steady(&self) -> bool {
+        let healthy = self.desired;
+        self.counts
+            == Counts {
+                healthy,
+                ..Counts::default()
+            }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Phase {
+    #[n(0)]
+    Starting,
+    /// Healthy, but not yet for the warm-up time.
+    #[n(1)]
+    Warming,
+    #[n(2)]
+    Healthy,
+    #[n(3)]
+    Unhealthy,
+    /// It gets no new connections, and is deleted after the drain time.
+    #[n(4)]
+    Leaving,
+}
+
+/// Exists until the instance's deletion is requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct GroupMember {
+    #[n(0)]
+    pub group: ScalingGroupId,
+    #[n(1)]
+    pub instance: InstanceId,
+    /// See [`Template::digest`].
+    #[n(2)]
+    pub template: u64,
+    #[n(3)]
+    pub phase: Phase,
+    /// When it entered the phase.
+    #[n(4)]
+    pub since: TimestampMs,
+}
+
+impl Record for GroupMember {
+    type Key = (ScalingGroupId, InstanceId);
+
+    fn key(&self) -> Self::Key {
+        (self.group, self.instance)
+    }
+}
+
+/// A project's groups in id order.
+pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &ScalingGroup> {
+    let all = state.scaling_groups.iter();
+    all.filter(move |group| group.project == project)
+}
+
+/// A group's members in id order.
+pub fn members(state: &State, group: ScalingGroupId) -> impl Iterator<Item = &GroupMember> {
+    let all = state.group_members.range_from((group, InstanceId(0)));
+    all.take_while(move |member| member.group == group)
+}
+
+#[must_use]
+pub fn count(state: &State, group: &ScalingGroup) -> Counts {
+    let (mut counts, current) = (Counts::default(), group.template.digest());
+    for member in members(state, group.id) {
+        counts.outdated += u32::from(member.template != current);
+        *match member.phase {
+            Phase::Starting | Phase::Warming => &mut counts.starting,
+            Phase::Healthy => &mut counts.healthy,
+            Phase::Unhealthy => &mut counts.unhealthy,
+            Phase::Leaving => &mut counts.leaving,
+        } += 1;
+    }
+    counts
+}
+
+/// Also counts the members again.
+fn store(state: &mut State, mut group: ScalingGroup) {
+    group.counts = count(state, &group);
+    if group.is_steady() {
+        // The cause of earlier failures may have been an outage that is over.
+        (group.failures, group.obstacle) = (0, None);
+        group.last_failure.clear();
+    }
+    let before = state
+        .scaling_groups
+        .get(&group.id)
+        .map(|before| ScalingGroup {
+            retry_at: group.retry_at,
+            ..before.clone()
+        });
+    if before.as_ref() != Some(&group) {
+        group.revision = state.index;
+    }
+    state.scaling_groups.put(group);
+}
+
+/// Refuses to delete a resource that one of the project's groups needs for its next member.
+pub(crate) fn check_unused(
+    state: &State,
+    project: ProjectId,
+    (kind, name): (Kind, &Name),
+    uses: impl Fn(&ScalingGroup) -> bool,
+) -> Result<(), Refusal> {
+    match of_project(state, project).filter(|it| uses(it)).count() as u64 {
+        0 => Ok(()),
+        count => Err(Refusal::NotEmpty {
+            kind,
+            name: name.clone(),
+            what: "scaling groups that use it".to_owned(),
+            count,
+        }),
+    }
+}
+
+/// Whether a template has the image.
+pub(crate) fn uses_image(state: &State, image: ImageId) -> bool {
+    let mut all = state.scaling_groups.iter();
+    all.any(|group| group.template.image == image)
+}

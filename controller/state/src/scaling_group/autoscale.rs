@@ -1,0 +1,117 @@
+//! Sizes a group for its CPU target. Measurements stay outside the log: the leader proposes only the
+//! resulting size.
+
+use std::collections::VecDeque;
+
+use minicbor::{Decode, Encode};
+use nube_types::{ScalingGroupId, TimestampMs};
+
+use super::{ScalingGroup, store};
+use crate::event::Note;
+use crate::outcome::{Outcome, Refusal};
+use crate::resource;
+use crate::state::State;
+
+/// Use that exceeds the target by less than this fraction (1/n) adds no member.
+const TOLERANCE_PART: u64 = 10;
+/// Saturated members measure slightly below 100%.
+const TOLERATED_MAX: u64 = 95;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct AutoscaleGroup {
+    #[n(0)]
+    pub id: ScalingGroupId,
+    /// Ignored unless the group's `scaled_at` is still this, so that an owner's change wins.
+    #[n(1)]
+    pub scaled_at: TimestampMs,
+    #[n(2)]
+    pub desired: u32,
+    /// For the event.
+    #[n(3)]
+    pub cpu_percent: u32,
+}
+
+/// The average over a group's healthy members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Load {
+    pub members: u32,
+    pub cpu_percent: u32,
+}
+
+/// A group's recent measurements, in the leader's memory.
+#[derive(Debug, Default)]
+pub struct Window(VecDeque<Sample>);
+
+/// With its time, and whether new members took load that was not measured.
+type Sample = (TimestampMs, Load, bool);
+
+fn is_cooling(group: &ScalingGroup, since: TimestampMs, now: TimestampMs) -> bool {
+    now.since_ms(since) < u64::from(group.policy.cooldown_s) * 1000
+}
+
+impl Window {
+    /// Adds a measurement; `None` if there is none. The group grows after two high ones in a row,
+    /// and shrinks only after a whole cooldown of low ones.
+    pub fn observe(
+        &mut self,
+        group: &ScalingGroup,
+        now: TimestampMs,
+        load: Option<Load>,
+    ) -> Option<AutoscaleGroup> {
+        let target = u64::from(group.policy.cpu_target_percent);
+        let Some(load) = load.filter(|_| target > 0) else {
+            self.0.clear();
+            return None;
+        };
+        self.0.push_back((now, load, group.counts.starting > 0));
+        while self.0.len() > 2 && !is_cooling(group, self.0[1].0, now) {
+            self.0.pop_front();
+        }
+        let needed = |(_, load, _): &Sample, is_tolerant: bool| {
+            let (members, percent) = (u64::from(load.members), u64::from(load.cpu_percent));
+            let mut needed = (members * percent).div_ceil(target);
+            if is_tolerant && percent <= TOLERATED_MAX.min(target + target / TOLERANCE_PART) {
+                needed = needed.min(members);
+            }
+            // An empty group has no load that would make it grow again.
+            let needed = u32::try_from(needed).unwrap_or(u32::MAX).max(1);
+            needed.max(group.policy.min).min(group.policy.max)
+        };
+        let low = self
+            .0
+            .iter()
+            .rev()
+            .take(2)
+            .map(|it| needed(it, true))
+            .min()?;
+        let high = self.0.iter().map(|it| needed(it, false)).max()?;
+        let is_complete = !is_cooling(group, self.0[0].0, now) && self.0.iter().all(|it| !it.2);
+        let desired = match group.desired {
+            _ if self.0.len() < 2 || is_cooling(group, group.scaled_at, now) => return None,
+            desired if low > desired => low,
+            desired if high < desired && is_complete => high,
+            _ => return None,
+        };
+        Some(AutoscaleGroup {
+            id: group.id,
+            scaled_at: group.scaled_at,
+            desired,
+            cpu_percent: load.cpu_percent,
+        })
+    }
+}
+
+pub(crate) fn apply(state: &mut State, command: &AutoscaleGroup) -> Result<Outcome, Refusal> {
+    let mut group = resource::get::<ScalingGroup>(state, &command.id)?.clone();
+    let (policy, from) = (group.policy, group.desired);
+    let to = command.desired.max(policy.min).min(policy.max);
+    let (used, target) = (command.cpu_percent, policy.cpu_target_percent);
+    if target > 0 && group.scaled_at == command.scaled_at && to != from {
+        let note = Note::about::<ScalingGroup>("scaling_group.scale", state, &group.id);
+        let detail = format!("{from} to {to}: CPU at {used}%, target {target}%");
+        state.notes.push(note.of(group.project).detail(detail));
+        (group.desired, group.scaled_at) = (to, state.time);
+        store(state, group);
+    }
+    Ok(Outcome::Done)
+}

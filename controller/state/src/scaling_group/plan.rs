@@ -1,0 +1,254 @@
+//! Decides a group's next step from the state alone. The leader uses the plan to choose hosts, and
+//! `apply` makes it again, so a late or repeated step does no harm.
+//!
+//! A member that has served is removed only after its replacement is healthy, so a bad image or an
+//! outage that affects all members destroys nothing. A group without spare quota or capacity risks
+//! one batch.
+
+use std::collections::BTreeMap;
+
+use nube_types::InstanceId;
+
+use super::{FAILURES_MAX, GroupMember, Obstacle, Phase, ScalingGroup, count, members};
+use crate::instance::{DesiredState, Instance, InstanceState};
+use crate::load_balancer;
+use crate::state::State;
+
+/// A member that is unhealthy for less time, as during a reboot, is not replaced.
+pub const UNHEALTHY_MS: u64 = 30_000;
+/// Bounds the size of a log entry.
+pub const LAUNCHES_MAX: u32 = 500;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Members that enter another phase.
+    pub changed: Vec<GroupMember>,
+    /// Members to delete now.
+    pub delete: Vec<InstanceId>,
+    /// Those of them that were unhealthy after they had served.
+    pub replaced: Vec<InstanceId>,
+    /// The newest of those that have never served.
+    pub failed: Option<InstanceId>,
+    /// A member from the current template has finished its warm-up.
+    pub has_succeeded: bool,
+    /// The number of members that the group lacks, and how many of them to launch now.
+    pub missing: u32,
+    pub launch: u32,
+    /// Unhealthy members are deleted first, because their replacements need the room.
+    pub makes_room: bool,
+}
+
+impl Plan {
+    /// Whether a step would change anything.
+    #[must_use]
+    pub fn is_due(&self, state: &State, group: &ScalingGroup) -> bool {
+        self.launch > 0
+            || !self.changed.is_empty()
+            || !self.delete.is_empty()
+            || self.missing == 0 && group.obstacle.is_some()
+            || count(state, group) != group.counts
+    }
+}
+
+/// Why the instance cannot serve, or `None` if it can. The text is stored with a failure.
+#[must_use]
+pub fn defect<'a>(state: &'a State, group: &ScalingGroup, of: &'a Instance) -> Option<&'a str> {
+    let is_reachable = state.nodes.get(&of.node).is_some_and(|it| it.reachable);
+    match of.state {
+        _ if !is_reachable => Some("its host is unreachable"),
+        InstanceState::Running if of.is_paused() => Some("paused"),
+        InstanceState::Running => match state.target_health.get(&(group.load_balancer?, of.id)) {
+            None => Some("no health check result"),
+            Some(health) => (!health.healthy).then_some(health.reason.as_str()),
+        },
+        _ if !of.reason.is_empty() => Some(&of.reason),
+        other => Some(other.word()),
+    }
+}
+
+/// It does not recover by itself.
+fn is_down(instance: &Instance) -> bool {
+    instance.desired == DesiredState::Stopped
+        || matches!(
+            instance.state,
+            InstanceState::Stopped | InstanceState::Failed
+        )
+}
+
+/// A member in its next phase.
+struct Seen<'a> {
+    member: GroupMember,
+    instance: &'a Instance,
+    is_changed: bool,
+}
+
+fn size(all: &[Seen<'_>], wanted: impl Fn(Phase) -> bool) -> u32 {
+    let count = all.iter().filter(|it| wanted(it.member.phase)).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// Removes and returns all but `keep`. Those that stay are the healthiest, then the best spread
+/// over zones and hosts, then the oldest.
+fn excess<'a>(state: &State, all: &mut Vec<Seen<'a>>, keep: u32) -> Vec<Seen<'a>> {
+    if all.len() <= keep as usize {
+        return Vec::new();
+    }
+    let health = |it: &Seen<'_>| match it.member.phase {
+        Phase::Healthy => 0,
+        Phase::Warming => 1,
+        _ => 2,
+    };
+    let mut interleave = |place: &dyn Fn(&Instance) -> String| {
+        let mut taken = BTreeMap::<String, u32>::new();
+        let rank = |it: Seen<'a>| {
+            let taken = taken.entry(place(it.instance)).or_default();
+            *taken += 1;
+            ((health(&it), *taken), it)
+        };
+        let mut ranked: Vec<_> = all.drain(..).map(rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        all.extend(ranked.into_iter().map(|(_, it)| it));
+    };
+    let zone = |it: &Instance| {
+        state
+            .nodes
+            .get(&it.node)
+            .map(|node| node.facts.zone.clone())
+    };
+    interleave(&|it| it.node.to_string());
+    interleave(&|it| zone(it).unwrap_or_default());
+    all.split_off(keep as usize)
+}
+
+/// The members that may stay, by their use to the group.
+#[derive(Default)]
+struct Sorted<'a> {
+    current: Vec<Seen<'a>>,
+    outdated: Vec<Seen<'a>>,
+    broken: Vec<Seen<'a>>,
+}
+
+fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'a> {
+    let (mut sorted, digest, policy) = (Sorted::default(), group.template.digest(), group.policy);
+    let is_over = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
+    let mut failed = None;
+    let with_instance =
+        |member: &GroupMember| Some((*member, state.instances.get(&member.instance)?));
+    for (mut member, instance) in members(state, group.id).filter_map(with_instance) {
+        let (before, is_current) = (member.phase, member.template == digest);
+        member.phase = match (before, defect(state, group, instance).is_none()) {
+            (Phase::Leaving, _) => Phase::Leaving,
+            (Phase::Starting, true) if policy.warmup_s > 0 => Phase::Warming,
+            (Phase::Warming, true) if !is_over(member.since, policy.warmup_s) => Phase::Warming,
+            (_, true) => Phase::Healthy,
+            (Phase::Starting | Phase::Warming, false) => Phase::Starting,
+            (_, false) => Phase::Unhealthy,
+        };
+        let is_changed = member.phase != before;
+        if is_changed {
+            member.since = state.time;
+        }
+        let is_new = matches!(before, Phase::Starting | Phase::Warming);
+        plan.has_succeeded |= is_current && is_new && member.phase == Phase::Healthy;
+        let is_late = is_down(instance) || is_over(instance.created_at, policy.grace_s);
+        let is_broken = is_down(instance) || state.time.since_ms(member.since) >= UNHEALTHY_MS;
+        let list = match member.phase {
+            Phase::Leaving if !is_over(member.since, policy.drain_s) => continue,
+            Phase::Starting if is_current && is_late => {
+                failed = failed.max(Some((instance.created_at, instance.id)));
+                None
+            }
+            Phase::Starting if is_current => Some(&mut sorted.current),
+            Phase::Leaving | Phase::Starting => None,
+            Phase::Unhealthy if is_broken => Some(&mut sorted.broken),
+            _ if is_current => Some(&mut sorted.current),
+            _ => Some(&mut sorted.outdated),
+        };
+        match list {
+            Some(list) => list.push(Seen {
+                member,
+                instance,
+                is_changed,
+            }),
+            None => plan.delete.push(instance.id),
+        }
+    }
+    for list in [
+        &mut sorted.current,
+        &mut sorted.outdated,
+        &mut sorted.broken,
+    ] {
+        list.sort_by_key(|it| it.instance.created_at);
+    }
+    plan.failed = failed.map(|(_, id)| id);
+    sorted
+}
+
+#[must_use]
+pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
+    let mut plan = Plan::default();
+    let Sorted {
+        mut current,
+        mut outdated,
+        mut broken,
+    } = sort(state, group, &mut plan);
+    let (desired, is_healthy) = (group.desired, |phase| phase == Phase::Healthy);
+    let mut retired = excess(state, &mut current, desired);
+    let unserved = desired.saturating_sub(size(&current, is_healthy));
+    retired.extend(excess(state, &mut outdated, unserved));
+    let unserved = unserved.saturating_sub(size(&outdated, is_healthy));
+    let mut replaced = excess(state, &mut broken, unserved);
+
+    // A rollout has at most a quarter more members, apart from those that are leaving.
+    let batch = (desired / 4).max(1);
+    plan.missing = desired.saturating_sub(size(&current, |_| true));
+    let room = (plan.missing + batch).saturating_sub(size(&outdated, |_| true));
+    let on_trial = size(&current, |it| {
+        matches!(it, Phase::Starting | Phase::Warming)
+    });
+    plan.launch = plan.missing.min(room).min(match group.failures {
+        _ if plan.failed.is_some() || state.time < group.retry_at => 0,
+        0 if group.obstacle.is_some() => 1,
+        0 => LAUNCHES_MAX,
+        1..FAILURES_MAX => u32::from(on_trial == 0),
+        _ => 0,
+    });
+    let is_short = matches!(group.obstacle, Some(Obstacle::NoHost | Obstacle::Quota));
+    let is_whole = current.len() + outdated.len() + broken.len() >= desired as usize;
+    if plan.launch > 0 && is_short && is_whole && on_trial == 0 && group.failures == 0 {
+        let frees_room = |it: &mut Seen<'_>| {
+            let node = state.nodes.get(&it.instance.node);
+            let is_open = node.is_some_and(|node| node.reachable && !node.drained);
+            is_open || group.obstacle == Some(Obstacle::Quota)
+        };
+        let freed: Vec<_> = broken
+            .extract_if(.., frees_room)
+            .take(batch as usize)
+            .collect();
+        if !freed.is_empty() {
+            (plan.makes_room, plan.launch) = (true, 0);
+        }
+        replaced.extend(freed);
+    }
+
+    plan.replaced = replaced.iter().map(|it| it.instance.id).collect();
+    plan.delete.extend(&plan.replaced);
+    for Seen {
+        mut member,
+        instance,
+        ..
+    } in retired
+    {
+        let is_target = load_balancer::of_target(state, instance).next().is_some();
+        let may_have_clients = member.phase != Phase::Starting && is_target;
+        (member.phase, member.since) = (Phase::Leaving, state.time);
+        match may_have_clients {
+            true => plan.changed.push(member),
+            false => plan.delete.push(member.instance),
+        }
+    }
+    let staying = current.iter().chain(&outdated).chain(&broken);
+    plan.changed
+        .extend(staying.filter(|it| it.is_changed).map(|it| it.member));
+    plan
+}

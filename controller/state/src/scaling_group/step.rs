@@ -1,0 +1,225 @@
+//! Carries out a group's plan. The leader contributes only the new members' ids and hosts.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
+use nube_types::{InstanceId, Name, ScalingGroupId, TimestampMs};
+
+use super::plan::{self, Plan};
+use super::{GroupMember, Obstacle, Phase, ScalingGroup, store};
+use crate::command::{LaunchInstances, LaunchOptions, NewInstance};
+use crate::event::Note;
+use crate::instance::{self, HostFailurePolicy, launch};
+use crate::node::bounded;
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::{InstanceType, budget, load_balancer, project, resource};
+
+/// After a launch that fell short. After a failed member it doubles with each failure.
+pub const RETRY_MS: u64 = 10_000;
+/// Replacing members that are younger than this also causes pauses, from the second time on.
+const YOUNG_MS: u64 = 15 * 60_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct StepScalingGroup {
+    #[n(0)]
+    pub id: ScalingGroupId,
+    /// Used in order, as far as the plan needs them.
+    #[n(1)]
+    pub candidates: Vec<NewInstance>,
+    /// The [`super::Template::digest`] that their hosts were chosen for.
+    #[n(2)]
+    pub template: u64,
+    /// No host fits another candidate.
+    #[n(3)]
+    pub is_full: bool,
+}
+
+/// `None` for a group whose name is no host name, which the API refuses.
+#[must_use]
+pub fn member_name(group: &ScalingGroup, id: InstanceId) -> Option<Name> {
+    Name::new(&format!("{}-{:08x}", group.name, id.0 >> 32)).ok()
+}
+
+pub(super) fn launch_of(
+    state: &State,
+    group: &ScalingGroup,
+    instances: Vec<NewInstance>,
+) -> LaunchInstances {
+    let mut template = group.template.clone();
+    template
+        .ssh_keys
+        .retain(|id| state.ssh_keys.get(id).is_some());
+    LaunchInstances {
+        project: group.project,
+        instance_type: template.instance_type,
+        image: template.image,
+        ssh_keys: template.ssh_keys,
+        user_data_sealed: template.user_data_sealed,
+        labels: template.labels,
+        instances,
+        if_revision: None,
+        on_host_failure: HostFailurePolicy::Keep,
+        needs: template.needs,
+        network: Some(template.network),
+        subnet: template.subnet,
+        address: None,
+        security_groups: template.security_groups,
+        image_named: None,
+        options: Some(LaunchOptions {
+            disk: template.disk,
+            ..LaunchOptions::default()
+        }),
+    }
+}
+
+/// The size of a new member, and how many of `wanted` the project may have: at least one.
+pub fn admit(
+    state: &State,
+    group: &ScalingGroup,
+    wanted: u32,
+) -> Result<(InstanceType, u32), Refusal> {
+    budget::admit(state, group.project)?;
+    let (image, size) = launch::check_image_and_type(state, &launch_of(state, group, Vec::new()))?;
+    project::find(state, group.project)?.isolation_of_host(&image)?;
+    let rows = project::quota_rows(state, group.project, &size, 1);
+    project::check(&rows)?;
+    let rooms = rows.map(|row| (row.limit - row.used).checked_div(row.asked));
+    let rooms = rooms
+        .into_iter()
+        .flatten()
+        .filter_map(|it| u32::try_from(it).ok());
+    Ok((size, rooms.fold(wanted, u32::min)))
+}
+
+fn launch_members(
+    state: &mut State,
+    group: &ScalingGroup,
+    command: &StepScalingGroup,
+    wanted: u32,
+) -> Result<(), Obstacle> {
+    let (_, admitted) = admit(state, group, wanted)?;
+    let mut rest = &command.candidates[..command.candidates.len().min(admitted as usize)];
+    let mut at_once = INSTANCES_PER_LAUNCH_MAX as usize;
+    while !rest.is_empty() {
+        let (new, later) = rest.split_at(at_once.min(rest.len()));
+        let each = launch_of(state, group, new.to_vec());
+        match launch::launch_into(state, &each, Some(group.id)) {
+            Ok(_) => rest = later,
+            // A launch is all or nothing, and the network may have addresses for some.
+            Err(Refusal::NoAddress) if new.len() > 1 => {
+                at_once = 1;
+                continue;
+            }
+            // The next step has new candidates.
+            Err(
+                Refusal::StalePlacement { .. } | Refusal::IdTaken(_) | Refusal::NameTaken { .. },
+            ) => {
+                return Ok(());
+            }
+            Err(refusal) => return Err(refusal.into()),
+        }
+        for new in new {
+            state.group_members.put(GroupMember {
+                group: group.id,
+                instance: new.id,
+                template: command.template,
+                phase: Phase::Starting,
+                since: state.time,
+            });
+        }
+    }
+    match command.is_full && command.candidates.len() < admitted as usize {
+        true => Err(Obstacle::NoHost),
+        false => Ok(()),
+    }
+}
+
+fn describe(state: &State, group: &ScalingGroup, id: InstanceId) -> Option<String> {
+    let instance = state.instances.get(&id)?;
+    let defect = plan::defect(state, group, instance)?;
+    Some(bounded(&format!("{}: {defect}", instance.name)))
+}
+
+/// Counts failures, and records why members are deleted.
+fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
+    let note = |action, state: &State, detail| {
+        let note = Note::about::<ScalingGroup>(action, state, &group.id);
+        note.of(group.project).detail(detail)
+    };
+    let replaced = plan
+        .replaced
+        .iter()
+        .filter_map(|id| describe(state, group, *id));
+    let replaced = replaced.map(|why| note("scaling_group.replace", state, why));
+    let mut notes: Vec<Note> = replaced.collect();
+    let failure = plan.failed.and_then(|id| describe(state, group, id));
+    notes.extend(
+        failure
+            .clone()
+            .map(|why| note("scaling_group.failure", state, why)),
+    );
+    state.notes.extend(notes);
+    let created = |id| state.instances.get(id).map(|it| it.created_at);
+    let is_recent = |at: TimestampMs| state.time.since_ms(at) < YOUNG_MS;
+    if plan.replaced.iter().filter_map(created).any(is_recent) && !plan.makes_room {
+        let is_streak = is_recent(group.retry_at.max(group.failed_at));
+        let earlier = if is_streak { group.crashes } else { 0 };
+        (group.crashes, group.failed_at) = (earlier.saturating_add(1), state.time);
+        if let Some(doublings) = earlier.checked_sub(1) {
+            pause(state, group, doublings);
+        }
+    }
+    if plan.has_succeeded {
+        group.failures = 0;
+        group.last_failure.clear();
+    }
+    if let Some(why) = failure {
+        // Members that were launched together count once.
+        if group.failures == 0 || plan.failed.as_ref().and_then(created) >= Some(group.failed_at) {
+            pause(state, group, group.failures);
+            (group.failures, group.failed_at) = (group.failures + 1, state.time);
+        }
+        group.last_failure = why;
+    }
+}
+
+fn pause(state: &State, group: &mut ScalingGroup, doublings: u32) {
+    let pause_ms = RETRY_MS << doublings.min(super::FAILURES_MAX);
+    group.retry_at = group
+        .retry_at
+        .max(TimestampMs(state.time.0.saturating_add(pause_ms)));
+}
+
+pub(crate) fn step(state: &mut State, command: &StepScalingGroup) -> Result<Outcome, Refusal> {
+    let mut group = resource::get::<ScalingGroup>(state, &command.id)?.clone();
+    let plan = plan::plan(state, &group);
+    account(state, &mut group, &plan);
+    for member in &plan.changed {
+        if member.phase == Phase::Leaving
+            && let Some(instance) = state.instances.get(&member.instance).cloned()
+        {
+            load_balancer::drain_everywhere(state, &instance);
+        }
+        state.group_members.put(*member);
+    }
+    for id in &plan.delete {
+        if let Some(instance) = state.instances.get(id).cloned() {
+            instance::power::delete(state, instance);
+        }
+    }
+    if plan.missing == 0 || plan.makes_room {
+        group.obstacle = None;
+    }
+    if plan.makes_room {
+        // A member holds its quota and capacity until its host has removed it.
+        pause(state, &mut group, 0);
+    }
+    if plan.launch > 0 && command.template == group.template.digest() {
+        group.obstacle = launch_members(state, &group, command, plan.launch).err();
+        if group.obstacle.is_some() {
+            pause(state, &mut group, 0);
+        }
+    }
+    store(state, group);
+    Ok(Outcome::Done)
+}

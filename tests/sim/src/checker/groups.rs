@@ -1,0 +1,91 @@
+//! Checks the steps of scaling groups: they keep the number of members bounded (C14), and respect
+//! quotas (C2) and spending limits (D9).
+
+use nube_state::command::StepScalingGroup;
+use nube_state::scaling_group::{FAILURES_MAX, Phase, members, plan};
+use nube_state::{Command, ScalingGroup, State, budget};
+
+use super::hold;
+use crate::marks::Marks;
+
+#[derive(Default)]
+pub struct Groups {
+    /// The number of entries that added or removed a member, or changed its phase.
+    pub changes: u64,
+    digest: [u64; 4],
+}
+
+impl Groups {
+    /// Call after every entry.
+    pub fn applied(&mut self, state: &State, command: &Command, marks: &mut Marks) {
+        let digest = state.group_members.digest();
+        self.changes += u64::from(std::mem::replace(&mut self.digest, digest) != digest);
+        let newest = state.events.iter().rev();
+        for event in newest.take_while(|event| event.index == state.index) {
+            match event.action.as_str() {
+                "scaling_group.replace" => marks.hit("a group replaced a member"),
+                "scaling_group.failure" => marks.hit("a new member of a group failed"),
+                "scaling_group.scale" => marks.hit("a group was scaled automatically"),
+                _ => {}
+            }
+        }
+        if let Command::StepScalingGroup(step) = command
+            && let Some(group) = state.scaling_groups.get(&step.id)
+        {
+            check_step(state, group, step);
+            if group.obstacle.is_some() {
+                marks.hit("a group was blocked");
+            }
+        }
+    }
+}
+
+fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
+    let (id, index, desired) = (group.id, state.index, group.desired as usize);
+    let (all, digest) = (members(state, id).count(), group.template.digest());
+    let current = members(state, id).filter(|it| it.template == digest);
+    let current = current.filter(|it| it.phase != Phase::Unhealthy).count();
+    // Current, outdated and broken members are each limited to the size. None of them drains,
+    // because these groups have no load balancer.
+    hold("C14", current <= desired && all <= 3 * desired, || {
+        format!("{id} of size {desired} has {current} current of {all} members at {index}")
+    });
+    let mut candidates = step.candidates.iter();
+    if candidates.any(|new| state.instances.get(&new.id).is_some()) {
+        let used = state.project_use(group.project).instances;
+        let project = state.projects.get(&group.project);
+        let fits = project.is_some_and(|project| used <= project.quota.instances);
+        hold("C2", fits, || {
+            format!("{id} launched past its quota at {index}")
+        });
+        hold("D9", budget::admit(state, group.project).is_ok(), || {
+            format!("{id} launched past its spending limit at {index}")
+        });
+    }
+}
+
+/// Whether a group that lacks members pauses after a failure.
+#[must_use]
+pub fn is_backing_off(state: &State) -> bool {
+    state.scaling_groups.iter().any(|group| {
+        group.failures < FAILURES_MAX
+            && group.obstacle.is_none()
+            && state.time < group.retry_at
+            && plan::plan(state, group).missing > 0
+    })
+}
+
+/// Describes a group that is neither steady nor blocked, and has not given up.
+#[must_use]
+pub fn unsettled(state: &State) -> Option<String> {
+    state.scaling_groups.iter().find_map(|group| {
+        let (plan, counts) = (plan::plan(state, group), group.counts);
+        let is_busy = counts.starting > 0 || !plan.changed.is_empty() || !plan.delete.is_empty();
+        let is_steady = members(state, group.id).count() == group.desired as usize
+            && (counts.healthy, counts.outdated) == (group.desired, 0);
+        let is_stuck = group.obstacle.is_some() || group.failures >= FAILURES_MAX;
+        let (id, desired) = (group.id, group.desired);
+        let is_settled = !is_busy && (is_steady || is_stuck);
+        (!is_settled).then(|| format!("{id} of size {desired} still has {counts:?}"))
+    })
+}
