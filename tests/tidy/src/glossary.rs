@@ -1,5 +1,8 @@
 //! Rejects words for which the field has a standard term, in Rust, protobuf and Markdown files.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 use crate::finding::Finding;
 use crate::tree::TextFile;
 
@@ -103,13 +106,12 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
 }
 
 fn rejected(line: &str) -> Vec<(String, &'static str)> {
+    static TERMS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+        let forms = |&(forms, term): &(&'static str, _)| forms.split(' ').map(move |it| (it, term));
+        REJECTED.iter().flat_map(forms).collect()
+    });
     let find = |text: &str| -> Vec<_> {
-        let term = |word: String| {
-            let entry = REJECTED
-                .iter()
-                .find(|(forms, _)| forms.split(' ').any(|form| form == word))?;
-            Some((word, entry.1))
-        };
+        let term = |word: String| TERMS.get(word.as_str()).map(|term| (word, *term));
         words(text).into_iter().filter_map(term).collect()
     };
     if find(line).is_empty() {
