@@ -247,7 +247,8 @@ impl Cloud {
 
     /// Runs a command in a guest and returns its trimmed output.
     pub fn ssh(&self, name: &str, command: &[&str]) -> anyhow::Result<String> {
-        let mut args = vec!["ssh", name, "--"];
+        // An emulated guest on a busy host can boot for long without console output.
+        let mut args = vec!["ssh", "--boot-wait", "180", name, "--"];
         args.extend(command);
         Ok(self.ctl(&args)?.trim().to_owned())
     }

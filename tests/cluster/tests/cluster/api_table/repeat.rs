@@ -199,7 +199,10 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"instance": "once", "add_ssh_keys": ["laptop"]}"#,
     ),
     ("SshKeyService/RevokeSshKey", r#"{"ssh_key": "laptop"}"#),
-    ("InstanceService/RebuildInstance", r#"{"instance": "once"}"#),
+    (
+        "InstanceService/RebuildInstance",
+        r#"{"instance": "once", "image": "micro"}"#,
+    ),
     ("InstanceService/DeleteInstance", r#"{"instance": "once"}"#),
     (
         "NodeService/SetNodeOvercommit",
