@@ -60,9 +60,19 @@ async fn grow_seconds(cloud: &Cloud, size: u32) -> anyhow::Result<f64> {
         let is_on_course = group.problem.is_empty() && begun.elapsed() < LIMIT;
         anyhow::ensure!(is_on_course, "{group:?}");
         tokio::time::sleep(POLL).await;
-        let scaling_group = group.id;
+        let scaling_group = group.id.clone();
         let request = GetScalingGroupRequest { scaling_group };
-        group = client.get_scaling_group(request).await?.into_inner();
+        match client.get_scaling_group(request).await {
+            // Clients retry this, and the time keeps running.
+            Err(status) if status.code() == tonic::Code::Unavailable => {
+                eprintln!(
+                    "{size} members, {:.1?}: {}",
+                    begun.elapsed(),
+                    status.message()
+                );
+            }
+            answer => group = answer?.into_inner(),
+        }
     }
     Ok(begun.elapsed().as_secs_f64())
 }
