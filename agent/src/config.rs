@@ -73,10 +73,24 @@ pub struct Config {
     pub traffic_report_seconds: u32,
     #[serde(default)]
     pub closed: Vec<ClosedRange>,
-    #[serde(default = "containers_default")]
+    #[serde(default = "enabled")]
     pub containers: bool,
+    #[serde(default = "enabled")]
+    pub prepare_boot_snapshots: bool,
+    pub ceph: Option<Ceph>,
     #[serde(default)]
     pub labels: Labels,
+}
+
+/// The pool that holds replicated volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ceph {
+    #[serde(default = "ceph_conf_default")]
+    pub conf: PathBuf,
+    pub pool: String,
+    /// Without the prefix `client.`.
+    pub user: String,
 }
 
 /// An IPv4 range that guests may not reach.
@@ -139,6 +153,10 @@ impl Config {
         ] {
             *file = dir.join(&*file);
         }
+        if let Some(ceph) = &mut config.ceph {
+            ceph.conf = dir.join(&ceph.conf);
+            ceph.user = ceph.user.trim_start_matches("client.").to_owned();
+        }
         Ok(config)
     }
 
@@ -153,6 +171,10 @@ impl Config {
         Name::new(&self.name).map_err(|e| format!("name: {e}"))?;
         Name::new(&self.zone).map_err(|e| format!("zone: {e}"))?;
         label::check_node(&self.labels).map_err(|e| format!("labels: {e}"))?;
+        if let Some(ceph) = &self.ceph {
+            Name::general(&ceph.pool).map_err(|e| format!("ceph.pool: {e}"))?;
+            Name::general(&ceph.user).map_err(|e| format!("ceph.user: {e}"))?;
+        }
         if self.controllers.is_empty() {
             return Err("controllers: at least one `host:port` is needed".to_owned());
         }
@@ -214,10 +236,13 @@ fn certificate_default() -> PathBuf {
 fn key_default() -> PathBuf {
     "tls.key".into()
 }
+fn ceph_conf_default() -> PathBuf {
+    "/etc/ceph/ceph.conf".into()
+}
 fn qemu_default() -> PathBuf {
     "/usr/bin/qemu-system-x86_64".into()
 }
-fn containers_default() -> bool {
+fn enabled() -> bool {
     true
 }
 fn vcpu_overcommit_percent_default() -> u32 {

@@ -8,13 +8,16 @@ pub mod clean;
 pub mod local;
 pub mod simulated;
 pub mod starts;
+pub mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::v1::{CopyFiles, ExecCommand};
-use nube_types::{InstanceId, PlacementEpoch};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
@@ -25,6 +28,7 @@ use crate::runtime::exec::{Failed, Running};
 use crate::runtime::{Allocate, DiskCopy};
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::GuestEnded;
+use crate::volume::VolumeSpec;
 
 /// What a driver finds of an instance when the agent starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +37,13 @@ pub enum Recovered {
     Prepared(Box<GuestSpec>),
     /// The instance runs, and the driver watches its process again.
     Running(Box<GuestSpec>, Run),
+}
+
+/// A disk that can be backed up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskId {
+    Own(InstanceId, PlacementEpoch),
+    Volume(VolumeId),
 }
 
 /// Whether a guest's keys are final.
@@ -174,6 +185,36 @@ pub trait Driver: Send + Sync + 'static {
         let _ = (instance, epoch, space);
         let cause = "this kind of guest has no disk of its own";
         std::future::ready(Err(DriverError::host("copy disk", cause)))
+    }
+
+    /// Like [`Driver::copy_disk`], for only what differs from the disk of the instance's image.
+    fn copy_layer(
+        &self,
+        instance: InstanceId,
+        epoch: PlacementEpoch,
+        space: Allocate<'_>,
+    ) -> impl Future<Output = Result<DiskCopy, DriverError>> + Send {
+        self.copy_disk(instance, epoch, space)
+    }
+
+    /// Makes a raw point-in-time copy of a disk in an unnamed file, for a backup.
+    fn copy_raw(
+        &self,
+        disk: DiskId,
+    ) -> impl Future<Output = Result<(File, DiskUse), DriverError>> + Send {
+        let _ = disk;
+        std::future::ready(Err(DriverError::host(
+            "copy disk",
+            "not supported by this driver",
+        )))
+    }
+
+    /// Sets the volumes that instances get at their start. `storage::Storage` makes them ready.
+    fn desire_volumes(&self, _volumes: &[Arc<VolumeSpec>]) {}
+
+    /// Builds the boot snapshot of a VM that does not exist yet, with idle CPU time.
+    fn warm(&self, _spec: &GuestSpec, _files: &ImageFiles) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
     }
 
     /// Grows the disk of a running instance. A stopped one gets the new size at its next start.

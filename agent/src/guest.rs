@@ -6,7 +6,7 @@ pub mod seed;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-use nube_types::{InstanceId, NetworkId, PlacementEpoch};
+use nube_types::{InstanceId, NetworkId, PlacementEpoch, VolumeId};
 
 /// The validated specification of an instance. User-supplied text is only ever written into files
 /// for the guest.
@@ -48,6 +48,9 @@ pub struct GuestSpec {
     pub requires_kvm: bool,
     #[serde(default)]
     pub login: keys::Login,
+    /// The volume that takes the place of the instance's own disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_volume: Option<VolumeId>,
 }
 
 /// Files of an image, by SHA-256 in lower-case hexadecimal.
@@ -68,6 +71,10 @@ pub struct ImageSpec {
     /// Boot with UEFI instead of a BIOS.
     #[serde(default)]
     pub uefi: bool,
+    /// The digest and size of changes on top of the disk: a qcow2 file for a VM, or the initial
+    /// contents of a container's own disk (`host::sparse`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layer: Option<(String, u64)>,
 }
 
 /// Kernel, initrd and command line for direct boot.
@@ -124,6 +131,7 @@ pub struct ImageFiles {
     pub disk: PathBuf,
     /// Kernel and initrd for direct boot.
     pub boot: Option<(PathBuf, PathBuf)>,
+    pub layer: Option<PathBuf>,
 }
 
 /// The DNS domain of a network.

@@ -23,6 +23,7 @@ pub async fn halt(
     grace: Duration,
 ) -> anyhow::Result<Vec<String>> {
     let driver = LocalDriver::open(Settings {
+        ceph: None,
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),
         qemu: config.qemu.clone(),
@@ -69,6 +70,10 @@ pub async fn halt(
             .await
             .with_context(|| format!("cannot cut off {instance}"))?;
     }
+    driver
+        .close_volumes()
+        .await
+        .context("cannot close the Ceph volumes")?;
     let networks = driver.networks();
     let removed = networks.wireguard().remove();
     removed.context("cannot remove the WireGuard device")?;

@@ -5,6 +5,7 @@ pub mod accelerator;
 pub mod cgroup;
 pub mod changes;
 pub mod clock;
+pub mod conntrack;
 pub mod copy;
 pub mod fingerprint;
 mod kvm;
@@ -13,6 +14,7 @@ pub mod namespace;
 pub mod nft;
 pub mod process;
 pub mod settled;
+pub mod sparse;
 pub mod tap;
 pub mod tcp_probe;
 pub mod tool;
@@ -23,4 +25,28 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Ignores poisoning: each change is a single call, so a panic leaves the state consistent.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs blocking work on the runtime's thread pool. It continues if the caller stops waiting.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Like [`blocking`], for long work. Its argument returns true once the caller has stopped waiting.
+pub async fn cancellable<T: Send + 'static>(
+    work: impl FnOnce(&dyn Fn() -> bool) -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    let left = tokio_util::sync::CancellationToken::new();
+    let _leaves = left.clone().drop_guard();
+    blocking(move || work(&|| left.is_cancelled())).await
+}
+
+/// Treats a missing file as success.
+pub fn unless_absent(result: std::io::Result<()>) -> std::io::Result<()> {
+    match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }

@@ -24,7 +24,7 @@ use futures::Stream;
 
 use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
 
-pub use self::copies::{CopyStore, Fetching};
+pub use self::copies::CopyStore;
 
 pub type BlobStream = Pin<Box<dyn Stream<Item = Result<Bytes, String>> + Send>>;
 
@@ -213,8 +213,21 @@ impl<S: BlobSource> Images for Cache<S> {
             format: Some(image.disk_format),
         };
         let disk = self.file(&disk).await?;
+        let layer = image.layer.as_ref().map(|(sha256, size_bytes)| Wanted {
+            sha256,
+            size_bytes: *size_bytes,
+            format: (image.disk_format != DiskFormat::Rootfs).then_some(DiskFormat::Qcow2),
+        });
+        let layer = match layer {
+            Some(layer) => Some(self.file(&layer).await?),
+            None => None,
+        };
         let Some(boot) = &image.boot else {
-            return Ok(ImageFiles { disk, boot: None });
+            return Ok(ImageFiles {
+                disk,
+                boot: None,
+                layer,
+            });
         };
         let plain = |sha256, size_bytes| Wanted {
             sha256,
@@ -230,6 +243,7 @@ impl<S: BlobSource> Images for Cache<S> {
         Ok(ImageFiles {
             disk,
             boot: Some((kernel, initrd)),
+            layer,
         })
     }
 
@@ -243,5 +257,6 @@ pub fn digests(image: &ImageSpec) -> impl Iterator<Item = &String> {
         .boot
         .iter()
         .flat_map(|boot| [&boot.kernel_sha256, &boot.initrd_sha256]);
-    std::iter::once(&image.disk_sha256).chain(boot)
+    let layer = image.layer.iter().map(|(sha256, _)| sha256);
+    std::iter::once(&image.disk_sha256).chain(boot).chain(layer)
 }

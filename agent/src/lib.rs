@@ -6,8 +6,8 @@
 //!                   └── report ◄─┘  └──────── ends, results ◄┘
 //! ```
 //!
-//! It is a library so that the simulator can run `session::hub` and `reconciler::core`, which make
-//! the decisions and do no I/O. `run` wires the parts together.
+//! It is a library so that the simulator can run `session::hub`, `reconciler::core` and
+//! `storage::core`, which make the decisions and do no I/O. `run` wires the parts together.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 
@@ -30,4 +30,8 @@ pub mod run;
 pub mod runtime;
 pub mod sandbox;
 pub mod session;
+pub mod storage;
 pub mod stream;
+pub mod transfer;
+pub mod volume;
+mod warm;

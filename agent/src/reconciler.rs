@@ -47,13 +47,15 @@ use self::instance::{DesiredInstance, Done, Verb};
 use self::journal::Journal;
 use self::lease::Held;
 use self::report::View;
-use crate::driver::Driver;
+use crate::driver::{Driver, Recovered};
 use crate::error::DriverError;
+use crate::guest::GuestSpec;
 use crate::host::clock::Clock;
 use crate::image::Images;
 use crate::log::chain;
 use crate::sandbox::fencer::Deadline;
 use crate::sandbox::watch::GuestEnded;
+use crate::storage;
 
 /// Upper bound on a sleep, in case a wake-up is missed.
 const IDLE_MS: u64 = 60_000;
@@ -70,6 +72,15 @@ pub enum Event {
     Lease(Held),
     /// The leader has committed that these instances were found dead.
     Told(Vec<InstanceId>),
+    /// The leader's volumes and moves for this node. They precede the instances of the same list.
+    Storage(Arc<storage::Desired>),
+    /// The VMs whose boot snapshots to build.
+    Warm(Vec<GuestSpec>),
+    /// From the storage task: an instance has moved here.
+    Arrived {
+        found: Recovered,
+        was_live: bool,
+    },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +106,9 @@ pub struct Reconciler<D, I> {
     deadline: Deadline,
     view: watch::Sender<View>,
     ended: mpsc::Receiver<GuestEnded>,
+    /// Passed on once the driver and the core know it.
+    pub storage: watch::Sender<Arc<storage::Desired>>,
+    pub warm: watch::Sender<Vec<GuestSpec>>,
 }
 
 impl<D: Driver, I: Images> Reconciler<D, I> {
@@ -133,6 +147,8 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             deadline,
             view,
             ended,
+            storage: watch::Sender::default(),
+            warm: watch::Sender::default(),
         };
         Ok((reconciler, seen))
     }
@@ -159,6 +175,15 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
                     Some(Event::Told(ids)) => self.feed(Input::Told(ids)),
+                    Some(Event::Storage(desired)) => {
+                        self.driver.desire_volumes(&desired.volumes);
+                        self.feed(Input::Incoming(desired.incoming()));
+                        self.storage.send_replace(desired);
+                    }
+                    Some(Event::Warm(specs)) => drop(self.warm.send_replace(specs)),
+                    Some(Event::Arrived { found, was_live }) => {
+                        self.feed(Input::Arrived { found, was_live });
+                    }
                     None => return,
                 },
                 () = tokio::time::sleep(sleep) => self.feed(Input::Wake),

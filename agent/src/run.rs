@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use crate::config::{self, Config, DriverKind};
 use crate::driver::local::LocalDriver;
 use crate::driver::simulated::SimulatedDriver;
+use crate::driver::storage::Storage;
 use crate::driver::{Driver, clean};
 use crate::halt::halt;
 use crate::health::Health;
@@ -44,6 +45,8 @@ use crate::session::roster::{self, Roster};
 use crate::session::tls::Tls;
 use crate::session::{Channels, HubTask, link, renew};
 use crate::stream::Streams;
+use crate::volume::ceph;
+use crate::{storage, warm};
 
 /// Capacity of the channels between tasks.
 const EVENTS_QUEUED: usize = 256;
@@ -56,6 +59,9 @@ pub const SHUTDOWN: Duration = Duration::from_secs(2);
 /// Runs the agent until SIGTERM or SIGINT.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     let _lock = lock(&config)?;
+    if config.ceph.is_some() && config.driver == DriverKind::Qemu && !ceph::is_possible() {
+        bail!("the configuration has `ceph`; next: apt-get install ceph-common qemu-block-extra");
+    }
     let facts = Fingerprint::take(&config.data_dir, &config.qemu).await;
     let facts = facts.context("cannot look at this host")?;
     let deadline = Deadline::open(&config.data_dir, &facts.boot_id);
@@ -82,6 +88,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 // This process has entered it already, if there is one.
                 host_namespace: None,
                 closed: controller_addresses(&config).await?,
+                ceph: config.ceph.clone(),
                 fence: Some(Fence {
                     deadline: deadline.path().to_owned(),
                     arguments: vec![fencer::SUBCOMMAND.into()],
@@ -184,7 +191,7 @@ fn image_cache(
     Ok(Arc::new(images.context("cannot open the image cache")?))
 }
 
-async fn serve<D: Driver>(
+async fn serve<D: Driver + Storage>(
     config: Config,
     driver: D,
     facts: &Fingerprint,
@@ -213,7 +220,8 @@ async fn serve<D: Driver>(
     let (desired, requested) = watch::channel(None);
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
     let (handshake, keys) = watch::channel(None);
-    let mut tasks = JoinSet::new();
+    let senders = (to_reconciler.clone(), tell.clone());
+    let mut tasks = storage_tasks(&config, (&driver, &images), &reconciler, senders);
     let (changed_keys, key_task) = crate::keys::task(driver.clone(), view.clone(), tell.clone());
     tasks.spawn(key_task);
     let network_task = networks.map(|networks| networks.task(&config, requested, tell, handshake));
@@ -252,6 +260,32 @@ async fn serve<D: Driver>(
     tasks.spawn(renew::run(tls, controllers));
     tasks.spawn(roster::run(shared, wanted));
     until_asked(tasks).await
+}
+
+/// Starts the work on volumes and moves, and the preparation of boot snapshots.
+fn storage_tasks<D: Driver + Storage>(
+    config: &Config,
+    (driver, images): (&Arc<D>, &Arc<Cache<Controllers>>),
+    reconciler: &Reconciler<D, Cache<Controllers>>,
+    senders: (
+        mpsc::Sender<crate::reconciler::Event>,
+        mpsc::Sender<nube_proto::agent::v1::agent_message::Message>,
+    ),
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    let parts = storage::Parts {
+        driver: driver.clone(),
+        sources: images.clone(),
+        reconciler: senders.0,
+        leader: senders.1,
+    };
+    let desired = reconciler.storage.subscribe();
+    tasks.spawn(storage::run(parts, desired, Clock::BootTime));
+    if config.prepare_boot_snapshots && config.driver == DriverKind::Qemu {
+        let wanted = reconciler.warm.subscribe();
+        tasks.spawn(warm::run(driver.clone(), images.clone(), wanted));
+    }
+    tasks
 }
 
 /// Waits for SIGTERM or SIGINT, or fails if a task exits.
@@ -371,6 +405,13 @@ fn drivers(config: &Config, driver: &str) -> Vec<String> {
     if containers && container::is_possible() {
         drivers.push("container".to_owned());
     }
+    drivers.push(nube_proto::host::LOCAL_VOLUMES.to_owned());
+    drivers.extend(
+        config
+            .ceph
+            .as_ref()
+            .map(|_| nube_proto::host::CEPH_VOLUMES.to_owned()),
+    );
     drivers
 }
 
@@ -410,6 +451,7 @@ fn hello(
         overlay_key: Bytes::new(),
         overlay_key_next: Bytes::new(),
         problems: Vec::new(),
+        processor: crate::host::fingerprint::processor_digest(),
         capabilities: nube_proto::host::CAPABILITIES.map(str::to_owned).into(),
     }
 }

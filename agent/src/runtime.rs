@@ -10,6 +10,7 @@ use std::fs::File;
 use futures::future::BoxFuture;
 use nube_os::problem::Effect;
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_types::VolumeId;
 
 use self::exec::{Failed, Running};
 use crate::error::DriverError;
@@ -18,6 +19,7 @@ use crate::host::cgroup::Limits;
 use crate::sandbox::process::{Lock, Process};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
+use crate::volume::{Disk, User};
 
 /// An instance that the driver has locked.
 pub struct Locked {
@@ -112,5 +114,31 @@ pub trait Runtime: Send + Sync {
         locked: Locked,
         relock: Relock<'_>,
         space: Allocate<'_>,
+        as_layer: bool,
     ) -> Result<DiskCopy, DriverError>;
+
+    /// Makes a point-in-time raw copy of a volume of the instance, or else of its own disk.
+    async fn copy_raw(
+        &self,
+        record: &Record,
+        locked: Locked,
+        relock: Relock<'_>,
+        disk: Option<&Disk>,
+    ) -> Result<(File, DiskUse), DriverError>;
+
+    /// Gives a running guest the volume, with its current size and limits.
+    async fn attach_volume(
+        &self,
+        record: &Record,
+        live: &Live,
+        disk: &Disk,
+    ) -> Result<(), DriverError>;
+
+    /// Takes a volume other than the root from a running guest. Fails if the guest keeps it.
+    async fn detach_volume(
+        &self,
+        live: &Live,
+        id: VolumeId,
+        user: &User,
+    ) -> Result<(), DriverError>;
 }

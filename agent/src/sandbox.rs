@@ -31,6 +31,8 @@ use crate::host::accelerator::Accelerator;
 use crate::host::cgroup::Cgroups;
 use crate::network::guests::Guests;
 use crate::network::port::Networks;
+use crate::volume::Volumes;
+use crate::volume::ceph::Ceph;
 
 /// The host's resources, shared by the driver and the runtimes.
 #[derive(Debug)]
@@ -40,9 +42,20 @@ pub struct Host {
     pub cgroups: Cgroups,
     pub networks: Arc<Networks>,
     pub guests: Guests,
+    pub volumes: Volumes,
 }
 
 impl Host {
+    #[must_use]
+    pub fn ceph(&self) -> Ceph<'_> {
+        Ceph {
+            config: self.config.ceph.as_ref(),
+            volumes: &self.volumes,
+            cgroups: &self.cgroups,
+            boot_id: &self.boot_id,
+        }
+    }
+
     #[must_use]
     pub fn directory(&self, instance: InstanceId) -> Directory {
         Directory::of(&self.config.instances_dir, instance)
@@ -70,6 +83,7 @@ pub struct Settings {
     pub closed: Vec<Ipv4Prefix>,
     /// How leased instances are fenced. Without it, no leased instance can start.
     pub fence: Option<Fence>,
+    pub ceph: Option<crate::config::Ceph>,
 }
 
 impl Settings {

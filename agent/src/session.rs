@@ -177,6 +177,8 @@ impl HubTask {
                 // There is no receiver when guests are simulated.
                 let _ = self.channels.desired.send(Some(networks));
             }
+            HubOutput::Storage(desired) => self.tell(Event::Storage(desired)).await,
+            HubOutput::Warm(specs) => self.tell(Event::Warm(specs)).await,
             HubOutput::Lease(held) => self.tell(Event::Lease(held)).await,
             HubOutput::Told(ids) => self.tell(Event::Told(ids)).await,
             HubOutput::NoteTerm(term) => {
@@ -197,9 +199,11 @@ impl HubTask {
     /// would not have read the heartbeat, and a dead session reconnects.
     fn send(&self, link: LinkId, message: AgentMessage) {
         let counter = match &message.message {
-            Some(agent_message::Message::Report(_) | agent_message::Message::Keys(_)) => {
-                &metrics::events().reports_sent
-            }
+            Some(
+                agent_message::Message::Report(_)
+                | agent_message::Message::Keys(_)
+                | agent_message::Message::Storage(_),
+            ) => &metrics::events().reports_sent,
             Some(agent_message::Message::Traffic(_) | agent_message::Message::Health(_)) => {
                 &metrics::events().network_reports_sent
             }

@@ -3,6 +3,7 @@
 //! agent calls back with `Attach`. The first message reports whether the stream could be opened.
 //! Bytes then flow both ways, and either side may close its half first.
 
+mod backup;
 mod disk;
 mod exec;
 mod metrics;
@@ -16,8 +17,8 @@ use futures::TryFutureExt;
 use futures::stream::BoxStream;
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
 use nube_proto::agent::v1::{
-    GrowTarget, OpenStream, StreamDown, StreamOpened, StreamUp, TunnelTarget, open_stream,
-    stream_up,
+    BackupTarget, DiskTarget, GrowTarget, OpenStream, StreamDown, StreamOpened, StreamUp,
+    TunnelTarget, open_stream, stream_up,
 };
 use nube_types::limits::{CHUNK_BYTES, EXECS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX};
 use nube_types::{InstanceId, PlacementEpoch, Share, Shares};
@@ -31,7 +32,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::driver::Driver;
+use crate::driver::{DiskId, Driver};
 use crate::error::DriverError;
 use crate::guest::ImageSpec;
 use crate::image::CopyStore;
@@ -131,8 +132,13 @@ impl<D: Driver> Streams<D> {
             Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
             Ok(Target::Console(console)) => serial::console(console, up, down).await,
             Ok(Target::Exec(id, _place)) => exec::exec(&*self.driver, id, up, down).await,
-            Ok(Target::Disk(id, epoch)) => {
-                let disk = (id, epoch);
+            Ok(Target::Backup(disk, asked)) => {
+                self.disks
+                    .back_up(&*self.driver, (disk, asked), up, down)
+                    .await
+            }
+            Ok(Target::Disk(id, asked)) => {
+                let disk = (id, asked);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
             Ok(Target::Files(image)) => disk::answer(self.disks.fetch(*image), up, down).await,
@@ -167,12 +173,20 @@ impl<D: Driver> Streams<D> {
                 Some(place) => Ok(Target::Exec(id, place)),
                 None => Err("too many commands run in this container; end some".to_owned()),
             },
-            Some(open_stream::Kind::Disk(disk)) => {
-                Ok(Target::Disk(id, PlacementEpoch(disk.placement_epoch)))
+            Some(open_stream::Kind::Disk(disk)) => Ok(Target::Disk(id, *disk)),
+            Some(open_stream::Kind::Backup(asked)) => {
+                let disk = match asked.volume_id.as_str() {
+                    "" => DiskId::Own(id, PlacementEpoch(asked.placement_epoch)),
+                    volume => DiskId::Volume(volume.parse().map_err(|e| format!("{e}"))?),
+                };
+                Ok(Target::Backup(disk, asked.clone()))
             }
             Some(open_stream::Kind::Files(files)) => {
                 let image = files.image.clone().ok_or("no image was named")?;
-                Ok(Target::Files(Box::new(convert::image(*image)?)))
+                Ok(Target::Files(Box::new(convert::image(
+                    *image,
+                    files.base_format,
+                )?)))
             }
             Some(open_stream::Kind::Grow(grow)) => Ok(Target::Grow(id, *grow)),
             Some(open_stream::Kind::Metrics(asked)) => {
@@ -225,7 +239,8 @@ enum Target {
     Follow(BoxStream<'static, Bytes>),
     Console(Console),
     Exec(InstanceId, Share<InstanceId>),
-    Disk(InstanceId, PlacementEpoch),
+    Disk(InstanceId, DiskTarget),
+    Backup(DiskId, BackupTarget),
     Files(Box<ImageSpec>),
     Grow(InstanceId, GrowTarget),
 }

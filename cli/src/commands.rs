@@ -31,6 +31,7 @@ macro_rules! pages {
 
 mod access_key;
 mod address;
+mod backup;
 mod bill;
 mod budget;
 mod clone;
@@ -55,8 +56,10 @@ pub(crate) mod load_balancer;
 mod login;
 mod logs;
 mod member;
+mod move_instance;
 mod network;
 mod node;
+mod operation;
 mod path;
 mod port_forward;
 mod preview;
@@ -79,6 +82,7 @@ mod top;
 mod tunnel;
 mod up;
 mod update;
+mod volume;
 mod watch;
 mod webhook;
 mod whoami;
@@ -95,10 +99,10 @@ use crate::names;
 use crate::output::Output;
 
 /// The groups of `cloudctl --help`. A test checks that each command is in one.
-pub const TOPICS: [(&str, &str); 10] = [
+pub const TOPICS: [(&str, &str); 11] = [
     (
         "Instance",
-        "launch list show start stop reboot resize rename update rebuild clone delete label top identity type",
+        "launch list show start stop reboot resize rename update rebuild clone move delete label top identity type",
     ),
     (
         "Guest access",
@@ -106,13 +110,17 @@ pub const TOPICS: [(&str, &str); 10] = [
     ),
     ("Scaling", "scaling-group scale"),
     ("Image", "image snapshot"),
+    ("Storage", "volume backup"),
     (
         "Network",
         "network subnet security-group address load-balancer explain-path",
     ),
     ("Billing", "bill invoice budget credit price webhook"),
     ("Project", "project principal access-key whoami"),
-    ("Diagnostic", "status doctor why explain events watch"),
+    (
+        "Diagnostic",
+        "status doctor why explain events watch operation",
+    ),
     ("Cluster", "init join up down node cluster"),
     ("Client", "login context completion man"),
 ];
@@ -191,6 +199,8 @@ pub enum Command {
     /// Create and restore snapshots of instances' disks.
     #[command(subcommand, arg_required_else_help = true)]
     Snapshot(snapshot::args::Snapshot),
+    #[command(flatten)]
+    Disks(Disks),
     /// List, create and retire instance types.
     #[command(subcommand, arg_required_else_help = true)]
     Type(instance_type::args::Type),
@@ -240,6 +250,21 @@ pub enum Command {
     Join(join::args::Join),
     #[command(hide = true)]
     Tunnel(ssh::args::Tunnel),
+}
+
+// The commands that keep, copy and move disks. No doc comment: clap would show it as the program's.
+#[derive(Debug, Subcommand)]
+pub enum Disks {
+    /// Manage disks that outlive instances.
+    #[command(subcommand, arg_required_else_help = true)]
+    Volume(volume::args::Volume),
+    /// Back up and restore instances' disks and volumes.
+    #[command(subcommand, arg_required_else_help = true)]
+    Backup(backup::args::Backup),
+    Move(move_instance::MoveArgs),
+    /// Follow and cancel moves and backups.
+    #[command(subcommand, arg_required_else_help = true)]
+    Operation(operation::OperationCommand),
 }
 
 pub struct App {
@@ -329,6 +354,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Scale(args) => scaling_group::scale(app, args).await?,
         Command::Image(verb) => image::run(app, verb).await?,
         Command::Snapshot(verb) => snapshot::run(app, verb).await?,
+        Command::Disks(command) => dispatch_disks(app, command).await?,
         Command::Type(verb) => instance_type::run(app, verb).await?,
         Command::Invoice(verb) => invoice::run(app, verb).await?,
         Command::Budget(verb) => budget::run(app, verb).await?,
@@ -359,4 +385,13 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Tunnel(args) => tunnel::run(app, args).await?,
     }
     Ok(0)
+}
+
+async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {
+    match command {
+        Disks::Volume(verb) => volume::run(app, verb).await,
+        Disks::Backup(verb) => backup::run(app, verb).await,
+        Disks::Move(args) => move_instance::run(app, args).await,
+        Disks::Operation(verb) => operation::run(app, verb).await,
+    }
 }

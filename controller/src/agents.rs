@@ -11,6 +11,7 @@ mod news;
 pub mod protocol;
 pub mod service;
 pub mod session;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +22,7 @@ use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
 use nube_proto::host::{CAPABILITIES, REQUIRES_KVM};
 use nube_scheduler::{Driver, Request};
 use nube_state::Instance;
-use nube_types::NodeId;
+use nube_types::{InstanceId, NodeId, ProjectId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -42,6 +43,7 @@ pub type Down = Result<ControllerMessage, Status>;
 pub struct HostHealth {
     pub problems: Vec<nube_proto::v1::HostProblem>,
     pub capabilities: Vec<String>,
+    pub processor: String,
 }
 
 struct Session {
@@ -210,14 +212,24 @@ impl Agents {
         kind: open_stream::Kind,
         wait: Duration,
     ) -> Result<Attached, Status> {
+        let place = (instance.node, instance.project, instance.id);
+        self.open_stream_to(place, kind, wait).await
+    }
+
+    /// The stream counts against the limits of the project and the instance.
+    pub async fn open_stream_to(
+        &self,
+        (node, project, instance): (NodeId, ProjectId, InstanceId),
+        kind: open_stream::Kind,
+        wait: Duration,
+    ) -> Result<Attached, Status> {
         let absent = || Status::unavailable("the instance's host is not connected; try again");
-        let node = instance.node;
         let streams = self.with(|r| r.sessions.get(&node).map(|s| s.streams.clone()));
         let streams = streams.ok_or_else(absent)?;
-        let ticket = self.waiting.register(node, instance.project)?;
+        let ticket = self.waiting.register(node, project)?;
         let message = Message::OpenStream(OpenStream {
             stream_id: ticket.id().to_owned(),
-            instance_id: instance.id.to_string(),
+            instance_id: instance.to_string(),
             kind: Some(kind),
         });
         let message = ControllerMessage {

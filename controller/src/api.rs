@@ -9,6 +9,7 @@ pub mod billing;
 pub mod budget;
 pub mod clone;
 pub mod cluster;
+mod disk_backup;
 pub mod event;
 pub mod exec;
 pub mod image;
@@ -23,6 +24,7 @@ mod metrics;
 pub mod mutate;
 pub mod network;
 pub mod node;
+mod operation;
 mod operator;
 pub mod path;
 pub mod preview;
@@ -41,6 +43,7 @@ pub mod subnet;
 mod update;
 mod upload;
 mod user_data;
+mod volume;
 pub mod watch;
 pub mod webhook;
 
@@ -70,6 +73,9 @@ pub fn routes(context: &SharedContext) -> Routes {
         instance_type: instance_type_service_server::InstanceTypeServiceServer,
         image: image_service_server::ImageServiceServer,
         snapshot: snapshot_service_server::SnapshotServiceServer,
+        volume: volume_service_server::VolumeServiceServer,
+        disk_backup: backup_service_server::BackupServiceServer,
+        operation: operation_service_server::OperationServiceServer,
         ssh_key: ssh_key_service_server::SshKeyServiceServer,
         label: label_service_server::LabelServiceServer,
         metrics: metrics_service_server::MetricsServiceServer,

@@ -99,6 +99,7 @@ impl Town {
             firmware: Firmware::Bios,
             exposed_ports: Vec::new(),
             hints: None,
+            layer: None,
             disk_use: DiskUse::Unknown,
         }));
         town.done(Command::RegisterNode(facts(NodeId(1))));

@@ -51,6 +51,12 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
     }
 }
 
+/// An index of some of the hosts. It takes time in proportion to the cluster's size.
+pub fn among(state: &State, is_allowed: impl Fn(&nube_state::Node) -> bool) -> Fleet {
+    let allowed = state.hosts().filter(|node| is_allowed(node));
+    Fleet::new(allowed.map(|node| host(state, node)))
+}
+
 /// Converts to the scheduler's type.
 pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
     match isolation {

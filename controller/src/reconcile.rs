@@ -1,9 +1,11 @@
 //! The leader's control loops. Each round reads a view, plans and proposes. The loops keep no
 //! state, so the next round retries after a failed proposal or a change of leader.
 
+pub mod backups;
 pub mod billing;
 pub mod cluster;
 pub mod member;
+pub mod moves;
 pub mod node;
 pub mod replace;
 pub mod scaling;

@@ -85,6 +85,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::member::run(Arc::clone(&context)));
     loops.spawn(reconcile::billing::enforce_budgets(Arc::clone(&context)));
     loops.spawn(reconcile::billing::close_months(Arc::clone(&context)));
+    loops.spawn(reconcile::moves::run(Arc::clone(&context)));
+    loops.spawn(reconcile::backups::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
     loops.spawn(reconcile::webhook::run(Arc::clone(&context)));

@@ -6,8 +6,23 @@ use crate::v1::{HostProblem, HostProblemEffect};
 
 /// Capability of an agent: it refuses to emulate a VM whose specification requires KVM.
 pub const REQUIRES_KVM: &str = "requires-kvm";
+/// The driver of a host that can keep volumes, move instances and use image layers.
+pub const LOCAL_VOLUMES: &str = "volume-local";
+/// The driver of a host that is configured for Ceph.
+pub const CEPH_VOLUMES: &str = "volume-ceph";
 /// Every capability of this version's agent.
 pub const CAPABILITIES: [&str; 1] = [REQUIRES_KVM];
+
+/// Compares versions such as `QEMU 7.2.22` by their first two numbers. QEMU accepts a migration
+/// from its own or an earlier release.
+#[must_use]
+pub fn is_older_qemu(version: &str, than: &str) -> bool {
+    let numbers = |text: &str| -> Vec<u32> {
+        let parts = text.trim_start_matches("QEMU ").split('.').take(2);
+        parts.map_while(|part| part.parse().ok()).collect()
+    };
+    numbers(version) < numbers(than)
+}
 
 impl From<Problem> for HostProblem {
     fn from(problem: Problem) -> Self {

@@ -10,9 +10,11 @@ use sha2::{Digest, Sha256};
 use crate::host::cgroup::Cgroups;
 use crate::host::link::Links;
 use crate::host::namespace::Namespace;
-use crate::host::{namespace, nft, process, uid};
+use crate::host::{namespace, nft, process, uid, unless_absent};
 use crate::network::tenant::{host_table, namespace_prefix};
 use crate::network::{elastic, firewall, wireguard};
+use crate::volume::Volumes;
+use crate::volume::ceph::Ceph;
 
 /// The id from which the names of host resources are derived. It includes the data directory,
 /// because a cloud restored from a backup has the original's node ids and may run on the same host.
@@ -58,6 +60,13 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     process::kill_all(&pids, &boot_id).await?;
     removed.extend(pids.iter().map(|pid| format!("process {pid}")));
 
+    let ceph = Ceph {
+        config: None,
+        volumes: &Volumes::open(&target.instances_dir)?,
+        cgroups: &cgroups,
+        boot_id: &boot_id,
+    };
+    ceph.close_all().await?;
     for name in namespace::list(&namespace_prefix(target.node))? {
         Namespace::named(name.clone()).delete()?;
         removed.push(format!("network namespace {name}"));
@@ -69,6 +78,11 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     }
     cgroups.remove_node()?;
     cgroups.remove_top()?;
+    for name in ["volumes", "sockets"] {
+        unless_absent(std::fs::remove_dir_all(
+            target.instances_dir.with_file_name(name),
+        ))?;
+    }
     let beside = ["moments", "blank-disks"].map(|name| target.instances_dir.with_file_name(name));
     for directory in beside.iter().chain([&target.instances_dir]) {
         match std::fs::remove_dir_all(directory) {

@@ -10,12 +10,15 @@
 //! Each instance has a lock that orders its operations. Instances wait for each other only
 //! where they change the host's network. Dropping the driver leaves them running.
 
+mod copy;
 mod keys;
 mod measure;
+mod moves;
 mod prepare;
 mod recover;
 mod remove;
 mod start;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -27,14 +30,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::v1::{CopyFiles, ExecCommand};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
 use nube_types::{InstanceId, PlacementEpoch};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::starts::Starts;
-use super::{Counters, Driver, KeysInstalled, Recovered};
+use super::{Counters, DiskId, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
 use crate::guest::{DiskFormat, GuestSpec, ImageFiles};
 use crate::host::cgroup::Cgroups;
@@ -53,6 +56,8 @@ use crate::sandbox::console::port::Port;
 use crate::sandbox::record::{self, Directory, Record};
 use crate::sandbox::watch::{Context, GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
+use crate::transfer::Listener;
+use crate::volume::{VolumeSpec, Volumes};
 
 /// Number of ended runs that may wait for the reconciler. If there are more, the tasks
 /// that watch the guests wait.
@@ -73,6 +78,7 @@ pub struct LocalDriver {
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
     paused: pause::Paused,
     starts: Starts,
+    listener: Listener,
     ended: mpsc::Sender<GuestEnded>,
     ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
     stop: CancellationToken,
@@ -135,6 +141,7 @@ impl LocalDriver {
                 meter,
             )),
             guests: Guests::default(),
+            volumes: Volumes::open(&config.instances_dir).map_err(fault)?,
             config,
         });
         Ok(Self {
@@ -149,6 +156,7 @@ impl LocalDriver {
             ports: Mutex::default(),
             paused: pause::Paused::default(),
             starts: Starts::default(),
+            listener: Listener::default(),
             ended,
             ended_taken: Mutex::new(Some(ended_taken)),
             _stop_on_drop: stop.clone().drop_guard(),
@@ -166,6 +174,11 @@ impl LocalDriver {
     #[must_use]
     pub fn starts(&self) -> Starts {
         self.starts.clone()
+    }
+
+    /// Stops the daemons of all Ceph volumes. No guest may be running.
+    pub async fn close_volumes(&self) -> io::Result<()> {
+        self.host.ceph().close_all().await
     }
 
     /// The guests that have a network port on this host.
@@ -192,24 +205,6 @@ impl LocalDriver {
             DiskFormat::Raw | DiskFormat::Qcow2 | DiskFormat::Cd => &self.qemu,
             DiskFormat::Rootfs => &self.containers,
         }
-    }
-
-    /// Locks an instance whose disk belongs to this placement.
-    async fn lock_disk(
-        &self,
-        instance: InstanceId,
-        epoch: PlacementEpoch,
-    ) -> Result<(Record, Locked), DriverError> {
-        let slot = self.slot(instance).await;
-        let record = self.record(instance)?;
-        if record.spec.epoch != epoch {
-            let cause = "its current disk is not on this host yet: start it, and try again";
-            return Err(DriverError::host("copy disk", cause));
-        }
-        if self.host.directory(instance).is_removing() {
-            return Err(DriverError::Absent(instance));
-        }
-        Ok((record, locked(slot)))
     }
 
     fn port(&self, instance: InstanceId) -> Arc<Port> {
@@ -269,13 +264,15 @@ impl Driver for LocalDriver {
     }
 
     async fn await_turn(&self, spec: &GuestSpec, files: &ImageFiles) {
+        self.host.volumes.await_ready(spec.instance).await;
         self.runtime(spec).await_turn(spec, files).await;
     }
 
     async fn prepare(&self, spec: &GuestSpec, files: &ImageFiles) -> Result<(), DriverError> {
-        // Not a failure of the host to start guests, so it is not counted as one.
+        // These are no failures of the host to start guests, so they are not counted.
         qemu::check_isolation(spec, self.host.config.accelerator())?;
-        let prepared = self.prepare_guest(spec, files).await;
+        self.host.volumes.disks_of(spec.instance)?;
+        let prepared = self.prepare_guest(spec, files, false).await;
         let check = self.runtime(spec).start_check();
         prepared.inspect_err(|error| self.starts.failed(check, spec.instance, error))
     }
@@ -368,10 +365,28 @@ impl Driver for LocalDriver {
         epoch: PlacementEpoch,
         space: Allocate<'_>,
     ) -> Result<DiskCopy, DriverError> {
-        let (record, locked) = self.lock_disk(instance, epoch).await?;
-        let relock = Box::pin(async move { Ok(self.lock_disk(instance, epoch).await?.1) });
-        let runtime = self.runtime(&record.spec);
-        runtime.copy_disk(&record, locked, relock, space).await
+        self.copy_own_disk((instance, epoch), space, false).await
+    }
+
+    async fn copy_layer(
+        &self,
+        instance: InstanceId,
+        epoch: PlacementEpoch,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError> {
+        self.copy_own_disk((instance, epoch), space, true).await
+    }
+
+    async fn copy_raw(&self, disk: DiskId) -> Result<(std::fs::File, DiskUse), DriverError> {
+        self.copy_for_backup(disk).await
+    }
+
+    fn desire_volumes(&self, volumes: &[Arc<VolumeSpec>]) {
+        self.host.volumes.desire(volumes);
+    }
+
+    async fn warm(&self, spec: &GuestSpec, files: &ImageFiles) {
+        self.qemu.warm(spec, files).await;
     }
 
     async fn grow_disk(

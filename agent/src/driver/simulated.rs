@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -14,12 +14,15 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
+use super::storage::{MoveSpec, Storage};
 use super::{Counters, Driver, KeysInstalled, Recovered};
 use crate::error::DriverError;
 use crate::guest::{GuestSpec, ImageFiles};
 use crate::host::process::Run;
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::{GuestEnded, GuestExit};
+use crate::transfer::Progress;
+use crate::volume::{Sources, VolumeSpec};
 
 /// Number of ended runs that may wait for the reconciler.
 const ENDED_QUEUED: usize = 1024;
@@ -87,6 +90,49 @@ impl SimulatedDriver {
             true => Ok(()),
             false => Err(DriverError::Absent(instance)),
         }
+    }
+}
+
+/// Simulated volumes have no data, and a simulated guest arrives without a connection.
+#[tonic::async_trait]
+impl Storage for SimulatedDriver {
+    async fn sync_volume(&self, _: &Arc<VolumeSpec>, _: &dyn Sources) -> Result<(), DriverError> {
+        Ok(())
+    }
+
+    fn is_broken(&self, _: &VolumeSpec) -> bool {
+        false
+    }
+
+    async fn send(&self, _: &MoveSpec, _: &Arc<Progress>) -> Result<(), DriverError> {
+        Ok(())
+    }
+
+    async fn receive(&self, _: &MoveSpec, _: &dyn Sources) -> Result<(), DriverError> {
+        Ok(())
+    }
+
+    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
+        let Some(spec) = it.guest.as_deref().cloned() else {
+            return Ok(None);
+        };
+        let guest = Guest {
+            spec: spec.clone(),
+            run: None,
+        };
+        lock(&self.guests).entry(spec.instance).or_insert(guest);
+        Ok(Some(match it.is_live {
+            true => Recovered::Running(Box::new(spec.clone()), self.start(spec.instance).await?),
+            false => Recovered::Prepared(Box::new(spec)),
+        }))
+    }
+
+    async fn resume(&self, _: &MoveSpec) -> Result<(), DriverError> {
+        Ok(())
+    }
+
+    async fn discard(&self, _: &MoveSpec) -> Result<(), DriverError> {
+        Ok(())
     }
 }
 

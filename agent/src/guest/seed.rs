@@ -226,6 +226,7 @@ mod test {
 
     fn spec() -> GuestSpec {
         GuestSpec {
+            root_volume: None,
             instance: InstanceId(0xaa),
             epoch: PlacementEpoch(1),
             hostname: "web".to_owned(),
@@ -233,6 +234,7 @@ mod test {
             memory_mib: 128,
             disk_mib: 64,
             image: ImageSpec {
+                layer: None,
                 disk_sha256: String::new(),
                 disk_size_bytes: 0,
                 disk_format: DiskFormat::Raw,

@@ -151,6 +151,15 @@ impl Cgroups {
     /// Boosts the instance's CPU weight, or resets it.
     pub fn boost(&self, instance: &str, is_boosted: bool) -> io::Result<()> {
         let times = if is_boosted { BOOST } else { 1 };
+        self.weigh(instance, |share| share * times)
+    }
+
+    /// Lets the cgroup use only CPU time that nothing else wants, until the next [`Self::boost`].
+    pub fn idle(&self, instance: &str) -> io::Result<()> {
+        self.weigh(instance, |share| share / CPU_WEIGHT)
+    }
+
+    fn weigh(&self, instance: &str, weight: impl Fn(u32) -> u32) -> io::Result<()> {
         for (controller, tree) in self.trees() {
             let (file, share) = match controller {
                 "cpu" => ("cpu.shares", CPU_SHARES),
@@ -158,7 +167,7 @@ impl Cgroups {
                 _ => continue,
             };
             let path = self.directory(tree, instance).join(file);
-            write(&path, &(share * times).to_string())?;
+            write(&path, &weight(share).to_string())?;
         }
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
+
 use super::process;
 
 /// Time limit for `qemu --version`.
@@ -49,7 +51,7 @@ impl Fingerprint {
     }
 }
 
-async fn hypervisor_version(qemu: &Path) -> String {
+pub async fn hypervisor_version(qemu: &Path) -> String {
     let mut command = tokio::process::Command::new(qemu);
     command.arg("--version").kill_on_drop(true);
     match tokio::time::timeout(VERSION_DEADLINE, command.output()).await {
@@ -72,6 +74,26 @@ fn memory_mib(meminfo: &str) -> Option<u64> {
         .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib / 1024)
+}
+
+/// What a guest on KVM sees of the host's processor.
+#[must_use]
+pub fn processor(cpuinfo: &str) -> String {
+    let first = cpuinfo.split("\n\n").next().unwrap_or_default();
+    let told = ["vendor_id", "cpu family", "model", "stepping", "flags"];
+    let lines = first.lines().filter(|line| {
+        let name = line.split(':').next().unwrap_or_default();
+        told.contains(&name.trim())
+    });
+    lines.collect::<Vec<_>>().join(";")
+}
+
+/// A digest of [`processor`] for this host, to compare with another's.
+#[must_use]
+pub fn processor_digest() -> String {
+    // Without the file, QEMU's own checks remain.
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    hex::encode(&Sha256::digest(processor(&cpuinfo))[..8])
 }
 
 fn tsc_khz(cpuinfo: &str) -> Option<u64> {

@@ -63,8 +63,9 @@ pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
 /// QEMU's arguments show whether it resumed from a boot snapshot.
 fn is_continued(pid: u32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let mut arguments = arguments.split(|byte| *byte == 0);
-    arguments.any(|argument| argument == b"-incoming")
+    let has = |wanted: &[u8]| arguments.split(|byte| *byte == 0).any(|it| it == wanted);
+    // A VM that arrived by a move was started paused.
+    has(b"-incoming") && !has(b"-S")
 }
 
 /// Whether the process of this run still exists.

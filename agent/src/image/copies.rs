@@ -5,18 +5,16 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
-use std::pin::Pin;
 
 use nube_os::durable;
 use rustix::fs::{AtFlags, CWD, FallocateFlags};
 
-use super::{BlobSource, Cache, Error, Images, header};
-use crate::guest::{DiskFormat, ImageSpec};
-
-pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+use super::{BlobSource, BlobStream, Cache, Error, Images, header};
+use crate::guest::{DiskFormat, ImageFiles, ImageSpec};
+use crate::volume::Sources;
 
 /// Storage for copies of disks.
-pub trait CopyStore: Send + Sync + 'static {
+pub trait CopyStore: Sources {
     /// Returns an unnamed file with `bytes` preallocated. It disappears when it is closed.
     fn scratch(&self, bytes: u64) -> Result<File, Error>;
 
@@ -26,9 +24,6 @@ pub trait CopyStore: Send + Sync + 'static {
 
     /// Removes a copy that no controller accepted.
     fn discard(&self, sha256: &str);
-
-    /// Prefetches the files of an image.
-    fn fetch(&self, image: ImageSpec) -> Fetching<'_>;
 }
 
 impl<S: BlobSource> CopyStore for Cache<S> {
@@ -81,9 +76,16 @@ impl<S: BlobSource> CopyStore for Cache<S> {
             tracing::warn!(%error, sha256, "a copy stays in the cache");
         }
     }
+}
 
-    fn fetch(&self, image: ImageSpec) -> Fetching<'_> {
-        Box::pin(async move { self.ensure(&image).await.map(drop) })
+#[tonic::async_trait]
+impl<S: BlobSource> Sources for Cache<S> {
+    async fn image(&self, image: &ImageSpec) -> Result<ImageFiles, String> {
+        self.ensure(image).await.map_err(|error| error.to_string())
+    }
+
+    async fn blob(&self, sha256: &str) -> Result<BlobStream, String> {
+        self.source.open(sha256, 0).await
     }
 }
 

@@ -205,6 +205,7 @@ mod test {
 
     fn raw(content: &[u8]) -> ImageSpec {
         ImageSpec {
+            layer: None,
             disk_sha256: hex::encode(Sha256::digest(content)),
             disk_size_bytes: content.len() as u64,
             disk_format: DiskFormat::Raw,

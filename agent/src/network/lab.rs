@@ -316,6 +316,7 @@ fn task(
 
 fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance,
         epoch: PlacementEpoch(1),
         hostname: format!("g{}", instance.0),
@@ -323,6 +324,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         memory_mib: 64,
         disk_mib: 64,
         image: ImageSpec {
+            layer: None,
             disk_sha256: String::new(),
             disk_size_bytes: 0,
             disk_format: DiskFormat::Raw,

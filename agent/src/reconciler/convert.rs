@@ -28,20 +28,11 @@ const MIB_MAX: u64 = 64 * 1024 * 1024;
 const HOST_KEY_BYTES_MAX: usize = 4_096;
 
 /// Fails only if the instance's id is invalid.
-pub fn desired_instance(desired: v1::DesiredInstance) -> Result<DesiredInstance, String> {
+pub fn desired_instance(mut desired: v1::DesiredInstance) -> Result<DesiredInstance, String> {
     let instance: InstanceId = desired.instance_id.parse().map_err(|e| format!("{e}"))?;
     let epoch = PlacementEpoch(desired.placement_epoch);
-    let leased = match HostFailurePolicy::try_from(desired.on_host_failure) {
-        Ok(HostFailurePolicy::Unspecified | HostFailurePolicy::Keep) => Ok(false),
-        Ok(HostFailurePolicy::Replace) => Ok(true),
-        // A newer controller's policy may demand what this agent cannot do.
-        Err(_) => Err("this agent does not know the instance's host failure policy"),
-    };
     let desire = match DesiredState::try_from(desired.state) {
-        Ok(DesiredState::Running) => match leased.map_err(str::to_owned).and_then(|leased| {
-            let spec = desired.spec.ok_or("the request to run has no spec")?;
-            guest(instance, epoch, leased, spec)
-        }) {
+        Ok(DesiredState::Running) => match guest_of(&mut desired) {
             Ok(spec) => Desire::Running(Arc::new(spec)),
             Err(reason) => Desire::Refused(reason),
         },
@@ -62,6 +53,41 @@ pub fn desired_instance(desired: v1::DesiredInstance) -> Result<DesiredInstance,
         reboot_count: desired.reboot_count,
         force: desired.force,
     })
+}
+
+/// Takes the specification out of a desired state.
+pub fn guest_of(desired: &mut v1::DesiredInstance) -> Result<GuestSpec, String> {
+    let leased = match HostFailurePolicy::try_from(desired.on_host_failure) {
+        Ok(HostFailurePolicy::Unspecified | HostFailurePolicy::Keep) => false,
+        Ok(HostFailurePolicy::Replace) => true,
+        // A newer controller's policy may demand what this agent cannot do.
+        Err(_) => return Err("this agent does not know the instance's host failure policy".into()),
+    };
+    let instance = desired.instance_id.parse().map_err(|e| format!("{e}"))?;
+    let spec = desired
+        .spec
+        .take()
+        .ok_or("the request to run has no spec")?;
+    guest(
+        instance,
+        PlacementEpoch(desired.placement_epoch),
+        leased,
+        spec,
+    )
+}
+
+/// The VM of a boot snapshot. Its name, port and ids are placeholders that no guest ever sees.
+pub fn warm(mut spec: InstanceSpec) -> Result<GuestSpec, String> {
+    spec.hostname = "nobody".to_owned();
+    spec.port = spec.port.map(|port| Port {
+        network_id: nube_types::NetworkId(0).to_string(),
+        network_name: "none".to_owned(),
+        address: "192.0.2.2".to_owned(),
+        gateway: "192.0.2.1".to_owned(),
+        mac_address: "02:00:00:00:00:00".to_owned(),
+        ..port
+    });
+    guest(InstanceId(0), PlacementEpoch(0), false, spec)
 }
 
 fn guest(
@@ -104,7 +130,11 @@ fn guest(
         vcpus: spec.vcpus,
         memory_mib: spec.memory_mib,
         disk_mib: spec.disk_mib,
-        image: image(image_wire)?,
+        image: image(image_wire, spec.base_format)?,
+        root_volume: (!spec.root_volume_id.is_empty())
+            .then(|| spec.root_volume_id.parse())
+            .transpose()
+            .map_err(|e| format!("{e}"))?,
         port: port(spec.port.ok_or("no network port was named")?)?,
         authorized_keys: spec.authorized_keys,
         user_data: spec.user_data.to_vec(),
@@ -138,8 +168,18 @@ fn login(image: &Image, changes: v1::KeyChanges) -> Result<Login, String> {
 }
 
 /// Converts an image, and checks digests, sizes and the kernel's command line.
-pub fn image(image: Image) -> Result<ImageSpec, String> {
-    let disk_format = match WireFormat::try_from(image.disk_format) {
+pub fn image(mut image: Image, base_format: i32) -> Result<ImageSpec, String> {
+    let layer = image
+        .layer
+        .take()
+        .map(|it| blob("layer", Some(it)))
+        .transpose()?;
+    let format = if layer.is_some() {
+        base_format
+    } else {
+        image.disk_format
+    };
+    let disk_format = match WireFormat::try_from(format) {
         Ok(WireFormat::Raw) => DiskFormat::Raw,
         Ok(WireFormat::Qcow2) => DiskFormat::Qcow2,
         Ok(WireFormat::Cd) => DiskFormat::Cd,
@@ -175,10 +215,11 @@ pub fn image(image: Image) -> Result<ImageSpec, String> {
         boot,
         seed_volume,
         uefi,
+        layer,
     })
 }
 
-fn blob(what: &str, blob: Option<Blob>) -> Result<(String, u64), String> {
+pub(crate) fn blob(what: &str, blob: Option<Blob>) -> Result<(String, u64), String> {
     let blob = blob.ok_or_else(|| format!("the image has no {what}"))?;
     // The digest becomes a file name: nothing but hexadecimal digits passes.
     if !is_digest(&blob.sha256) {

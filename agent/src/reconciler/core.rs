@@ -10,6 +10,7 @@
 //! output until `Recorded` arrives, so the caller cannot start a step or report a state before its
 //! record is written.
 
+mod arrival;
 mod exchange;
 mod show;
 mod slot;
@@ -44,6 +45,7 @@ pub struct Core {
     listed: bool,
     terms: Terms,
     paused: BTreeSet<InstanceId>,
+    incoming: BTreeMap<InstanceId, arrival::Incoming>,
     next_token: u64,
     view: View,
     /// Time of the input being handled.
@@ -72,16 +74,7 @@ impl Core {
     ) -> Self {
         let mut slots = BTreeMap::new();
         for found in found {
-            let (spec, found) = match found {
-                Recovered::Prepared(spec) => {
-                    let found = Found::Prepared(spec.epoch);
-                    (spec, found)
-                }
-                Recovered::Running(spec, run) => {
-                    let found = Found::Running(spec.epoch, run);
-                    (spec, found)
-                }
-            };
+            let (spec, found) = Found::of(found);
             let id = spec.instance;
             slots.insert(
                 id,
@@ -102,6 +95,7 @@ impl Core {
             listed: false,
             terms: Terms::default(),
             paused: BTreeSet::new(),
+            incoming: BTreeMap::new(),
             next_token: 0,
             view,
             now_ms: 0,
@@ -141,6 +135,8 @@ impl Core {
                 self.prolong();
                 self.settle_leased();
             }
+            Input::Incoming(incoming) => self.expect(incoming),
+            Input::Arrived { found, was_live } => self.arrived(found, was_live),
             Input::Told(ids) => self.told(ids),
             Input::Paused(paused) => {
                 let changed = &paused ^ &self.paused;
@@ -204,6 +200,9 @@ impl Core {
     }
 
     fn guest_ended(&mut self, ended: GuestEnded) {
+        if let Some(incoming) = self.incoming.get_mut(&ended.instance) {
+            incoming.ended = Some(ended.clone());
+        }
         if let Some(slot) = self.slots.get_mut(&ended.instance) {
             let crashed = matches!(ended.exit, GuestExit::Crashed(_));
             if crashed && slot.leased && self.terms.is_over(self.now_ms) {
@@ -250,7 +249,8 @@ impl Core {
 
     /// Extends the fencers' deadline to match the lease, if any guest is leased.
     fn prolong(&mut self) {
-        if self.slots.values().any(|slot| slot.leased)
+        let is_expected = self.expected().any(|spec| spec.leased);
+        if (is_expected || self.slots.values().any(|slot| slot.leased))
             && let Some(deadline_ms) = self.terms.prolong()
         {
             self.outputs.push(Output::Prolong { deadline_ms });

@@ -194,6 +194,7 @@ impl Images for Host {
             std::future::pending::<()>().await;
         }
         Ok(ImageFiles {
+            layer: None,
             disk: PathBuf::from("/disk"),
             boot: None,
         })
@@ -624,6 +625,7 @@ async fn finish_last_verb(host: &Host, done: bool) {
         Some("button") if done => drop(host.power_button(ID).await),
         Some("prepare") if done => {
             let files = ImageFiles {
+                layer: None,
                 disk: PathBuf::new(),
                 boot: None,
             };

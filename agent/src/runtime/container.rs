@@ -43,12 +43,14 @@ mod speed;
 mod start;
 mod subtree;
 pub mod view;
+mod volume;
 
 use std::io;
 use std::sync::Arc;
 
 use nube_os::problem::Effect;
-use nube_proto::v1::{CopyFiles, ExecCommand};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_types::VolumeId;
 
 pub use self::order::{Descriptors, Order};
 pub use self::shim::{receive, run};
@@ -62,6 +64,7 @@ use crate::sandbox::Host;
 use crate::sandbox::process::{Lock, Process, Spawned, reconnect};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
+use crate::volume::{Disk, User};
 
 /// Memory of the shim and crun, besides the container's own.
 const OVERHEAD_MIB: u64 = 16;
@@ -107,9 +110,13 @@ impl Runtime for Containers {
     }
 
     fn disk_file(&self, spec: &GuestSpec) -> std::path::PathBuf {
-        self.host
-            .directory(spec.instance)
-            .container_disk(spec.epoch)
+        match spec.root_volume {
+            Some(id) => self.host.volumes.file(id),
+            None => self
+                .host
+                .directory(spec.instance)
+                .container_disk(spec.epoch),
+        }
     }
 
     /// From the loop device, which counts in sectors of 512 bytes.
@@ -125,7 +132,12 @@ impl Runtime for Containers {
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
         let (path, mib) = (self.disk_file(&record.spec), record.spec.disk_mib);
         let blanks = self.host.config.instances_dir.with_file_name("blank-disks");
-        blocking("create disk", move || disk::ensure(&path, mib, &blanks)).await
+        match record.layer.clone() {
+            Some(layer) => {
+                blocking("create disk", move || disk::ensure_from(&path, mib, &layer)).await
+            }
+            None => blocking("create disk", move || disk::ensure(&path, mib, &blanks)).await,
+        }
     }
 
     /// The veth pair itself is created with each run.
@@ -210,9 +222,50 @@ impl Runtime for Containers {
         locked: Locked,
         relock: Relock<'_>,
         space: Allocate<'_>,
+        as_layer: bool,
     ) -> Result<DiskCopy, DriverError> {
         drop(locked);
-        self.archive(record, relock, space).await
+        match as_layer {
+            true => self.layer(record, relock, space).await,
+            false => self.archive(record, relock, space).await,
+        }
+    }
+
+    async fn copy_raw(
+        &self,
+        record: &Record,
+        locked: Locked,
+        relock: Relock<'_>,
+        disk: Option<&Disk>,
+    ) -> Result<(std::fs::File, DiskUse), DriverError> {
+        drop(locked);
+        let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
+        let data = disk.filter(|it| it.user.slot.is_some());
+        self.copy_still(record, relock, data, to).await
+    }
+
+    async fn attach_volume(
+        &self,
+        record: &Record,
+        live: &Live,
+        disk: &Disk,
+    ) -> Result<(), DriverError> {
+        let shim = volume::Shim::open(&self.host, &live.run).map_err(fault("attach volume"))?;
+        let first_uid = namespaces::first_uid(record.uid);
+        let cgroup = self.host.cgroups.version_2(&record.spec.instance.hex());
+        // Not on another thread: a cancelled caller would release its locks before the mount.
+        tokio::task::block_in_place(|| shim.attach(disk, first_uid, cgroup.as_deref()))
+            .map_err(fault("attach volume"))
+    }
+
+    async fn detach_volume(
+        &self,
+        live: &Live,
+        id: VolumeId,
+        _user: &User,
+    ) -> Result<(), DriverError> {
+        let shim = volume::Shim::open(&self.host, &live.run).map_err(fault("detach volume"))?;
+        tokio::task::block_in_place(|| shim.detach(id)).map_err(fault("detach volume"))
     }
 }
 
@@ -220,7 +273,5 @@ async fn blocking<T: Send + 'static>(
     step: &'static str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, DriverError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| DriverError::host(step, error))?
-        .map_err(fault(step))
+    crate::host::blocking(work).await.map_err(fault(step))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod boot_snapshot;
 mod clock;
 mod command_line;
+mod copier;
 mod copy;
 mod descriptors;
 #[doc(hidden)]
@@ -10,22 +11,25 @@ pub mod fuzzing;
 mod grow;
 #[doc(hidden)]
 pub mod guest_agent;
+mod migrate;
 pub(crate) mod overlay;
 mod start;
 mod uefi;
+mod volume;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use nube_os::problem::Effect;
-use nube_proto::v1::{CopyFiles, ExecCommand};
-use nube_types::InstanceId;
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_types::{InstanceId, VolumeId};
 use tokio_util::sync::CancellationToken;
 
 use self::boot_snapshot::{BootSnapshots, SnapshotBuilder};
 pub use self::command_line::MACHINE_TYPE;
 use self::guest_agent::GuestAgent;
+pub(crate) use self::migrate::Offer;
 pub use self::start::check_isolation;
 use super::exec::{Failed, Running};
 use super::{Allocate, DiskCopy, Locked, Relock, Runtime, StartCheck};
@@ -38,6 +42,7 @@ use crate::sandbox::Host;
 use crate::sandbox::process::{Lock, Process, reconnect};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
+use crate::volume::{Disk, User};
 
 /// QEMU's own memory: code, device state, thread stacks, and the page cache that is charged to
 /// it. Too little kills guests under load.
@@ -123,7 +128,10 @@ impl Runtime for Qemu {
     }
 
     fn disk_file(&self, spec: &GuestSpec) -> std::path::PathBuf {
-        self.host.directory(spec.instance).overlay(spec.epoch)
+        match spec.root_volume {
+            Some(id) => self.host.volumes.file(id),
+            None => self.host.directory(spec.instance).overlay(spec.epoch),
+        }
     }
 
     async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]> {
@@ -237,7 +245,36 @@ impl Runtime for Qemu {
         locked: Locked,
         _relock: Relock<'_>,
         space: Allocate<'_>,
+        as_layer: bool,
     ) -> Result<DiskCopy, DriverError> {
-        self.back_up(record, locked, space).await
+        self.back_up(record, locked, space, as_layer).await
+    }
+
+    async fn copy_raw(
+        &self,
+        record: &Record,
+        locked: Locked,
+        _relock: Relock<'_>,
+        disk: Option<&Disk>,
+    ) -> Result<(std::fs::File, DiskUse), DriverError> {
+        self.back_up_raw(record, locked, disk).await
+    }
+
+    async fn attach_volume(
+        &self,
+        _record: &Record,
+        live: &Live,
+        disk: &Disk,
+    ) -> Result<(), DriverError> {
+        volume::attach(live, disk).await
+    }
+
+    async fn detach_volume(
+        &self,
+        live: &Live,
+        id: VolumeId,
+        user: &User,
+    ) -> Result<(), DriverError> {
+        volume::detach(live, id, user).await
     }
 }

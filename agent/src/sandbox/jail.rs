@@ -10,6 +10,7 @@
 //!  /proc                          this one process
 //!  /dev/null  /dev/urandom        the first tells QEMU which file locks the kernel has
 //!  /dev/kvm                       only if the guest runs on KVM
+//!  /volumes                       sockets of its Ceph volumes, on a host that has Ceph
 //! ```
 //!
 //! These files come from the distribution's packages, are read-only, and reveal only which versions
@@ -36,6 +37,8 @@ const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
 /// The new root is mounted over this directory, which every host has. It is covered for
 /// this process alone.
 const PLACE: &CStr = c"/sys";
+/// Where QEMU finds the sockets of its volumes.
+pub const SOCKETS: &str = "/volumes";
 /// For file systems from which nothing is started.
 const INERT: c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
 
@@ -104,6 +107,17 @@ impl Jail {
             files,
             shown: shown.iter().map(both).collect::<io::Result<_>>()?,
         })
+    }
+
+    /// QEMU needs a path for these, so that it can connect again after a daemon's restart.
+    pub fn with_sockets(mut self, directory: Option<&Path>) -> io::Result<Self> {
+        if let Some(directory) = directory {
+            let at = inside(Path::new(SOCKETS))?;
+            self.directories.push(at.clone());
+            self.shown
+                .push((CString::new(directory.as_os_str().as_bytes())?, at));
+        }
+        Ok(self)
     }
 
     /// Moves this process into the jail. It must have come from [`fork`] or be the first

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 /// Longer than any answer that is used here; a longer line ends the connection.
@@ -53,6 +53,19 @@ pub enum Error {
     Refused { command: String, cause: String },
 }
 
+impl Error {
+    /// Whether QEMU refused a command because its object does not exist.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        let says = |cause: &str| {
+            ["not found", "Failed to find"]
+                .iter()
+                .any(|it| cause.contains(it))
+        };
+        matches!(self, Self::Refused { cause, .. } if says(cause))
+    }
+}
+
 type Answers = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Value, String>>>>>;
 
 /// One connection, ready for commands. Dropping it closes it.
@@ -61,6 +74,8 @@ pub struct Qmp {
     writer: tokio::sync::Mutex<(u64, OwnedWriteHalf)>,
     answers: Answers,
     reading: JoinHandle<()>,
+    /// Notified at the events that are not passed on, such as those of jobs and migrations.
+    activity: Arc<Notify>,
 }
 
 impl Drop for Qmp {
@@ -75,15 +90,29 @@ impl Qmp {
         let (reader, writer) = stream.into_split();
         let answers = Answers::default();
         let (events, incoming) = mpsc::channel(EVENTS_QUEUED);
-        let reading = tokio::spawn(read(Lines::new(reader), answers.clone(), events));
+        let activity = Arc::new(Notify::new());
+        let reading = read(
+            Lines::new(reader),
+            answers.clone(),
+            events,
+            Arc::clone(&activity),
+        );
+        let reading = tokio::spawn(reading);
         let qmp = Self {
             writer: tokio::sync::Mutex::new((0, writer)),
             answers,
             reading,
+            activity,
         };
         // QEMU accepts no other command before this one.
         qmp.ask("qmp_capabilities").await?;
         Ok((qmp, incoming))
+    }
+
+    /// Waits for an event since the previous call, or for this long. For one caller at a time.
+    pub async fn await_event(&self, wait: Duration) {
+        // Either way the caller asks for the state.
+        let _ = tokio::time::timeout(wait, self.activity.notified()).await;
     }
 
     /// Sends a command without arguments and waits for its answer.
@@ -155,6 +184,7 @@ async fn read<R: AsyncRead + Unpin>(
     mut lines: Lines<R>,
     answers: Answers,
     events: mpsc::Sender<Event>,
+    activity: Arc<Notify>,
 ) {
     while let Ok(Some(line)) = lines.next().await {
         let is_heard = match said(&line) {
@@ -165,7 +195,10 @@ async fn read<R: AsyncRead + Unpin>(
                 true
             }
             Some(Incoming::Event(event)) => events.send(event).await.is_ok(),
-            None => true,
+            None => {
+                activity.notify_one();
+                true
+            }
         };
         if !is_heard {
             break;

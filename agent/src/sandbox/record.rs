@@ -43,6 +43,11 @@ pub struct Record {
     pub disk: PathBuf,
     /// Kernel and initial RAM disk.
     pub boot: Option<(PathBuf, PathBuf)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layer: Option<PathBuf>,
+    /// It is being moved here, and must not run until the cluster has decided that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incoming: bool,
 }
 
 impl Record {
@@ -54,6 +59,8 @@ impl Record {
             spec: spec.clone(),
             disk: files.disk.clone(),
             boot: files.boot.clone(),
+            layer: files.layer.clone(),
+            is_incoming: false,
         }
     }
 }

@@ -58,6 +58,8 @@ pub struct Launch {
     pub group: Option<u32>,
     /// What it sees of the host.
     pub view: View,
+    /// A directory that it also sees, as [`jail::SOCKETS`].
+    pub sockets: Option<PathBuf>,
     /// Set for a leased instance.
     pub fencer: Option<Fencer>,
 }
@@ -185,7 +187,7 @@ impl Orders {
     fn of(launch: &Launch) -> io::Result<Self> {
         let jail = match launch.view {
             View::Host => None,
-            view => Some(Jail::of(&launch.program, view)?),
+            view => Some(Jail::of(&launch.program, view)?.with_sockets(launch.sockets.as_deref())?),
         };
         Ok(Self {
             pid_number: -1,
@@ -332,6 +334,7 @@ mod test {
     fn start(program: &str, arguments: &[&str]) -> io::Result<Launched> {
         launch(
             Launch {
+                sockets: None,
                 program: program.into(),
                 arguments: arguments.iter().map(OsString::from).collect(),
                 inherited: Vec::new(),

@@ -14,10 +14,12 @@ use nube_types::limits::HEARTBEAT_MS;
 
 use super::roster::Roster;
 use super::rules::{Leadership, LinkId, RevisionGate};
+use crate::guest::GuestSpec;
 use crate::reconciler::convert;
 use crate::reconciler::instance::DesiredInstance;
 use crate::reconciler::lease::{Held, Lease};
 use crate::reconciler::report::{Outbox, View};
+use crate::storage;
 
 /// Required interval of [`HubInput::Tick`], which drives heartbeats, resends and the ageing of
 /// leadership claims.
@@ -47,6 +49,10 @@ pub enum HubOutput {
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
+    /// The volumes and moves of the same list, before `Obey`. Left out while there are none.
+    Storage(Arc<storage::Desired>),
+    /// The VMs whose boot snapshots to build.
+    Warm(Vec<GuestSpec>),
     /// The leader's list of networks, for the network task.
     Networks(Arc<DesiredNetworks>),
     /// A lease from the leader, for the reconciler.
@@ -72,6 +78,7 @@ pub struct Hub {
     /// Sequence of the last heartbeat, counted across all links.
     beats: u64,
     lease: Lease,
+    has_storage: bool,
     outputs: Vec<HubOutput>,
 }
 
@@ -103,6 +110,7 @@ impl Hub {
             view,
             beats: 0,
             lease: Lease::default(),
+            has_storage: false,
             outputs: Vec::new(),
         }
     }
@@ -176,6 +184,12 @@ impl Hub {
             Message::Desired(desired) => link.desired = Some(desired),
             Message::Networks(networks) if leads => self.obey_networks(networks),
             Message::Networks(networks) => link.networks = Some(networks),
+            Message::WarmImages(warm) => {
+                let specs = warm.specs.into_iter().map(convert::warm);
+                // A newer controller may list an image that this agent cannot use.
+                self.outputs
+                    .push(HubOutput::Warm(specs.flatten().collect()));
+            }
             Message::ReportAck(ack) if leads => {
                 let told_dead = self.outbox.acked(ack.agent_epoch, ack.sequence);
                 if !told_dead.is_empty() {
@@ -251,6 +265,11 @@ impl Hub {
         if !self.gate.passes(desired.revision) {
             tracing::warn!(revision = desired.revision, "ignored an older list");
             return;
+        }
+        let has_storage = !desired.volumes.is_empty() || !desired.moves.is_empty();
+        if std::mem::replace(&mut self.has_storage, has_storage) || has_storage {
+            let storage = storage::convert::desired(desired.volumes, desired.moves);
+            self.outputs.push(HubOutput::Storage(Arc::new(storage)));
         }
         let mut desired_list = Vec::with_capacity(desired.instances.len());
         for instance in desired.instances {

@@ -156,7 +156,9 @@ async fn exchange<D: Driver>(
         match message.message {
             Some(controller_message::Message::OpenStream(open)) => {
                 let client = match open.kind {
-                    Some(open_stream::Kind::Disk(_)) => self::client(transfers.clone()),
+                    Some(open_stream::Kind::Disk(_) | open_stream::Kind::Backup(_)) => {
+                        self::client(transfers.clone())
+                    }
                     _ => client.clone(),
                 };
                 shared.streams.clone().open(client, open);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nube_proto::agent::v1::{DiskCopied, StreamDone, StreamDown, StreamUp, stream_up};
+use nube_proto::agent::v1::{DiskCopied, DiskTarget, StreamDone, StreamDown, StreamUp, stream_up};
 use nube_types::{InstanceId, PlacementEpoch};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, mpsc};
@@ -30,7 +30,7 @@ const COPYING_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Copies {
     pub(super) copies: Arc<dyn CopyStore>,
-    turns: Semaphore,
+    pub(super) turns: Semaphore,
 }
 
 impl Copies {
@@ -43,7 +43,7 @@ impl Copies {
     pub async fn send<D: Driver>(
         &self,
         driver: &D,
-        disk: (InstanceId, PlacementEpoch),
+        disk: (InstanceId, DiskTarget),
         up: mpsc::Sender<StreamUp>,
         mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
     ) -> Result<(), String> {
@@ -72,18 +72,21 @@ impl Copies {
     }
 
     pub async fn fetch(&self, image: ImageSpec) -> Result<(), String> {
-        let fetched = self.copies.fetch(image).await;
-        fetched.map_err(|error| error.to_string())
+        self.copies.image(&image).await.map(drop)
     }
 
     async fn make<D: Driver>(
         &self,
         driver: &D,
-        (id, epoch): (InstanceId, PlacementEpoch),
+        (id, asked): (InstanceId, DiskTarget),
     ) -> Result<(File, DiskCopied, Stored), String> {
         let turn = self.turns.acquire().await.map_err(|e| e.to_string())?;
         let space = |bytes| self.copies.scratch(bytes).map_err(|e| e.to_string());
-        let copy = driver.copy_disk(id, epoch, &space).await;
+        let epoch = PlacementEpoch(asked.placement_epoch);
+        let copy = match asked.layer {
+            true => driver.copy_layer(id, epoch, &space).await,
+            false => driver.copy_disk(id, epoch, &space).await,
+        };
         drop(turn);
         let copies = Arc::clone(&self.copies);
         let finish = move || finish(copy.map_err(|e| e.to_string())?, copies);
@@ -150,7 +153,10 @@ fn finish(
     Ok((file, copied, kept))
 }
 
-async fn say(up: &mpsc::Sender<StreamUp>, message: stream_up::Message) -> Result<(), String> {
+pub(super) async fn say(
+    up: &mpsc::Sender<StreamUp>,
+    message: stream_up::Message,
+) -> Result<(), String> {
     let message = StreamUp {
         message: Some(message),
     };

@@ -37,11 +37,22 @@ impl CopyStore for Stored {
     fn discard(&self, sha256: &str) {
         self.0.lock().expect("lock").retain(|kept| kept != sha256);
     }
-    fn fetch(&self, image: ImageSpec) -> crate::image::Fetching<'_> {
+}
+
+#[tonic::async_trait]
+impl crate::volume::Sources for Stored {
+    async fn image(&self, image: &ImageSpec) -> Result<ImageFiles, String> {
         let kept = self.0.lock().expect("lock").contains(&image.disk_sha256);
-        let absent = std::io::Error::other("no controller has it");
-        let fetched = if kept { Ok(()) } else { Err(absent.into()) };
-        Box::pin(std::future::ready(fetched))
+        let files = ImageFiles {
+            disk: image.disk_sha256.clone().into(),
+            boot: None,
+            layer: None,
+        };
+        kept.then_some(files)
+            .ok_or_else(|| "image cache: no controller has it".to_owned())
+    }
+    async fn blob(&self, _: &str) -> Result<crate::image::BlobStream, String> {
+        Err("no controller has it".to_owned())
     }
 }
 
@@ -297,9 +308,13 @@ async fn disk_of(id: u64) -> Vec<stream_up::Message> {
     let (_listener, streams) = rig(0).await;
     let (up, mut said) = mpsc::channel(CHUNKS_UNDER_WAY);
     let (reader, down) = mpsc::channel(1);
+    let whole = nube_proto::agent::v1::DiskTarget {
+        placement_epoch: 1,
+        layer: false,
+    };
     let sending = streams.disks.send(
         &*streams.driver,
-        (InstanceId(id), PlacementEpoch(1)),
+        (InstanceId(id), whole),
         up,
         ReceiverStream::new(down),
     );
@@ -355,7 +370,10 @@ async fn files(streams: &Streams<Loopback>, sha256: &str) -> Option<stream_up::M
         ..Default::default()
     };
     let image = Some(Box::new(image));
-    let files = nube_proto::agent::v1::FilesTarget { image };
+    let files = nube_proto::agent::v1::FilesTarget {
+        image,
+        ..Default::default()
+    };
     let open = OpenStream {
         kind: Some(open_stream::Kind::Files(files)),
         ..tunnel(0, 0)

@@ -23,6 +23,7 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
         name: args.name,
         count: args.count,
         instance_type: args.instance_type.unwrap_or_default(),
+        incremental: true,
     };
     let clone = |channel| {
         let request = request.clone();

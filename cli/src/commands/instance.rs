@@ -9,9 +9,11 @@ use nube_client::{Client, wait};
 use nube_present::instance::is_paused;
 use nube_present::text::{age, enum_word, kind_word, mib, money, or_dash, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     ChangeInstanceRequest, DesiredState, GetInstanceRequest, HostFailurePolicy, Instance,
-    InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse, SshKeyState,
+    InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse, ListVolumesRequest,
+    SshKeyState, Volume,
 };
 
 use self::args::{Change, List, Order, Show};
@@ -93,7 +95,23 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
     };
     let client = app.client()?;
     let instance = call!(client, "show", InstanceServiceClient.get_instance(request))?;
-    app.output.message(&instance, |_| details(&instance))
+    let volumes = match app.output.for_people() && !instance.volume_ids.is_empty() {
+        true => volumes_of(&client, &instance).await?,
+        false => Vec::new(),
+    };
+    app.output
+        .message(&instance, |_| details_with(&instance, &volumes))
+}
+
+async fn volumes_of(client: &Client, instance: &Instance) -> Result<Vec<Volume>> {
+    let request = ListVolumesRequest {
+        instance: instance.id.clone(),
+        ..Default::default()
+    };
+    Ok(
+        pages!(client, "list volumes", VolumeServiceClient.list_volumes(request) -> volumes)
+            .volumes,
+    )
 }
 
 pub async fn get(client: &Client, name: &str) -> Result<Instance> {
@@ -238,6 +256,31 @@ fn user_data_line(i: &Instance) -> String {
 }
 
 pub fn details(i: &Instance) -> String {
+    details_with(i, &[])
+}
+
+/// A volume that is not among `volumes` is shown by its id.
+fn add_storage(fields: &mut Fields, i: &Instance, volumes: &[Volume]) {
+    if !i.move_operation_id.is_empty() {
+        let id = &i.move_operation_id;
+        fields.add("moving", format!("see `cloudctl operation show {id}`"));
+    }
+    for id in &i.volume_ids {
+        let line = volumes.iter().find(|it| it.id == *id).map(|it| {
+            let state = enum_word(it.state().as_str_name(), "VOLUME_STATE");
+            let place = if it.is_root { "boot volume" } else { &it.path };
+            format!(
+                "{}: {}, {state}, {}",
+                it.name,
+                mib(it.size_mib),
+                or_dash(place)
+            )
+        });
+        fields.add("volume", line.as_ref().unwrap_or(id));
+    }
+}
+
+fn details_with(i: &Instance, volumes: &[Volume]) -> String {
     let mut fields = Fields::default();
     fields.add("name", &i.name);
     fields.add("id", &i.id);
@@ -253,6 +296,7 @@ pub fn details(i: &Instance) -> String {
     );
     fields.add("image", format!("{} ({})", i.image_name, i.image_id));
     fields.add("node", node_line(i));
+    add_storage(&mut fields, i, volumes);
     let policy = i.on_host_failure();
     if policy != HostFailurePolicy::Unspecified {
         let word = enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY");
@@ -287,14 +331,9 @@ pub fn details(i: &Instance) -> String {
     fields.add("user-data", user_data_line(i));
     fields.add("scaling group", &i.scaling_group_id);
     fields.add("labels", label::text(&i.labels));
-    fields.add(
-        "protection",
-        if i.delete_protection {
-            "cannot be deleted or rebuilt"
-        } else {
-            ""
-        },
-    );
+    if i.delete_protection {
+        fields.add("protection", "cannot be deleted or rebuilt");
+    }
     if i.expires_at_ms > 0 {
         fields.add(
             "expires",

@@ -50,6 +50,8 @@ pub enum Kind {
     #[value(alias = "scaling_group")]
     ScalingGroup,
     Project,
+    Volume,
+    Backup,
 }
 
 pub async fn run(app: &App, args: Label) -> Result<()> {

@@ -115,7 +115,9 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         delete_protection: args.protect,
         expires_at_ms: args.expires.unwrap_or_default().at_ms,
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
-        ..checked_template(client, args.template).await?
+        boot_volume: args.boot_volume.unwrap_or_default(),
+        volumes: args.volumes,
+        ..checked_template(client, *args.template).await?
     })
 }
 
@@ -123,7 +125,8 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
 pub async fn checked_template(client: &Client, args: Template) -> Result<LaunchInstancesRequest> {
     let has_settings = !args.env.is_empty() || !args.command.is_empty() || args.restart.is_some();
     let request = template(args)?;
-    if request.user_data.is_empty() {
+    // A launch from a boot volume names no image.
+    if request.user_data.is_empty() || request.image.is_empty() {
         return Ok(request);
     }
     let image = image::get(client, request.image.clone()).await?;
@@ -160,7 +163,7 @@ fn template(args: Template) -> Result<LaunchInstancesRequest> {
         Some(Kind::Container) => InstanceKind::Container,
     };
     Ok(LaunchInstancesRequest {
-        image: args.image,
+        image: args.image.unwrap_or_default(),
         instance_type: args.instance_type.unwrap_or_default(),
         ssh_keys: args.ssh_keys,
         user_data: user_data.into(),
@@ -315,6 +318,19 @@ mod test {
         );
         let told = epilogue(&answer, &["80/tcp".to_owned(), "53/udp".to_owned()]);
         assert!(told.contains("\nports:  80/tcp, 53/udp; "), "{told}");
+    }
+
+    #[test]
+    fn a_boot_volume_takes_the_place_of_the_image() {
+        use clap::Parser;
+        let parses = |line: &str| {
+            let words = ["cloudctl", "launch"].into_iter().chain(line.split(' '));
+            crate::args::Cli::try_parse_from(words).is_ok()
+        };
+        assert!(parses("--boot-volume root --volume a --volume b:/srv"));
+        assert!(!parses("micro --boot-volume root"));
+        assert!(!parses("--volume a"));
+        assert!(!parses("micro --volume a:srv"));
     }
 
     #[test]

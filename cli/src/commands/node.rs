@@ -13,7 +13,7 @@ use nube_proto::v1::{
 
 use self::args::Node as Verb;
 use super::label::LabelEdit;
-use super::{App, member};
+use super::{App, member, move_instance};
 use crate::args::Confirm;
 use crate::confirm;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
@@ -42,7 +42,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             confirm,
         } => return remove(app, &client, node, force, confirm).await,
         Verb::Show { node } => get(&client, node).await?,
-        Verb::Drain { node } => change(&client, node, true).await?,
+        Verb::Drain {
+            node,
+            evacuate: true,
+            cold,
+            wait,
+        } => {
+            return move_instance::evacuate(app, &client, node, cold, wait).await;
+        }
+        Verb::Drain { node, .. } => change(&client, node, true).await?,
         Verb::Uncordon { node } => change(&client, node, false).await?,
         Verb::Overcommit { node, cpu, disk } => {
             let request = SetNodeOvercommitRequest {

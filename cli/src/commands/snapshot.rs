@@ -65,6 +65,7 @@ async fn create(client: &Client, name: String, instance: String) -> Result<Snaps
         request_id: client.request_id(),
         name,
         instance,
+        incremental: true,
     };
     let create = |channel| {
         let request = request.clone();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nube_client::error::{Context, Error, Result};
-use nube_os::firewall::{Firewall, UPLINK_PREFIX, WIREGUARD_PORT};
+use nube_os::firewall::{Firewall, MOVE_PORT, UPLINK_PREFIX, WIREGUARD_PORT};
 use nube_os::needs;
 use nube_os::problem::{Effect, Problem};
 use nube_os::process::{capture, capture_text, quietly};
@@ -193,7 +193,9 @@ fn firewall_for(has_agent: bool, listen: &[String]) -> Vec<Problem> {
         .map(|port| ("tcp", port))
         .collect();
     ports.dedup();
-    ports.extend(has_agent.then_some(("udp", WIREGUARD_PORT)));
+    if has_agent {
+        ports.extend([("udp", WIREGUARD_PORT), ("tcp", MOVE_PORT)]);
+    }
     firewall(has_agent.then_some(UPLINK_PREFIX), &ports)
 }
 

@@ -71,6 +71,20 @@ fn described(digest: &str) -> [(&str, &str); 3] {
 }
 
 #[test]
+fn the_other_disks_of_an_ovf_package_are_converted() {
+    let (folder, digest) = Folder::with_disk();
+    folder.convert("vm/boot.vmdk", STREAM);
+    let file = r#"<File ovf:id="file2" ovf:href="data.vmdk"/></References>"#;
+    let disk = r#"<DiskSection><Disk ovf:diskId="vmdisk2" ovf:fileRef="file2"/>"#;
+    let text = ovf("boot.vmdk").replace("</References>", file);
+    folder.write("vm/vm.ovf", text.replace("<DiskSection>", disk));
+    folder.refuses("vm", "data.vmdk");
+    folder.run("qemu-img create -q -f vmdk vm/data.vmdk 8M");
+    let said = folder.takes("vm", &described(&digest));
+    assert!(said.contains("a data disk of 8 MiB"), "{said}");
+}
+
+#[test]
 fn an_ovf_package_is_taken_however_it_is_packed() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("vm/disk.vmdk", STREAM);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
-use nube_types::{AddressId, ImageId, InstanceId, KeyBytes, SnapshotId};
+use nube_types::{AddressId, BackupId, ImageId, InstanceId, KeyBytes, SnapshotId, VolumeId};
 
 use crate::round::Unit;
 
@@ -13,11 +13,11 @@ use crate::round::Unit;
 pub const ADDRESS: &str = "address";
 /// The resource of bytes from instances to the internet, priced per GiB.
 pub const INTERNET_OUT: &str = "internet-out";
-/// The resource of disk space beyond the instance type's, per GiB and hour.
+/// The resource of volumes, and of disk space beyond the instance type's, per GiB and hour.
 pub const DISK: &str = "disk";
 /// The resource of a stored image, per GiB and hour.
 pub const IMAGE: &str = "image";
-/// The resource of a stored snapshot, per GiB and hour.
+/// The resource of a stored snapshot or backup, per GiB and hour.
 pub const SNAPSHOT: &str = "snapshot";
 
 /// Everything with a price, except the instance types.
@@ -41,6 +41,10 @@ pub enum Subject {
     Image(#[n(0)] ImageId),
     #[n(4)]
     Snapshot(#[n(0)] SnapshotId),
+    #[n(5)]
+    Volume(#[n(0)] VolumeId),
+    #[n(6)]
+    Backup(#[n(0)] BackupId),
 }
 
 impl Subject {
@@ -51,7 +55,11 @@ impl Subject {
     pub fn unit(self) -> Unit {
         match self {
             Self::Instance(_) | Self::Address(_) => Unit::Second,
-            Self::Disk(_) | Self::Image(_) | Self::Snapshot(_) => Unit::MibSecond,
+            Self::Disk(_)
+            | Self::Image(_)
+            | Self::Snapshot(_)
+            | Self::Volume(_)
+            | Self::Backup(_) => Unit::MibSecond,
         }
     }
 
@@ -60,7 +68,11 @@ impl Subject {
     pub fn instance(self) -> Option<InstanceId> {
         match self {
             Self::Instance(id) | Self::Disk(id) => Some(id),
-            Self::Address(_) | Self::Image(_) | Self::Snapshot(_) => None,
+            Self::Address(_)
+            | Self::Image(_)
+            | Self::Snapshot(_)
+            | Self::Volume(_)
+            | Self::Backup(_) => None,
         }
     }
 }
@@ -73,6 +85,8 @@ impl KeyBytes for Subject {
             Self::Disk(id) => (2, id.0),
             Self::Image(id) => (3, id.0),
             Self::Snapshot(id) => (4, id.0),
+            Self::Volume(id) => (5, id.0),
+            Self::Backup(id) => (6, id.0),
         };
         bytes.push(kind);
         number.append_to(bytes);
@@ -103,6 +117,18 @@ impl From<SnapshotId> for Subject {
     }
 }
 
+impl From<VolumeId> for Subject {
+    fn from(id: VolumeId) -> Self {
+        Self::Volume(id)
+    }
+}
+
+impl From<BackupId> for Subject {
+    fn from(id: BackupId) -> Self {
+        Self::Backup(id)
+    }
+}
+
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -111,6 +137,8 @@ impl fmt::Display for Subject {
             Self::Disk(id) => write!(f, "{DISK_PREFIX}{}", id.hex()),
             Self::Image(id) => id.fmt(f),
             Self::Snapshot(id) => id.fmt(f),
+            Self::Volume(id) => id.fmt(f),
+            Self::Backup(id) => id.fmt(f),
         }
     }
 }
@@ -132,6 +160,8 @@ impl FromStr for Subject {
         address
             .or_else(|_| image())
             .or_else(|_| snapshot())
+            .or_else(|_| text.parse().map(Self::Volume))
+            .or_else(|_| text.parse().map(Self::Backup))
             .or_else(|_| instance())
     }
 }
@@ -148,6 +178,8 @@ mod test {
             Subject::Disk(InstanceId(7)),
             Subject::Image(ImageId(7)),
             Subject::Snapshot(SnapshotId(7)),
+            Subject::Volume(VolumeId(7)),
+            Subject::Backup(BackupId(7)),
         ];
         let mut keys = Vec::new();
         for subject in all {

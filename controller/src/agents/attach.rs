@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use nube_proto::agent::v1::stream_closed::Cause;
-use nube_proto::agent::v1::{DiskCopied, StreamDown, StreamUp, stream_up};
+use nube_proto::agent::v1::{BackupMade, DiskCopied, StreamDown, StreamUp, stream_up};
 use nube_proto::v1::ExecExit;
 use nube_types::limits::TUNNELS_MAX;
 use nube_types::{NodeId, ProjectId, Share, Shares};
@@ -25,13 +25,15 @@ pub const GRACE: Duration = Duration::from_secs(10);
 const DOWN_QUEUE: usize = 8;
 
 /// A message from the agent's end of a stream.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum FromGuest {
     Data(Bytes),
     /// Why the agent is about to close the stream.
     Closed(Cause),
     /// The disk was copied; its bytes follow.
     Copied(DiskCopied),
+    /// The files of a backup; the bytes of the new ones follow.
+    Backup(Box<BackupMade>),
     Done,
     /// Why copying the disk or fetching the files failed.
     Failed(String),
@@ -166,6 +168,7 @@ fn data_of(mut up: Streaming<StreamUp>) -> Up {
                     yield FromGuest::Closed(closed.cause());
                 }
                 Some(stream_up::Message::Copied(copied)) => yield FromGuest::Copied(copied),
+                Some(stream_up::Message::Backup(made)) => yield FromGuest::Backup(made),
                 Some(stream_up::Message::Done(_)) => yield FromGuest::Done,
                 Some(stream_up::Message::Failed(reason)) => yield FromGuest::Failed(reason),
                 Some(stream_up::Message::Errors(data)) => yield FromGuest::Errors(data),

@@ -1,13 +1,19 @@
 //! Builds the desired state of a node. Secrets are added only here, so a guest's SSH host key and
 //! user-data reach only the host that runs it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port};
-use nube_state::instance::keys;
-use nube_state::{DesiredState, Eviction, Instance, Snapshot, State};
+use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port, WarmImages};
+use nube_proto::machine;
+use nube_state::instance::{keys, resize};
+use nube_state::operation::moves;
+use nube_state::{
+    Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, instance_type, volume,
+};
 use nube_types::{InstanceId, NodeId, net};
 
+use super::storage;
 use crate::auth::secret;
 use crate::auth::secret::Secret;
 use crate::wire::convert;
@@ -16,6 +22,9 @@ use crate::wire::convert;
 /// would fragment packets between hosts.
 pub const MTU: u32 = 1370;
 
+/// Each boot snapshot takes a boot, and as much disk space as the guest has used of its memory.
+const WARM_MAX: usize = 4;
+
 /// The private SSH host keys of a node's last desired state. Deriving one takes much longer than the
 /// rest of an instance's specification.
 pub type HostKeys = BTreeMap<InstanceId, String>;
@@ -23,7 +32,7 @@ pub type HostKeys = BTreeMap<InstanceId, String>;
 #[must_use]
 pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId) -> Desired {
     let mut earlier = std::mem::take(keys);
-    let instances = state.instances_on(node).map(|placed| {
+    let mut with_key = |placed: &Instance| {
         let mut desired = instance(state, secret, placed);
         if let Some(spec) = &mut desired.spec {
             let derive = || secret::private_text(&secret.ssh_host_key(placed.id));
@@ -31,7 +40,13 @@ pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId
             keys.insert(placed.id, spec.ssh_host_private_key.clone());
         }
         desired
-    });
+    };
+    let moves = storage::moves(state, secret, node, &mut with_key);
+    let (arriving, arriving_volumes) = storage::arriving(state, node);
+    let settled = state
+        .instances_on(node)
+        .filter(|it| !arriving.contains(&it.id));
+    let instances = settled.map(with_key);
     let known = state.nodes.get(&node);
     Desired {
         revision: state.index,
@@ -39,6 +54,8 @@ pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId
             .chain(state.evictions_on(node).map(eviction))
             .collect(),
         fence_epoch: known.map_or(0, |node| node.fence_epoch),
+        volumes: storage::volumes(state, node, &arriving_volumes),
+        moves,
     }
 }
 
@@ -71,6 +88,57 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
     }
 }
 
+/// An image for a host, and the `base_format` that goes with it.
+#[must_use]
+pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
+    let mut message = convert::image(image);
+    let base_format = match message.layer {
+        Some(_) => std::mem::take(&mut message.disk_format),
+        None => 0,
+    };
+    (message, base_format)
+}
+
+/// The images that launches are likely to use: the newest versions of the public ones and the
+/// default project's, if their guests can resume from a boot snapshot.
+fn warm(state: &State) -> Vec<&Image> {
+    let default = state.cluster.map(|it| it.default_project);
+    let is_likely = |it: &&Image| {
+        let is_offered = it.public || Some(it.spec.project) == default;
+        is_offered && it.spec.clones_of.is_none() && machine::can_wait(&it.spec.cmdline)
+    };
+    let mut images: Vec<&Image> = state.images.iter().filter(is_likely).collect();
+    images.sort_by_key(|it| Reverse((it.spec.project, it.name(), it.edition)));
+    images.dedup_by_key(|it| (it.spec.project, it.name().clone()));
+    images.sort_by_key(|it| Reverse(it.created_at));
+    images.truncate(WARM_MAX);
+    images
+}
+
+/// A VM of each likely image, with the type that a launch gets by default.
+#[must_use]
+pub fn warm_images(state: &State) -> WarmImages {
+    let spec = |it: &Image| {
+        let size = instance_type::default_for(state, it)?;
+        let (image, base_format) = image(it);
+        Some(InstanceSpec {
+            vcpus: size.vcpus,
+            memory_mib: size.memory.0,
+            disk_mib: resize::disk_of(size, it).0,
+            image: Some(image),
+            base_format,
+            port: Some(Port {
+                mtu: MTU,
+                ..Port::default()
+            }),
+            ..InstanceSpec::default()
+        })
+    };
+    WarmImages {
+        specs: warm(state).into_iter().filter_map(spec).collect(),
+    }
+}
+
 fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceSpec> {
     let image = state.images.get(&instance.image)?;
     let network = state.networks.get(&instance.network)?;
@@ -81,13 +149,17 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             instance.id
         );
     }
+    let (for_host, base_format) = self::image(image);
+    let root = volume::root_of(state, instance.id);
     Some(InstanceSpec {
         hostname: instance.name.to_string(),
         project_id: instance.project.to_string(),
         vcpus: instance.vcpus,
         memory_mib: instance.memory.0,
         disk_mib: instance.disk.0,
-        image: Some(convert::image(image)),
+        image: Some(for_host),
+        base_format,
+        root_volume_id: root.map(|it| it.id.to_string()).unwrap_or_default(),
         port: Some(Port {
             network_id: network.id.to_string(),
             network_number: network.number,
@@ -116,7 +188,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
     })
 }
 
-/// Whether the image or a snapshot of an instance on this node uses the blob.
+/// Whether the node needs the blob for an instance, a snapshot of one, a volume or a backup.
 #[must_use]
 pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
     let snapshots = state.snapshots.iter().filter(|snapshot| {
@@ -124,8 +196,14 @@ pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
         whose.is_some_and(|instance| instance.node == node && instance.holds_place())
     });
     let images = state.instances_on(node).map(|instance| instance.image);
-    images
+    let incoming =
+        moves::on_node(state, node).filter_map(|(it, ..)| state.instances.get(&it.instance()?));
+    let images = images
         .chain(snapshots.map(Snapshot::image))
-        .filter_map(|image| state.images.get(&image))
-        .any(|image| image.blobs().any(|blob| blob.sha256 == *sha256))
+        .chain(incoming.map(|it| it.image));
+    let images = images.filter_map(|image| state.images.get(&image));
+    let is_meant = |blob: &Blob| blob.sha256 == *sha256;
+    images.flat_map(Image::blobs).any(is_meant)
+        || storage::blobs(state, node).any(is_meant)
+        || warm(state).into_iter().flat_map(Image::blobs).any(is_meant)
 }

@@ -11,7 +11,7 @@ use nube_state::command::{
     InstanceTraffic, KeyResult, Observed, ReportInstances, ReportKeys, ReportTargetHealth,
     ReportTraffic, TargetVerdict,
 };
-use nube_state::{Accelerator, InstanceStage, InstanceState, Isolation, NodeFacts};
+use nube_state::{Accelerator, DiskUse, InstanceStage, InstanceState, Isolation, NodeFacts};
 use nube_types::limits::{INSTANCES_MAX, NODE_LABEL_VALUE_BYTES_MAX, REASON_BYTES_MAX};
 use nube_types::{Mib, Name, NodeId, PlacementEpoch, label};
 use tonic::Status;
@@ -38,7 +38,7 @@ fn bounded(field: &str, text: &str, bytes_max: usize) -> Result<String, Status> 
     Ok(text.to_owned())
 }
 
-fn cut(text: &str, bytes_max: usize) -> String {
+pub(super) fn cut(text: &str, bytes_max: usize) -> String {
     let clean: String = text
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
@@ -134,6 +134,7 @@ pub fn health_of_host(hello: &Hello) -> HostHealth {
         ..*problem
     };
     HostHealth {
+        processor: text(&hello.processor),
         problems: hello
             .problems
             .iter()
@@ -244,6 +245,17 @@ pub fn keys(node: NodeId, report: &KeyReport) -> Result<ReportKeys, Status> {
     });
     let results = results.collect::<Result<_, Status>>()?;
     Ok(ReportKeys { node, results })
+}
+
+#[must_use]
+pub fn disk_use(of: v1::DiskUse) -> DiskUse {
+    match of {
+        // Older agents do not report it.
+        v1::DiskUse::Unspecified => DiskUse::Unknown,
+        v1::DiskUse::AtRest => DiskUse::AtRest,
+        v1::DiskUse::WrittenTo => DiskUse::WrittenTo,
+        v1::DiskUse::Off => DiskUse::Off,
+    }
 }
 
 fn state(number: i32) -> Option<InstanceState> {

@@ -9,6 +9,7 @@ use nube_proto::agent::v1::{
     DesiredSecurityRule, DesiredSubnet, DesiredTarget, ElasticAddress, NetworkPort, OverlayHost,
     desired_security_rule,
 };
+use nube_state::operation::{self, moves::Step};
 use nube_state::security_group::{Direction, Peer};
 use nube_state::{
     Address, AddressTarget, Instance, LoadBalancer, Network, SecurityGroup, SecurityRule, State,
@@ -21,13 +22,31 @@ use crate::wire::convert;
 
 #[must_use]
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
-    let placed: BTreeSet<NetworkId> = state.instances_on(node).map(|i| i.network).collect();
+    // The target of a move prepares its tunnels and rules before the guest arrives.
+    let copying = operation::running(state).filter_map(|it| {
+        let to = it.as_move().filter(|it| it.step != Step::Queued)?.to?;
+        Some((state.instances.get(&it.instance()?)?.network, to))
+    });
+    let incoming: Vec<(NetworkId, NodeId)> = copying.collect();
+    let mut placed: BTreeSet<NetworkId> = state.instances_on(node).map(|i| i.network).collect();
+    placed.extend(
+        incoming
+            .iter()
+            .filter(|(_, to)| *to == node)
+            .map(|(id, _)| id),
+    );
     let networks = placed.iter().filter_map(|id| state.networks.get(id));
     let all = |id: &NetworkId| (*id, NodeId(0))..=(*id, NodeId(u64::MAX));
     let hosts = placed
         .iter()
         .flat_map(|id| state.derived.network.port_hosts.range(all(id)));
-    let hosts: BTreeSet<NodeId> = hosts.map(|((_, node), _)| *node).collect();
+    let mut hosts: BTreeSet<NodeId> = hosts.map(|((_, node), _)| *node).collect();
+    hosts.extend(
+        incoming
+            .iter()
+            .filter(|(id, _)| placed.contains(id))
+            .map(|(_, to)| to),
+    );
     DesiredNetworks {
         revision: state.index,
         networks: networks.map(|one| desired(state, one, node)).collect(),

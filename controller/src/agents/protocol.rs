@@ -8,11 +8,13 @@
 //! At most one proposal and one confirmation are in flight. Of the messages that arrive meanwhile,
 //! only the newest of each kind is kept: agents resend what was not acknowledged.
 
+mod io;
+
 use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_proto::agent::v1::{
     AgentMessage, HealthReport, HeartbeatAck, KeyReport, Leadership, LeaseGrant, Report, ReportAck,
-    TrafficReport,
+    StorageReport, TrafficReport, WarmImages,
 };
 use nube_state::instance::keys;
 use nube_state::{Command, NodeFacts, Outcome, State, member, trust};
@@ -20,8 +22,9 @@ use nube_types::NodeId;
 use nube_types::limits::LEASE_MS;
 use tonic::Status;
 
+pub use self::io::{Input, Output, Proposed};
 use super::lease::{Grant, Leases};
-use super::{desired, facts, networks, news};
+use super::{desired, facts, networks, news, storage};
 use crate::auth::secret::Secret;
 
 /// The controller's current state and Raft status.
@@ -38,49 +41,6 @@ impl ControllerView<'_> {
     fn leads(&self) -> bool {
         self.leader_ready && self.state.cluster.is_some()
     }
-}
-
-/// The result of a proposal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Proposed {
-    /// Committed and applied locally. The outcome may be a refusal.
-    Applied(Outcome),
-    /// The result is unknown. The command may still take effect.
-    Lost,
-}
-
-pub enum Input<'a> {
-    /// The state, term or leadership may have changed. Also the first input.
-    LeaderView,
-    Up(Box<AgentMessage>),
-    Proposed(Proposed),
-    /// The confirmation in flight has finished.
-    Confirmed {
-        /// A ReadIndex that started after the request succeeded, and the view has reached its
-        /// index.
-        confirmed: bool,
-        leases: &'a mut Leases,
-        /// By the controller's monotonic clock.
-        now_ms: u64,
-    },
-}
-
-/// An action for the caller. Perform them in order.
-#[derive(Debug)]
-pub enum Output {
-    Down(Down),
-    /// The agent is alive.
-    Heard {
-        /// This agent epoch is registered. A new agent does not prove that earlier guests still
-        /// run: the host may have restarted.
-        is_known: bool,
-    },
-    /// Start this proposal and respond with [`Input::Proposed`].
-    Propose(Box<Command>),
-    /// Start a ReadIndex and respond with [`Input::Confirmed`].
-    Confirm,
-    /// Close the session.
-    End(Status),
 }
 
 pub struct AgentSession {
@@ -101,6 +61,9 @@ pub struct AgentSession {
     traffic: Option<TrafficReport>,
     health: Option<HealthReport>,
     keys: Option<KeyReport>,
+    storage: Option<StorageReport>,
+    /// The digest of the images table when the list was built, and the list.
+    told_warm: ([u64; 4], WarmImages),
     /// Sequence number of the heartbeat being confirmed, and the term in which that started.
     confirming: Option<(u64, u64)>,
     /// A newer heartbeat that waits for the next confirmation.
@@ -113,7 +76,7 @@ enum UnderWay {
         agent_epoch: u64,
         sequence: u64,
     },
-    /// Traffic totals, or results of health checks or key updates, which are not acknowledged.
+    /// Traffic totals, or results of health checks, key updates or storage work, which are not acknowledged.
     News,
 }
 
@@ -134,6 +97,8 @@ impl AgentSession {
             traffic: None,
             health: None,
             keys: None,
+            storage: None,
+            told_warm: Default::default(),
             confirming: None,
             beat: None,
         }
@@ -157,7 +122,16 @@ impl AgentSession {
         match input {
             Input::LeaderView => {}
             Input::Up(message) => self.listen(controller_view, *message, out)?,
-            Input::Proposed(Proposed::Applied(outcome)) => self.applied(outcome, out)?,
+            Input::Proposed(Proposed::Applied(outcome)) => {
+                // The acknowledgement lets the host boot a guest, which may have moved meanwhile.
+                if controller_view.leads()
+                    && matches!(self.under_way, Some(UnderWay::Report { .. }))
+                {
+                    self.tell_networks(controller_view, out);
+                    self.tell_desired(controller_view, out);
+                }
+                self.applied(outcome, out)?;
+            }
             Input::Proposed(Proposed::Lost) => {
                 self.under_way = None;
                 // Do not retry at once. The next input reevaluates the state.
@@ -191,6 +165,7 @@ impl AgentSession {
             self.traffic = None;
             self.health = None;
             self.keys = None;
+            self.storage = None;
         }
         Ok(())
     }
@@ -212,6 +187,7 @@ impl AgentSession {
             Some(Up::Traffic(report)) if self.facts.is_some() => self.traffic = Some(report),
             Some(Up::Health(report)) if self.facts.is_some() => self.health = Some(report),
             Some(Up::Keys(report)) if self.facts.is_some() => self.keys = Some(report),
+            Some(Up::Storage(report)) if self.facts.is_some() => self.storage = Some(report),
             _ => {
                 return Err(Status::invalid_argument("the first message must be hello"));
             }
@@ -321,7 +297,16 @@ impl AgentSession {
         }
         self.tell_networks(controller_view, out);
         self.tell_desired(controller_view, out);
+        self.tell_warm(controller_view.state, out);
         if self.under_way.is_some() {
+            return Ok(());
+        }
+        // First, because a guest may be paused until its move is decided.
+        if let Some(report) = self.storage.take()
+            && let Some(report) = storage::news(controller_view.state, self.node, &report)?
+        {
+            self.under_way = Some(UnderWay::News);
+            out.push(Output::Propose(Box::new(Command::ReportStorage(report))));
             return Ok(());
         }
         if let Some(report) = self.waiting.take() {
@@ -438,6 +423,16 @@ impl AgentSession {
         self.told_networks = Some(now);
         let networks = networks::of_node(controller_view.state, self.node);
         out.push(Output::Down(Down::Networks(networks)));
+    }
+
+    fn tell_warm(&mut self, state: &State, out: &mut Vec<Output>) {
+        let (digest, told) = &mut self.told_warm;
+        if std::mem::replace(digest, state.images.digest()) != *digest {
+            let warm = desired::warm_images(state);
+            if std::mem::replace(told, warm.clone()) != warm {
+                out.push(Output::Down(Down::WarmImages(warm)));
+            }
+        }
     }
 
     /// Sends the full desired state after a change or at the start of a term.

@@ -157,6 +157,7 @@ fn meaning(
         exposed_ports: exposed_ports(&image.exposed_ports)?,
         disk_use: DiskUse::Unknown,
         hints: hints(state, image),
+        layer: None,
     })
 }
 
@@ -292,9 +293,17 @@ impl ImageService for Service {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let message = request.get_ref();
-        let disk = &resolve::own_image(&state, caller.project, &message.image)?
-            .spec
-            .disk;
+        let image = resolve::own_image(&state, caller.project, &message.image)?;
+        let disk = match (&image.spec.layer, message.base, message.layer) {
+            (None, _, false) | (Some(_), true, false) => &image.spec.disk,
+            (Some(layer), false, true) => layer,
+            (None, _, true) => return Err(status::invalid("layer", "this image has none")),
+            (Some(_), ..) => {
+                let rule = "this image has a layer; download `base` and `layer` one by one, \
+                            or use a newer `cloudctl image export`";
+                return Err(status::invalid("layer", rule));
+            }
+        };
         let file = replication::read(&self.0, &disk.sha256, message.offset_bytes).await;
         let file = file.map_err(|error| blob_status("image.disk", &error))?;
         let answer = |data| v1::DownloadImageResponse { data };

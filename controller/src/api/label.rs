@@ -3,7 +3,9 @@
 use nube_proto::v1;
 use nube_proto::v1::label_service_server::LabelService;
 use nube_state::command::SetLabels;
-use nube_state::{AccessRole, Command, Kind, Outcome, ScalingGroup, Snapshot, State, label};
+use nube_state::{
+    AccessRole, Backup, Command, Kind, Outcome, ScalingGroup, Snapshot, State, Volume, label,
+};
 use nube_types::limits::{LABEL_KEY_CHARS_MAX, LABELS_MAX};
 use tonic::{Request, Response, Status};
 
@@ -15,7 +17,7 @@ use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
 
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 13] = [
     Kind::Instance,
     Kind::Image,
     Kind::Snapshot,
@@ -27,6 +29,8 @@ const KINDS: [Kind; 11] = [
     Kind::LoadBalancer,
     Kind::ScalingGroup,
     Kind::Project,
+    Kind::Volume,
+    Kind::Backup,
 ];
 
 fn kind(word: &str) -> Result<Kind, Status> {
@@ -46,6 +50,8 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         Kind::Instance => resolve::instance(state, project, reference)?.id.0,
         Kind::Image => resolve::own_image(state, project, reference)?.id.0,
         Kind::Snapshot => resolve::owned::<Snapshot>(state, project, reference)?.id.0,
+        Kind::Volume => resolve::owned::<Volume>(state, project, reference)?.id.0,
+        Kind::Backup => resolve::owned::<Backup>(state, project, reference)?.id.0,
         Kind::SshKey => resolve::ssh_key(state, project, reference)?.id.0,
         Kind::Network => resolve::named_network(state, project, reference)?.id.0,
         Kind::Subnet => {

@@ -3,12 +3,12 @@
 //! without blocking other launches.
 
 use nube_proto::v1;
-use nube_scheduler::{Accelerator, Decision, Fleet, Isolation, Strategy};
+use nube_scheduler::{Accelerator, Decision, Isolation, Strategy};
 use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::instance::resize;
 use nube_state::{
-    Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Refusal, State,
-    instance_type, project, ssh_key,
+    Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Node, Refusal,
+    State, instance_type, project, ssh_key,
 };
 use nube_types::limits::{
     DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
@@ -24,6 +24,7 @@ use crate::placement;
 use crate::wire::{field, status};
 
 mod kind;
+mod volumes;
 
 use crate::auth::Caller;
 use crate::auth::secret;
@@ -44,6 +45,7 @@ pub struct ValidatedLaunch {
     placement: nube_scheduler::Request,
     /// The only host to consider.
     node: Option<NodeId>,
+    pub(super) volumes: volumes::Volumes,
     if_revision: Option<u64>,
     on_host_failure: HostFailurePolicy,
     cold: bool,
@@ -89,11 +91,10 @@ pub fn command(
     let placed = place(context, state, &validated);
     match placed.refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(Command::LaunchInstances(propose(
-            context,
-            validated,
-            placed.chosen,
-        ))),
+        None => {
+            let volumes = validated.volumes.clone();
+            Ok(volumes.command(propose(context, validated, placed.chosen)))
+        }
     }
 }
 
@@ -149,9 +150,11 @@ pub fn check(
     let labels = field::labels("labels", &request.labels)?;
     let user_data_sealed = user_data(context, project, &request.user_data)?;
     let mut size = size(state, image, &request.instance_type)?;
+    let volumes = volumes::check(state, project, request, &mut size)?;
     let options = options(state, request, &size)?;
     size.disk = options.disk.unwrap_or(size.disk);
     let mut placement = wanted_placement(request, &size, image)?;
+    placement.disk.0 += volumes.unplaced.0;
     if let Some(project) = state.projects.get(&project) {
         let needed = project.isolation_of_host(image);
         let needed = needed.map_err(|refusal| status::from_refusal(&refusal))?;
@@ -170,6 +173,7 @@ pub fn check(
         labels,
         placement,
         node: node(state, caller, &request.node)?,
+        volumes,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
         on_host_failure,
         cold: request.cold,
@@ -216,22 +220,10 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
     }
 }
 
-/// The named type, or else the smallest one of the right kind that meets the image's minimums and
-/// hints. The disk is enlarged if the image needs it.
+/// The named type, or else the image's default. The disk is enlarged if the image needs it.
 fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
     let size = match named {
-        "" => {
-            let hints = image.spec.hints.unwrap_or_default();
-            let order = |size: &&InstanceType| {
-                let memory_short = hints.memory.0.saturating_sub(size.memory.0);
-                let short = (memory_short, hints.vcpus.saturating_sub(size.vcpus));
-                let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
-                let grows = size.disk < image.disk_min();
-                // If none fits, the largest is chosen, so that the error shows its sizes.
-                (lacks, short, grows, size.memory, size.disk, size.vcpus)
-            };
-            instance_type::for_image(state, image).min_by_key(order)
-        }
+        "" => instance_type::default_for(state, image),
         named => state.instance_types.get(&field::instance_type(named)),
     };
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, named))?;
@@ -380,9 +372,11 @@ const CHECKED_MAX: usize = 20_000;
 /// Chooses hosts on a view. Capacity is reserved only by `apply`.
 pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
     let mut kept = context.hosts.at(state);
-    let mut only = validated
-        .node
-        .map(|id| Fleet::new(kept.fleet.host(id).cloned()));
+    let is_allowed = |node: &Node| {
+        validated.node.is_none_or(|id| id == node.facts.id) && validated.volumes.allow(node)
+    };
+    let is_limited = validated.node.is_some() || !validated.volumes.is_empty();
+    let mut only = is_limited.then(|| placement::among(state, is_allowed));
     let (fleet, request) = (
         only.as_mut().unwrap_or(&mut kept.fleet),
         &validated.placement,
@@ -456,7 +450,10 @@ fn refuse(decision: &Decision, hosts: usize, validated: &ValidatedLaunch, placed
             validated.names.len()
         );
     }
-    if hosts == 0 {
+    if !validated.volumes.is_empty() {
+        text += " with these volumes";
+    }
+    if hosts == 0 && validated.volumes.is_empty() {
         return status::no_capacity(format!("{text}: there are no hosts yet"));
     }
     if !validated.sees_hosts {

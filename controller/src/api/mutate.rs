@@ -13,7 +13,9 @@ use std::ops::Deref;
 
 use futures::future::BoxFuture;
 use nube_proto::Mutation;
-use nube_state::{AccessRole, Command, Outcome, Refusal, Request as StateRequest, State, request};
+use nube_state::{
+    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, request,
+};
 use nube_types::RequestId;
 use prost::Message;
 use tonic::{Code, Request, Status};
@@ -66,6 +68,20 @@ pub struct Done {
     pub outcome: Outcome,
     /// A view that includes the change.
     pub state: View,
+}
+
+impl Done {
+    /// The record that a command has created or changed. A retry may come after its deletion.
+    pub fn made<N: Resource>(&self, key: fn(u64) -> N::Key) -> Result<&N, Status> {
+        let Outcome::Made(id) = self.outcome else {
+            return Err(status::fault(
+                "reading a result",
+                &format!("{:?}", self.outcome),
+            ));
+        };
+        let found = N::table(&self.state).get(&key(id));
+        found.ok_or_else(|| status::not_found(N::KIND, &key(id).to_string()))
+    }
 }
 
 /// Extracts a change that the method's access rule has authorized.

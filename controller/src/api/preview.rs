@@ -56,9 +56,10 @@ pub async fn preview(
     };
     if preview.refusal.is_empty() {
         // Finds errors that only `apply` detects, such as a name or address in use.
+        let volumes = validated.volumes.clone();
         let mut command = launch::propose(context, validated, placed.chosen);
         command.if_revision = None;
-        let refusal = nube_state::instance::launch::preview(&state, &command);
+        let refusal = nube_state::apply::preview(&state, &volumes.command(command));
         refusal.map_err(|refusal| status::from_refusal(&refusal))?;
     }
     Ok(preview)

@@ -4,7 +4,7 @@ use nube_proto::v1;
 use nube_proto::v1::scaling_group_service_server::ScalingGroupService;
 use nube_state::command::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
 use nube_state::scaling_group::{self, GroupMember, Template};
-use nube_state::{Command, Kind, Outcome, ScalingGroup, State, label};
+use nube_state::{Command, Kind, ScalingGroup, State, label};
 use nube_types::ScalingGroupId;
 use tonic::{Request, Response, Status};
 
@@ -17,15 +17,7 @@ use crate::wire::{convert, field, page, status};
 pub struct Service(pub SharedContext);
 
 fn shown(done: &Done) -> Result<Response<v1::ScalingGroup>, Status> {
-    let Outcome::Made(id) = done.outcome else {
-        return Err(status::fault(
-            "changing a scaling group",
-            &format!("{:?}", done.outcome),
-        ));
-    };
-    let id = ScalingGroupId(id);
-    let group = done.state.scaling_groups.get(&id);
-    let group = group.ok_or_else(|| status::not_found(Kind::ScalingGroup, &id.to_string()))?;
+    let group = done.made(ScalingGroupId)?;
     Ok(Response::new(convert::scaling_group(&done.state, group)))
 }
 
@@ -48,6 +40,8 @@ fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
     let fields = [
         ("name", !it.name.is_empty()),
         ("count", it.count > 1),
+        ("boot_volume", !it.boot_volume.is_empty()),
+        ("volumes", !it.volumes.is_empty()),
         ("ip", !it.ip.is_empty()),
         ("node", !it.node.is_empty()),
         ("if_revision", it.if_revision != 0),

@@ -11,9 +11,7 @@ use nube_proto::v1;
 use nube_proto::v1::snapshot_service_server::SnapshotService;
 use nube_state::command::RegisterImage;
 use nube_state::snapshot::{self, CreateSnapshot};
-use nube_state::{
-    Command, DesiredState, Image, Instance, Kind, Outcome, Refusal, Snapshot, State, label,
-};
+use nube_state::{Command, DesiredState, Image, Instance, Kind, Refusal, Snapshot, State, label};
 use nube_types::{ImageId, ProjectId, SnapshotId};
 use tonic::{Request, Response, Status};
 
@@ -21,6 +19,7 @@ use super::image::create;
 use super::mutate::{self, Done, mutate};
 use super::{instance, resolve, stream};
 use crate::agents::attach::{Attached, FromGuest};
+use crate::agents::desired;
 use crate::auth;
 use crate::auth::guarded;
 use crate::context::SharedContext;
@@ -36,15 +35,10 @@ fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a
 }
 
 fn made(done: &Done) -> Result<Response<v1::Snapshot>, Status> {
-    match &done.outcome {
-        Outcome::Made(id) => {
-            let id = SnapshotId(*id);
-            let made = done.state.snapshots.get(&id);
-            let made = made.ok_or_else(|| status::not_found(Kind::Snapshot, &id.to_string()))?;
-            Ok(Response::new(convert::snapshot(&done.state, made)))
-        }
-        other => Err(status::fault("making a snapshot", &format!("{other:?}"))),
-    }
+    Ok(Response::new(convert::snapshot(
+        &done.state,
+        done.made(SnapshotId)?,
+    )))
 }
 
 /// The instance to restore, and the image that holds the snapshot's disk.
@@ -68,8 +62,10 @@ fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instanc
 /// Has the host fetch the image's blobs, so that any failure happens while the instance still has
 /// its disk.
 async fn fetch(context: SharedContext, instance: Instance, image: Image) -> Result<(), Status> {
+    let (image, base_format) = desired::image(&image);
     let kind = open_stream::Kind::Files(FilesTarget {
-        image: Some(Box::new(convert::image(&image))),
+        image: Some(Box::new(image)),
+        base_format,
     });
     // Keep `down` until the end: the host aborts the fetch when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
@@ -105,7 +101,14 @@ impl SnapshotService for Service {
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
         let (whose, version) = (instance.id, format!("of {}", instance.name));
-        let image = create::of_disk(&self.0, &state, permit.caller(), instance).await?;
+        let image = create::of_disk(
+            &self.0,
+            &state,
+            permit.caller(),
+            instance,
+            change.incremental,
+        )
+        .await?;
         drop(state);
         let create = |_: &State| {
             let id = ImageId(rand::random());

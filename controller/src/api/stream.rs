@@ -87,7 +87,7 @@ pub async fn tunnel(
             Err(status) => Some(Err(status)),
         }
     });
-    let revoked = revocation(Arc::clone(context), instance, port);
+    let revoked = interruption(Arc::clone(context), instance, port);
     let (data, mut revoked) = (Box::pin(data), Box::pin(revoked));
     let data = async_stream::try_stream! {
         let mut data = data;
@@ -110,19 +110,27 @@ pub async fn tunnel(
     )))
 }
 
-/// Returns when an SSH tunnel must end. Which key a session has used is not visible from outside.
-async fn revocation(context: SharedContext, instance: Instance, port: u32) -> Status {
+/// Returns when a tunnel must end: its host no longer has the instance, or an SSH key was revoked.
+/// Which key a session has used is not visible from outside.
+async fn interruption(context: SharedContext, instance: Instance, port: u32) -> Status {
     let count = |instance: &Instance| instance.key_changes.as_ref().map_or(0, |it| it.revocations);
-    let (id, before) = (instance.id, count(&instance));
+    let (id, node, before) = (instance.id, instance.node, count(&instance));
     drop(instance);
-    if port != SSH_PORT {
-        return std::future::pending().await;
-    }
-    while context.views.now().instances.get(&id).map_or(0, count) <= before {
+    loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        let (reason, text) = match context.views.now().instances.get(&id) {
+            Some(now) if now.node != node => (
+                "INSTANCE_MOVED",
+                "the instance has moved to another host, which ends its tunnels; connect again",
+            ),
+            Some(now) if port == SSH_PORT && count(now) > before => (
+                "SSH_KEY_REVOKED",
+                "an SSH key of this instance was revoked, which ends its SSH connections",
+            ),
+            _ => continue,
+        };
+        return status::precondition(reason, text.to_owned());
     }
-    let text = "an SSH key of this instance was revoked, which ends its SSH connections";
-    status::precondition("SSH_KEY_REVOKED", text.to_owned())
 }
 
 /// Forwards input until the client closes it or either side disconnects. Dropping `down` makes the

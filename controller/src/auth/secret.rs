@@ -84,6 +84,12 @@ impl Secret {
         out
     }
 
+    /// The key of the connections between the two hosts of a move.
+    #[must_use]
+    pub fn move_key(&self, operation: nube_types::OperationId) -> [u8; 32] {
+        self.derive("move", &operation.0.to_be_bytes())
+    }
+
     /// A guest's SSH host key. It is unique to the instance and stable across restarts.
     #[must_use]
     pub fn ssh_host_key(&self, instance: InstanceId) -> PrivateKey {

@@ -1,9 +1,11 @@
 //! Plans the recovery from a lost host: fence it, then place its replaceable instances elsewhere.
 //! No I/O: the caller proposes the commands.
 
-use nube_scheduler::Request;
+use nube_scheduler::{Fleet, Host, Request};
 use nube_state::eviction::{FenceNode, ReplaceInstance};
-use nube_state::{Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State};
+use nube_state::{
+    Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State, volume,
+};
 use nube_types::NodeId;
 
 use crate::placement;
@@ -58,7 +60,17 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
         let request = placement::asked(state, instance);
         fleet.start_group();
         let in_full = fleet.hosts().len() <= CHECKED_MAX;
-        let best = placement::choose(state, fleet, &request, &avoid(&request), in_full);
+        let backends: Vec<_> = volume::of_instance(state, instance.id)
+            .map(|it| it.backend)
+            .collect();
+        let can_open = |host: &&Host| {
+            let node = state.nodes.get(&host.id);
+            node.is_some_and(|node| backends.iter().all(|it| it.is_on(node)))
+        };
+        let mut able = (!backends.is_empty())
+            .then(|| Fleet::new(fleet.hosts().iter().filter(can_open).cloned()));
+        let among = able.as_mut().unwrap_or(&mut *fleet);
+        let best = placement::choose(state, among, &request, &avoid(&request), in_full);
         let Some((to, why)) = best else {
             let (name, size) = (&instance.name, &instance.instance_type);
             tracing::debug!("no host can take {name} ({size}) in place of a lost one");

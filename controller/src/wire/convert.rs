@@ -7,6 +7,7 @@ pub mod invoice;
 mod network;
 mod reason;
 mod scaling_group;
+pub mod storage;
 
 use nube_billing::Unit;
 use nube_proto::v1;
@@ -15,7 +16,7 @@ use nube_state::instance::resize;
 use nube_state::{DesiredState, Kind, Reason, State};
 use nube_types::{Labels, Mib, ProjectId, TimestampMs};
 
-pub use image::{blob, disk_use, image, image_for, image_name, priced_image};
+pub use image::{blob, disk_format, disk_use, image, image_for, image_name, priced_image};
 pub use instance::{desired, host_failure, instance, kind};
 pub use network::{
     address, address_pool, elastic_of, load_balancer, network, protocol_word, security_group,
@@ -111,7 +112,7 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
         instance_id: snapshot.instance.to_string(),
         instance_name: living.map_or_else(String::new, |instance| instance.name.to_string()),
         image_id: snapshot.image().to_string(),
-        disk: image.map(|image| blob(&image.spec.disk)),
+        disk: image.map(|image| blob(image.spec.layer.as_ref().unwrap_or(&image.spec.disk))),
         virtual_size_bytes: image.map_or(0, |image| image.spec.virtual_size_bytes),
         created_at_ms: snapshot.created_at.0,
         revision: snapshot.revision,
@@ -356,6 +357,9 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::SecurityGroup(one) => Object::SecurityGroup(security_group(view, one)),
         Watched::Address(one) => Object::Address(address(view, one)),
         Watched::ScalingGroup(one) => Object::ScalingGroup(scaling_group(view, one)),
+        Watched::Volume(one) => Object::Volume(storage::volume(view, one, sees_hosts)),
+        Watched::Backup(one) => Object::Backup(storage::backup(view, one)),
+        Watched::Operation(one) => Object::Operation(storage::operation(view, one, sees_hosts)),
         Watched::Snapshot(one) => Object::Snapshot(snapshot(view, one)),
         Watched::LoadBalancer(one) => Object::LoadBalancer(load_balancer(view, one)),
     }

@@ -31,6 +31,17 @@ pub fn printable(field: &str, text: &str, bytes_max: usize) -> Result<String, St
     Ok(text.to_owned())
 }
 
+/// Keeps an oversized path out of the log. `apply` checks its form.
+pub fn path(field: &str, text: &str) -> Result<String, Status> {
+    match text.len() <= 255 {
+        true => Ok(text.to_owned()),
+        false => Err(invalid(
+            field,
+            format!("{} bytes are more than 255", text.len()),
+        )),
+    }
+}
+
 pub fn labels(field: &str, labels: &BTreeMap<String, String>) -> Result<Labels, Status> {
     label::check(labels).map_err(|rule| invalid(field, rule))?;
     Ok(labels.clone())

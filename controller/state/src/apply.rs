@@ -45,3 +45,8 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     }
     outcome
 }
+
+/// Dry run of a command.
+pub fn preview(state: &State, command: &Command) -> Result<(), Refusal> {
+    command.run(&mut state.clone()).map(drop)
+}

@@ -7,21 +7,26 @@ use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
-    AccessKeyId, AddressId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId, PrincipalId,
-    ProjectId, RequestId, ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId,
-    SubnetId, TimestampMs,
+    AccessKeyId, AddressId, BackupId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId,
+    OperationId, PrincipalId, ProjectId, RequestId, ScalingGroupId, SecurityGroupId,
+    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
 };
 
 pub use crate::access_key::CreateAccessKey;
 pub use crate::account::AddCredit;
 pub use crate::address::command::{AllocateAddress, AssociateAddress};
 use crate::archive::ArchiveRows;
+use crate::backup::job::Files;
+pub use crate::backup::job::StartBackup;
+pub use crate::backup::schedule::SetBackupSchedule;
+use crate::backup::{self, Origin};
 use crate::budget::Budget;
 use crate::closing::IssueInvoices;
 use crate::event::Note;
 use crate::eviction::{FenceNode, ReplaceInstance};
 use crate::exec::NoteExec;
 use crate::hash_check::CheckStateHash;
+use crate::image::Blob;
 pub use crate::image::command::RegisterImage;
 use crate::image::{DeleteImageVersions, OfferImage};
 pub use crate::instance::command::{
@@ -43,6 +48,8 @@ pub use crate::network::command::CreateNetwork;
 pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
 use crate::node::overcommit::{self, Overcommit};
 pub use crate::onboarding::OnboardProject;
+pub use crate::operation::moves::begin::{EvacuateNode, MoveInstance};
+use crate::operation::{self, moves::begin};
 use crate::operator::RevokeOperatorCertificates;
 pub use crate::price::ApplyPrices;
 pub use crate::principal::{CreatePrincipal, SetRole};
@@ -60,6 +67,10 @@ pub use crate::traffic::{InstanceTraffic, ReportTraffic};
 use crate::trust::RemoveNode;
 use crate::upload::NoteUpload;
 use crate::version::RaiseClusterVersion;
+use crate::volume;
+pub use crate::volume::attach::{AttachVolume, LaunchWithVolumes};
+pub use crate::volume::change::{CreateVolume, UpdateVolume};
+pub use crate::volume::host::ReportStorage;
 use crate::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
 use crate::{
     InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address, archive,
@@ -348,4 +359,32 @@ commands! {
         => scaling_group::change::delete, Before scaling_group::change::note_delete;
     94 StepScalingGroup(c: StepScalingGroup) => scaling_group::step::step;
     95 AutoscaleGroup(c: AutoscaleGroup) => scaling_group::autoscale::apply;
+    96 CreateVolume(c: CreateVolume) => volume::change::create, After volume::change::note_create;
+    97 UpdateVolume(c: UpdateVolume) => volume::change::update, After volume::change::note_update;
+    /// Refused while it is attached.
+    98 DeleteVolume { 0 project: ProjectId, 1 id: VolumeId }
+        => volume::change::delete, Before volume::change::note_delete;
+    99 AttachVolume(c: AttachVolume) => volume::attach::attach, After volume::attach::note_attach;
+    100 DetachVolume { 0 project: ProjectId, 1 id: VolumeId }
+        => volume::attach::detach, After volume::attach::note_detach;
+    101 LaunchWithVolumes(c: Box<LaunchWithVolumes>)
+        => volume::attach::launch, After volume::attach::note_launch;
+    102 ReportStorage(c: ReportStorage) => volume::host::report;
+    103 MoveInstance(c: MoveInstance) => begin::queue, After begin::note_queue;
+    /// Also drains the node.
+    104 EvacuateNode(c: EvacuateNode) => begin::evacuate, After begin::note_evacuate;
+    /// Reserves capacity on the target.
+    105 BeginMove { 0 id: OperationId, 1 to: NodeId } => begin::begin;
+    106 CancelOperation { 0 project: ProjectId, 1 id: OperationId }
+        => operation::cancel, After operation::note_cancel;
+    107 FailOperation { 0 id: OperationId, 1 problem: String } => operation::fail;
+    108 StartBackup(c: StartBackup) => backup::job::start, After backup::job::note_start;
+    109 AnnounceBackup { 0 id: OperationId, 1 files: Files } => backup::job::announce;
+    110 ReportBackupProgress { 0 id: OperationId, 1 done_bytes: u64 } => backup::job::progress;
+    111 FinishBackup { 0 id: OperationId, 1 index: Blob } => backup::job::finish;
+    112 DeleteBackup { 0 project: ProjectId, 1 id: BackupId }
+        => backup::delete, Before backup::note_delete;
+    113 SetBackupSchedule(c: SetBackupSchedule)
+        => backup::schedule::set, After backup::schedule::note_set;
+    114 RunBackupSchedule { 0 origin: Origin, 1 operation: OperationId } => backup::schedule::run;
 }

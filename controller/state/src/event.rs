@@ -5,7 +5,7 @@ use std::fmt;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::EVENTS_MAX;
-use nube_types::{InstanceId, KeyBytes, ProjectId, RequestId, TimestampMs};
+use nube_types::{InstanceId, KeyBytes, NodeId, ProjectId, RequestId, TimestampMs};
 
 use crate::command::Envelope;
 use crate::instance::Instance;
@@ -173,7 +173,7 @@ pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance:
     if before.is_some_and(|before| word(before) == word(instance)) {
         return;
     }
-    let (host, to) = (&host_name(state, instance), word(instance));
+    let (host, to) = (&host_name(state, instance.node), word(instance));
     let detail = match (before.map(word), instance.reason.as_str()) {
         (None, _) => Reason::Placed { host },
         (Some(from), "") => Reason::StateChanged { from, to },
@@ -184,16 +184,18 @@ pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance:
 
 /// Records that an instance was placed on another host.
 pub(crate) fn note_replaced(state: &mut State, instance: &Instance, lost: &str) {
-    let host = &host_name(state, instance);
+    let host = &host_name(state, instance.node);
     note_instance(state, instance, Reason::Replaced { host, lost });
 }
 
-fn host_name(state: &State, instance: &Instance) -> String {
-    let node = state.nodes.get(&instance.node);
-    node.map_or_else(
-        || instance.node.to_string(),
-        |node| node.facts.name.to_string(),
-    )
+pub(crate) fn note_moved(state: &mut State, instance: &Instance, from: NodeId) {
+    let (host, from) = (&host_name(state, instance.node), &host_name(state, from));
+    note_instance(state, instance, Reason::Moved { host, from });
+}
+
+fn host_name(state: &State, id: NodeId) -> String {
+    let node = state.nodes.get(&id);
+    node.map_or_else(|| id.to_string(), |node| node.facts.name.to_string())
 }
 
 fn note_instance(state: &mut State, instance: &Instance, detail: Reason<'_>) {

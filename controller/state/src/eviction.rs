@@ -17,12 +17,13 @@ use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch};
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
+use crate::operation::moves;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::placement::{self, Explanation};
 use crate::reason::Reason;
 use crate::state::State;
 use crate::table::Record;
-use crate::{event, node, resource, trust, usage};
+use crate::{event, node, resource, trust, usage, volume};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct FenceNode {
@@ -145,16 +146,12 @@ fn end_runs(state: &mut State, node: NodeId) {
     }
 }
 
-pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Outcome, Refusal> {
-    let mut instance = check_leaving(state, command)?;
-    check_new_host(state, command, &instance)?;
-    let lost = state.nodes.get(&command.from);
-    let lost = lost.map(|node| node.facts.name.to_string());
-    instance.generation += 1;
+/// Makes the instance's host delete it, with the instance's generation.
+pub(crate) fn owe(state: &mut State, instance: &Instance) {
     let kept = instance.reserved();
     let eviction = Eviction {
         instance: instance.id,
-        node: command.from,
+        node: instance.node,
         epoch: instance.epoch,
         generation: instance.generation,
         vcpus: kept.vcpus,
@@ -162,10 +159,20 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
         disk: kept.disk,
     };
     // A removed host does no cleanup.
-    if !trust::is_stranded(state, &instance) {
+    if !trust::is_stranded(state, instance) {
         state.derived.note_eviction(&eviction);
         state.evictions.put(eviction);
     }
+}
+
+pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Outcome, Refusal> {
+    let mut instance = check_leaving(state, command)?;
+    check_new_host(state, command, &instance)?;
+    let lost = state.nodes.get(&command.from);
+    let lost = lost.map(|node| node.facts.name.to_string());
+    instance.generation += 1;
+    owe(state, &instance);
+    moves::forget_arrival(state, instance.id, command.from);
     instance.epoch = PlacementEpoch(instance.epoch.0 + 1);
     instance.node = command.to;
     if instance.desired == DesiredState::Running {
@@ -187,7 +194,8 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
         placement::keep(state, instance.id, explanation);
     }
     let id = instance.id;
-    instance::store(state, instance);
+    instance::store(state, instance.clone());
+    volume::host::follow(state, &instance);
     Ok(Outcome::Instances(vec![id]))
 }
 
@@ -230,6 +238,9 @@ fn check_new_host(
     };
     let to = state.nodes.get(&command.to);
     let to = to.ok_or_else(|| stale("it is gone".to_owned()))?;
+    if !volume::of_instance(state, instance.id).all(|it| it.backend.is_on(to)) {
+        return Err(stale("it lacks the backend of a volume".to_owned()));
+    }
     let used = state.node_use(command.to);
     let kept = instance.reserved();
     match to.misfit(&used, kept.vcpus, kept.memory, kept.disk) {

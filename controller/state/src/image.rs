@@ -187,7 +187,8 @@ impl Image {
 
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let boot = self.spec.kernel.iter().chain(self.spec.initrd.iter());
-        std::iter::once(&self.spec.disk).chain(boot)
+        let disks = std::iter::once(&self.spec.disk).chain(&self.spec.layer);
+        disks.chain(boot)
     }
 
     #[must_use]
@@ -198,10 +199,11 @@ impl Image {
         )
     }
 
-    /// The billed size of its files.
+    /// The billed size of its files. The disk below a layer belongs to another image.
     #[must_use]
     pub fn stored(&self) -> Mib {
-        let sizes = self.blobs().map(|blob| blob.size_bytes);
+        let own = self.blobs().skip(self.spec.layer.is_some().into());
+        let sizes = own.map(|blob| blob.size_bytes);
         Mib(sizes.fold(0, u64::saturating_add).div_ceil(1024 * 1024))
     }
 
@@ -328,6 +330,7 @@ pub(crate) fn expire(state: &mut State) {
         image.spec.clones_of.is_some()
             && !state.derived.image_use.contains_key(&image.id)
             && snapshot::of_image(state, image.id).is_none()
+            && crate::volume::users_of_image(state, image.id) == 0
             && !crate::scaling_group::uses_image(state, image.id)
             && state.time.0 >= image.created_at.0.saturating_add(UNUSED_MS_MAX)
     };
@@ -410,6 +413,10 @@ fn check_unused(state: &State, image: &Image) -> Result<(), Refusal> {
             },
             count => Refusal::InUse { kind, name, count },
         });
+    }
+    if let count @ 1.. = crate::volume::users_of_image(state, image.id) {
+        let why = format!("is needed to boot {count} volumes or backups; delete them first");
+        return Err(Refusal::conflict(kind, &name, why));
     }
     match snapshot::of_image(state, image.id) {
         None => Ok(()),

@@ -30,6 +30,7 @@ use nube_types::{
 };
 
 use crate::instance_type::InstanceType;
+use crate::operation::moves;
 use crate::outcome::Refusal;
 use crate::placement::HostNeeds;
 use crate::project::ProjectUse;
@@ -359,7 +360,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if changes_room {
         state.placement_revision = state.index;
     }
-    let released = before.is_some_and(|b| b.holds_place()) && !instance.holds_place();
+    let released = before.as_ref().is_some_and(|b| b.holds_place()) && !instance.holds_place();
     if released {
         network::release(state, instance.network, instance.address);
     }
@@ -370,7 +371,12 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if changes_room {
         crate::node::settle(state, instance.node);
     }
+    let moving = before.filter(|_| moves::of_instance(state, instance.id).is_some());
+    let moving = moving.map(|before| (before, instance.clone()));
     state.instances.put(instance);
+    if let Some((before, after)) = moving {
+        moves::follow(state, &before, &after);
+    }
 }
 
 /// Marks the instance's network as changed if the change affects its hosts or load balancers.

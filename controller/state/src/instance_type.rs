@@ -72,6 +72,21 @@ pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'
         .filter(move |size| size.for_containers == for_containers && !is_retired(state, &size.name))
 }
 
+/// The smallest type of the right kind that meets the image's minimums and hints.
+#[must_use]
+pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceType> {
+    let hints = image.spec.hints.unwrap_or_default();
+    let order = |size: &&InstanceType| {
+        let memory_short = hints.memory.0.saturating_sub(size.memory.0);
+        let short = (memory_short, hints.vcpus.saturating_sub(size.vcpus));
+        let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
+        let grows = size.disk < image.disk_min();
+        // If none fits, the largest is chosen, so that the error shows its sizes.
+        (lacks, short, grows, size.memory, size.disk, size.vcpus)
+    };
+    for_image(state, image).min_by_key(order)
+}
+
 /// Refuses a type that is retired, of the wrong family, or with too little memory for the image.
 pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Refusal> {
     let (own, name) = (&size.name, image.name());

@@ -3,6 +3,7 @@
 //! whole state, so a live controller calls it only on request.
 
 mod networks;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +42,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     settings(state, &mut found);
     groups(state, &mut found);
     networks::broken(state, &mut found);
+    storage::broken(state, &mut found);
     found
 }
 
@@ -262,7 +264,13 @@ fn usage(state: &State, found: &mut Vec<String>) {
     let images = images.filter(|image| image.spec.clones_of.is_none());
     let images = images.map(|image| Subject::from(image.id));
     let snapshots = state.snapshots.iter().map(|snapshot| snapshot.id.into());
-    for subject in images.chain(snapshots) {
+    let volumes = state
+        .volumes
+        .iter()
+        .filter(|it| !it.is_lost)
+        .map(|it| it.id.into());
+    let backups = state.backups.iter().map(|it| it.id.into());
+    for subject in images.chain(snapshots).chain(volumes).chain(backups) {
         if !crate::usage::newest(state, subject).is_some_and(UsageInterval::is_open) {
             found.push(format!("D2: {subject} is stored and not metered"));
         }
@@ -306,6 +314,8 @@ fn is_billable(state: &State, subject: Subject) -> bool {
         Subject::Address(id) => state.addresses.get(&id).is_some(),
         Subject::Image(id) => state.images.get(&id).is_some(),
         Subject::Snapshot(id) => state.snapshots.get(&id).is_some(),
+        Subject::Volume(id) => state.volumes.get(&id).is_some_and(|it| !it.is_lost),
+        Subject::Backup(id) => state.backups.get(&id).is_some(),
     }
 }
 
@@ -316,7 +326,7 @@ fn derived(state: &State, found: &mut Vec<String>) {
         let used = derived
             .node_use
             .iter()
-            .filter(|(_, used)| used.instances > 0 || used.evictions > 0);
+            .filter(|(_, used)| **used != crate::node::NodeUse::default());
         used.map(|(node, used)| (*node, *used)).collect::<Vec<_>>()
     };
     let equal = rebuilt.names == state.derived.names
@@ -326,6 +336,7 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && networks::every_host_hears(state)
         && rebuilt.placed == state.derived.placed
         && rebuilt.owed == state.derived.owed
+        && rebuilt.storage == state.derived.storage
         && rebuilt.billed == state.derived.billed
         && rebuilt.invoiced == state.derived.invoiced
         && rebuilt.owned == state.derived.owned

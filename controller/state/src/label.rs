@@ -6,8 +6,8 @@ pub mod history;
 use minicbor::{Decode, Encode};
 use nube_billing::Subject;
 use nube_types::{
-    AddressId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId, ScalingGroupId,
-    SecurityGroupId, SnapshotId, SshKeyId, SubnetId, label,
+    AddressId, BackupId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId,
+    ScalingGroupId, SecurityGroupId, SnapshotId, SshKeyId, SubnetId, VolumeId, label,
 };
 
 use crate::event::Note;
@@ -15,7 +15,7 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource::{self, Resource};
 use crate::state::State;
 use crate::table::Record;
-use crate::{Address, Image, LoadBalancer, ScalingGroup, Snapshot, SshKey, Subnet};
+use crate::{Address, Backup, Image, LoadBalancer, ScalingGroup, Snapshot, SshKey, Subnet, Volume};
 use crate::{instance, network, project, security_group, subnet};
 
 /// The labels of one resource; never empty.
@@ -82,6 +82,8 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         Kind::Instance => Target::of(instance::living(state, project, InstanceId(id))?),
         Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
         Kind::Snapshot => Target::of(owned::<Snapshot>(state, project, &SnapshotId(id))?),
+        Kind::Volume => Target::of(owned::<Volume>(state, project, &VolumeId(id))?),
+        Kind::Backup => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
         Kind::SshKey => Target::of(owned::<SshKey>(state, project, &SshKeyId(id))?),
         Kind::Address => Target::of(owned::<Address>(state, project, &AddressId(id))?),
         Kind::Network => Target::of(network::find(state, project, NetworkId(id))?),
@@ -152,6 +154,8 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
         Kind::Instance => Some(Subject::Instance(InstanceId(id))),
         Kind::Image => Some(Subject::Image(ImageId(id))),
         Kind::Snapshot => Some(Subject::Snapshot(SnapshotId(id))),
+        Kind::Volume => Some(Subject::Volume(VolumeId(id))),
+        Kind::Backup => Some(Subject::Backup(BackupId(id))),
         Kind::Address => Some(Subject::Address(AddressId(id))),
         _ => None,
     };
@@ -191,6 +195,8 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
     let is_touched = match kind {
         Kind::Image => touch!(images, ImageId),
         Kind::Snapshot => touch!(snapshots, SnapshotId),
+        Kind::Volume => touch!(volumes, VolumeId),
+        Kind::Backup => touch!(backups, BackupId),
         Kind::SshKey => touch!(ssh_keys, SshKeyId),
         Kind::Address => touch!(addresses, AddressId),
         Kind::Network => touch!(networks, NetworkId),

@@ -96,6 +96,8 @@ pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Label
         }
         Subject::Address(id) => (&state.addresses.get(&id)?.name, labels(Kind::Address, id.0)),
         Subject::Image(id) => (state.images.get(&id)?.name(), labels(Kind::Image, id.0)),
+        Subject::Volume(id) => (&state.volumes.get(&id)?.name, labels(Kind::Volume, id.0)),
+        Subject::Backup(id) => (&state.backups.get(&id)?.name, labels(Kind::Backup, id.0)),
         Subject::Snapshot(id) => (
             &state.snapshots.get(&id)?.name,
             labels(Kind::Snapshot, id.0),

@@ -164,7 +164,7 @@ impl crate::Resource for Node {
     }
 }
 
-/// What the instances placed on a node reserve.
+/// What instances, local volumes and moves reserve on a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeUse {
     pub instances: u32,
@@ -176,35 +176,46 @@ pub struct NodeUse {
 }
 
 impl NodeUse {
-    pub(crate) fn reserve(&mut self, instance: &Instance) {
+    /// The sum or the difference. It saturates, because a damaged snapshot must end in an error.
+    pub(crate) fn with(self, other: Self, is_added: bool) -> Self {
+        let small = if is_added {
+            u32::saturating_add
+        } else {
+            u32::saturating_sub
+        };
+        let large = if is_added {
+            u64::saturating_add
+        } else {
+            u64::saturating_sub
+        };
+        Self {
+            instances: small(self.instances, other.instances),
+            vcpus: small(self.vcpus, other.vcpus),
+            memory: Mib(large(self.memory.0, other.memory.0)),
+            disk: Mib(large(self.disk.0, other.disk.0)),
+            evictions: small(self.evictions, other.evictions),
+        }
+    }
+
+    pub(crate) fn of_instance(instance: &Instance) -> Self {
         let kept = instance.reserved();
-        // Saturating: a damaged snapshot must end in an error, not a panic.
-        self.instances = self.instances.saturating_add(1);
-        self.vcpus = self.vcpus.saturating_add(kept.vcpus);
-        self.memory.0 = self.memory.0.saturating_add(kept.memory.0);
-        self.disk.0 = self.disk.0.saturating_add(kept.disk.0);
+        Self {
+            instances: 1,
+            vcpus: kept.vcpus,
+            memory: kept.memory,
+            disk: kept.disk,
+            evictions: 0,
+        }
     }
 
-    pub(crate) fn owe(&mut self, eviction: &Eviction) {
-        self.evictions = self.evictions.saturating_add(1);
-        self.vcpus = self.vcpus.saturating_add(eviction.vcpus);
-        self.memory.0 = self.memory.0.saturating_add(eviction.memory.0);
-        self.disk.0 = self.disk.0.saturating_add(eviction.disk.0);
-    }
-
-    pub(crate) fn settle(&mut self, eviction: &Eviction) {
-        self.evictions = self.evictions.saturating_sub(1);
-        self.vcpus = self.vcpus.saturating_sub(eviction.vcpus);
-        self.memory.0 = self.memory.0.saturating_sub(eviction.memory.0);
-        self.disk.0 = self.disk.0.saturating_sub(eviction.disk.0);
-    }
-
-    pub(crate) fn release(&mut self, instance: &Instance) {
-        let kept = instance.reserved();
-        self.instances = self.instances.saturating_sub(1);
-        self.vcpus = self.vcpus.saturating_sub(kept.vcpus);
-        self.memory.0 = self.memory.0.saturating_sub(kept.memory.0);
-        self.disk.0 = self.disk.0.saturating_sub(kept.disk.0);
+    pub(crate) fn of_eviction(eviction: &Eviction) -> Self {
+        Self {
+            instances: 0,
+            vcpus: eviction.vcpus,
+            memory: eviction.memory,
+            disk: eviction.disk,
+            evictions: 1,
+        }
     }
 }
 
@@ -378,6 +389,20 @@ pub(crate) fn settle(state: &mut State, id: NodeId) {
             node.revision = index;
         });
         state.placement_revision = index;
+    }
+}
+
+/// Called after reservations were converted into others, which [`settle`] saw one by one.
+pub(crate) fn review(state: &mut State, id: NodeId) {
+    let (used, index) = (state.node_use(id), state.index);
+    if state
+        .nodes
+        .get(&id)
+        .is_some_and(|it| it.oversold != it.exceeded_by(&used))
+    {
+        state
+            .nodes
+            .update(&id, |it| (it.oversold, it.revision) = (!it.oversold, index));
     }
 }
 

@@ -297,6 +297,18 @@ pub enum Refusal {
         #[n(2)]
         changed: u64,
     },
+    /// The resource's state or kind does not allow the action.
+    #[n(33)]
+    #[error("{kind} `{name}` {why}")]
+    Conflict {
+        #[n(0)]
+        kind: Kind,
+        #[n(1)]
+        name: Name,
+        /// Continues the sentence, and gives the next step.
+        #[n(2)]
+        why: String,
+    },
     /// The remaining voters would have no reachable quorum.
     #[n(21)]
     #[error("{0}")]
@@ -304,6 +316,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    pub(crate) fn conflict(kind: Kind, name: &Name, why: impl Into<String>) -> Self {
+        let (name, why) = (name.clone(), why.into());
+        Self::Conflict { kind, name, why }
+    }
+
     pub(crate) fn invalid(field: &str, rule: impl Into<String>) -> Self {
         Self::Invalid {
             field: field.to_owned(),

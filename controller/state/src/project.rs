@@ -6,7 +6,7 @@ pub(crate) mod command;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::PROJECTS_MAX;
-use nube_types::{Name, ProjectId, TimestampMs};
+use nube_types::{Mib, Name, ProjectId, TimestampMs};
 
 use crate::command::{CreateProject, SetProjectIsolation};
 use crate::image::Image;
@@ -30,7 +30,7 @@ pub struct Quota {
     /// Sum over those instances.
     #[n(2)]
     pub memory_mib: u64,
-    /// Sum over those instances.
+    /// Sum over those instances, volumes and the stored size of backups.
     #[n(3)]
     pub disk_mib: u64,
     #[n(4)]
@@ -165,6 +165,13 @@ pub struct ProjectUse {
 }
 
 impl ProjectUse {
+    pub(crate) fn disk(size: Mib) -> Self {
+        Self {
+            disk_mib: size.0,
+            ..Self::default()
+        }
+    }
+
     fn with(self, other: Self, sum: fn(u64, u64) -> u64) -> Self {
         Self {
             instances: sum(self.instances, other.instances),
@@ -264,6 +271,17 @@ pub(crate) fn check_one_more(
         used,
         asked: 1,
     }])
+}
+
+/// Checks the quota for more volume or backup storage.
+pub(crate) fn check_disk(state: &State, project: ProjectId, more: Mib) -> Result<(), Refusal> {
+    let row = QuotaRow {
+        resource: "disk_mib",
+        limit: find(state, project)?.quota.disk_mib,
+        used: state.project_use(project).disk_mib,
+        asked: more.0,
+    };
+    if more.0 == 0 { Ok(()) } else { check(&[row]) }
 }
 
 pub(crate) fn find(state: &State, project: ProjectId) -> Result<&Project, Refusal> {

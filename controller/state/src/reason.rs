@@ -56,6 +56,7 @@ reasons! {
     SpendingLimit = "its project reached a spending limit; see `cloudctl budget show`",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
+    Moved { host, from } = "moved to {host} from {from}",
     NodeReachable = "reachable",
     NodeUnreachable = "unreachable",
     NodeFenced = "fenced: nothing that may be replaced runs there",
@@ -74,6 +75,10 @@ impl Reason<'_> {
             Self::Replaced { .. } => Self::Replaced {
                 host: "another host",
                 lost: "its host",
+            },
+            Self::Moved { .. } => Self::Moved {
+                host: "another host",
+                from: "its host",
             },
             other => other,
         }

@@ -120,8 +120,10 @@ pub(crate) fn delete(
     crate::ledger::keep_description(state, id);
     state.snapshots.remove(&id);
     crate::label::forget(state, Kind::Snapshot, id.0);
-    // The image stays while instances are based on it.
-    if !state.derived.image_use.contains_key(&image) {
+    // The image stays while instances, volumes or backups are based on it.
+    if !state.derived.image_use.contains_key(&image)
+        && crate::volume::users_of_image(state, image) == 0
+    {
         image::forget(state, image);
     }
     Ok(Outcome::Done)

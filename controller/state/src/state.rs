@@ -64,7 +64,8 @@ pub struct Derived {
     pub placed: OrdSet<(NodeId, InstanceId)>,
     /// Pending evictions, by node.
     pub owed: OrdSet<(NodeId, InstanceId)>,
-    /// Sums over `placed` and `owed`.
+    pub storage: crate::volume::Index,
+    /// Sums over `placed`, `owed`, local volumes and moves.
     pub node_use: OrdMap<NodeId, NodeUse>,
     /// Log index of the last change to a node's desired state, which its agent must receive. After
     /// a restart it is the newest revision of its instances, which is never older.
@@ -89,6 +90,29 @@ pub struct Derived {
 }
 
 impl Derived {
+    pub(crate) fn count(&mut self, node: NodeId, reserved: NodeUse, is_added: bool) {
+        let used = self.node_use.entry(node).or_default();
+        *used = used.with(reserved, is_added);
+    }
+
+    fn rebuild_storage(&mut self, state: &State) {
+        state
+            .volumes
+            .iter()
+            .for_each(|it| self.index_volume(it, true));
+        state
+            .backups
+            .iter()
+            .for_each(|it| self.index_backup(it, true));
+        state
+            .operations
+            .iter()
+            .for_each(|it| self.index_operation(it, true));
+        for remnant in state.remnants.iter() {
+            self.count_disk(remnant.node, remnant.local_size, true);
+        }
+    }
+
     pub(crate) fn note_instance(&mut self, instance: &Instance) {
         if instance.state == InstanceState::Deleted {
             self.deleted.insert(instance.id);
@@ -107,10 +131,7 @@ impl Derived {
             self.addresses.insert(place, Holder::Instance(instance.id));
             self.network.note_port(instance);
             self.placed.insert((instance.node, instance.id));
-            self.node_use
-                .entry(instance.node)
-                .or_default()
-                .reserve(instance);
+            self.count(instance.node, NodeUse::of_instance(instance), true);
         }
     }
 
@@ -139,27 +160,18 @@ impl Derived {
             self.addresses.remove(&(instance.network, instance.address));
             self.network.forget_port(instance);
             self.placed.remove(&(instance.node, instance.id));
-            self.node_use
-                .entry(instance.node)
-                .or_default()
-                .release(instance);
+            self.count(instance.node, NodeUse::of_instance(instance), false);
         }
     }
 
     pub(crate) fn note_eviction(&mut self, eviction: &Eviction) {
         self.owed.insert((eviction.node, eviction.instance));
-        self.node_use
-            .entry(eviction.node)
-            .or_default()
-            .owe(eviction);
+        self.count(eviction.node, NodeUse::of_eviction(eviction), true);
     }
 
     pub(crate) fn forget_eviction(&mut self, eviction: &Eviction) {
         self.owed.remove(&(eviction.node, eviction.instance));
-        self.node_use
-            .entry(eviction.node)
-            .or_default()
-            .settle(eviction);
+        self.count(eviction.node, NodeUse::of_eviction(eviction), false);
     }
 
     /// From the tables alone, as after a restart.
@@ -181,6 +193,7 @@ impl Derived {
         for eviction in state.evictions.iter() {
             derived.note_eviction(eviction);
         }
+        derived.rebuild_storage(state);
         derived.overlay = overlay::rebuild(state);
         derived.network.rebuild_all_but_ports(state);
         for balancer in state.load_balancers.iter() {

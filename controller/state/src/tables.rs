@@ -13,6 +13,8 @@ use crate::access_key::AccessKey;
 use crate::account::Account;
 use crate::address::{Address, AddressPool};
 use crate::archive::Archive;
+use crate::backup::Backup;
+use crate::backup::schedule::BackupSchedule;
 use crate::books::Books;
 use crate::codec::StoredTable;
 use crate::event::{Event, Note};
@@ -31,6 +33,7 @@ use crate::load_balancer::{LoadBalancer, TargetHealth};
 use crate::member::Member;
 use crate::network::{Network, ReleasedAddress};
 use crate::node::Node;
+use crate::operation::Operation;
 use crate::placement::Placement;
 use crate::principal::Principal;
 use crate::project::Project;
@@ -43,6 +46,7 @@ use crate::state::{Cluster, Derived};
 use crate::subnet::Subnet;
 use crate::table::{Listed, Table};
 use crate::traffic::{TrafficCounter, TrafficUsage};
+use crate::volume::{Remnant, Volume};
 use crate::watched::watched;
 use crate::webhook::{Delivery, Webhook};
 
@@ -99,6 +103,9 @@ kinds! {
     19: Invoice "invoice";
     20: Webhook "webhook";
     21: ScalingGroup "scaling_group";
+    22: Volume "volume";
+    23: Backup "backup";
+    24: Operation "operation";
 }
 
 /// Watched records report their owner.
@@ -224,6 +231,11 @@ tables! {
     38: revoked_keys: RevokedKeys;
     39: scaling_groups: ScalingGroup, watched;
     40: group_members: GroupMember;
+    41: volumes: Volume, watched;
+    42: remnants: Remnant;
+    43: backups: Backup, watched;
+    44: backup_schedules: BackupSchedule;
+    45: operations: Operation, watched;
 }
 
 impl State {

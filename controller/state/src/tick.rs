@@ -3,7 +3,9 @@
 use minicbor::{Decode, Encode};
 use nube_types::{NodeId, TimestampMs};
 
-use crate::{Outcome, Refusal, State, image, instance, join_token, network, request};
+use crate::{
+    Outcome, Refusal, State, image, instance, join_token, network, operation, request, volume,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Tick {
@@ -33,6 +35,8 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
         }
     }
     instance::lifecycle::advance(state);
+    operation::advance(state);
+    volume::host::advance(state);
     network::expire(state);
     request::expire(state);
     join_token::expire(state);

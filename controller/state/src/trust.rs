@@ -209,9 +209,11 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     node.trust.gone = true;
     node.drained = true;
     node.revision = state.index;
-    let name = node.facts.name.to_string();
+    let (name, last_seen) = (node.facts.name.to_string(), node.last_seen);
     state.nodes.put(node);
     state.placement_revision = state.index;
+    crate::operation::moves::forget_node(state, id);
+    crate::volume::host::forget_node(state, id, last_seen);
     forget_debts(state, id);
     let left: Vec<Instance> = state.instances_on(id).cloned().collect();
     for instance in left {

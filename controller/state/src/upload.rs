@@ -8,11 +8,13 @@ use minicbor::{Decode, Encode};
 use nube_types::limits::{UPLOAD_KEPT_MS, UPLOADS_PER_PROJECT_MAX};
 use nube_types::{ProjectId, TimestampMs};
 
+use crate::backup::job::Files;
 use crate::event::Note;
 use crate::image::{self, Blob};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::{self, Project, QuotaRow};
 use crate::state::State;
+use crate::{Backup, Volume, operation};
 
 /// One file that no image refers to yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -65,6 +67,12 @@ pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blo
     files.find(|file| file.sha256 == *sha256).cloned()
 }
 
+/// The files of backups, and those that volumes are still to be filled from.
+fn of_disks(state: &State) -> impl Iterator<Item = &Blob> {
+    let backups = state.backups.iter().flat_map(Backup::blobs);
+    backups.chain(state.volumes.iter().flat_map(Volume::blobs))
+}
+
 /// Digests of all referenced or announced files. All other files may be deleted.
 #[must_use]
 pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
@@ -73,10 +81,14 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let uploads = projects.flat_map(|project| waiting(project, state.time));
     let files = images.chain(uploads.map(|upload| &upload.file));
     let files = files.chain(state.archives.iter().map(|archive| &archive.file));
+    let jobs = operation::running(state).filter_map(|it| it.as_backup()?.files.as_ref());
+    let files = files
+        .chain(of_disks(state))
+        .chain(jobs.flat_map(Files::blobs));
     files.map(|file| file.sha256).collect()
 }
 
-/// The files of images, finished uploads and archives. Every controller keeps a copy of each.
+/// The files of images, backups, finished uploads and archives. Every controller keeps each.
 #[must_use]
 pub fn stored(state: &State) -> Vec<Blob> {
     let images = state.images.iter().flat_map(image::Image::blobs);
@@ -85,6 +97,7 @@ pub fn stored(state: &State) -> Vec<Blob> {
     let uploads = uploads.filter(|upload| upload.stored);
     let files = images.chain(uploads.map(|upload| &upload.file));
     let files = files.chain(state.archives.iter().map(|archive| &archive.file));
+    let files = files.chain(of_disks(state));
     let sizes: BTreeMap<_, _> = files.map(|file| (file.sha256, file.size_bytes)).collect();
     let file = |(sha256, size_bytes)| Blob { sha256, size_bytes };
     sizes.into_iter().map(file).collect()

@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding and scaling groups |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers |
 
 use minicbor::{Decode, Encode};
 
@@ -21,7 +21,7 @@ pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
 pub const IMAGE_HINTS: u32 = 1;
 
-/// The version that enables commands 62 to 95, and keeps the names of deleted resources for bills.
+/// The version that enables commands from 62 on, and keeps the names of deleted resources for bills.
 pub const BILLING: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -51,6 +51,8 @@ pub fn needed(command: &Command) -> u32 {
         {
             1
         }
+        Command::RegisterImage(image) if image.layer.is_some() => 1,
+        Command::CreateSnapshot(it) if it.image.layer.is_some() => 1,
         Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);

@@ -31,7 +31,7 @@ use nube_types::{
 
 use fixture::{
     ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, groups, launch_one,
-    networks as net, observed, request, settings,
+    networks as net, observed, request, settings, storage,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -126,7 +126,8 @@ fn listed() -> Vec<(&'static str, Command)> {
     ];
     let all = all.into_iter().chain(about_networks());
     let all = all.chain(fixture::billing::all()).chain(settings::all());
-    let all = all.chain(groups::all());
+    let all = all.chain(groups::all()).chain(storage::all());
+    let all = all.chain([Command::RegisterImage(storage::layered())]);
     let named = |command: Command| {
         let name = match &command {
             Command::InitCluster(_) => "init_cluster",
@@ -203,6 +204,7 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::DeleteScalingGroup(..) => "delete_scaling_group",
             Command::StepScalingGroup(_) => "step_scaling_group",
             Command::AutoscaleGroup(_) => "autoscale_group",
+            other if other.number() >= 96 => "storage",
             other if other.number() >= 62 => "billing",
             other => panic!("{other:?} has no name here"),
         };
@@ -518,6 +520,34 @@ fn grouped_state() -> State {
     state
 }
 
+/// A state with a volume, a backup, its schedule, and a move that has switched.
+fn stored_state() -> State {
+    let mut cluster = TestCluster::with_nodes(&[]);
+    for command in storage::scenario() {
+        if cluster.state.remnants.is_empty() {
+            cluster.done(command);
+        }
+    }
+    let state = cluster.state;
+    let lengths = [
+        state.volumes.len(),
+        state.remnants.len(),
+        state.backups.len(),
+        state.backup_schedules.len(),
+        state.operations.len(),
+    ];
+    assert_eq!(lengths, [1, 1, 1, 1, 3]);
+    state
+}
+
+fn storage_refusals() -> [Refusal; 3] {
+    [Kind::Volume, Kind::Backup, Kind::Operation].map(|kind| Refusal::Conflict {
+        kind,
+        name: fixture::name("web"),
+        why: "what".to_owned(),
+    })
+}
+
 fn edit_refusals() -> [Refusal; 3] {
     [
         Refusal::Protected(fixture::name("web")),
@@ -672,6 +702,7 @@ fn outcomes() -> Vec<Outcome> {
         .chain(refusals.chain(billing_refusals()).map(Outcome::Refused))
         .chain(edit_refusals().map(Outcome::Refused))
         .chain([Outcome::Refused(of_kind(Kind::ScalingGroup))])
+        .chain(storage_refusals().map(Outcome::Refused))
         .collect()
 }
 
@@ -823,6 +854,20 @@ fn a_snapshot_with_a_scaling_group_has_its_bytes() {
     );
 }
 
+#[test]
+fn a_snapshot_with_volumes_has_its_bytes() {
+    let state = stored_state();
+    let bytes = codec::encode_snapshot(&state);
+    let read = codec::decode_snapshot(&bytes).expect("own bytes");
+    assert_eq!(codec::encode_snapshot(&read), bytes);
+    assert_eq!(read.derived.storage, state.derived.storage);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_storage.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
 /// A state has one encoding: tables are never written empty or out of order.
 #[test]
 fn only_tables_with_records_are_written_and_in_order() {
@@ -945,6 +990,7 @@ fn damaged_snapshots_never_panic() {
         billed_state(),
         edited_state(),
         grouped_state(),
+        stored_state(),
     ] {
         no_damage_panics(&state);
     }
@@ -991,6 +1037,7 @@ fn rows_are_bound_to_their_keys_and_to_singletons() {
         billed_state(),
         edited_state(),
         grouped_state(),
+        stored_state(),
     ] {
         rows_are_bound(&state);
     }
@@ -1063,7 +1110,7 @@ fn a_command_of_a_newer_version_stops_the_reader_by_its_number() {
     assert!(bytes.ends_with(&tick_is_number_one), "{}", hex(&bytes));
     for number in [
         u8::try_from(codec::COMMAND_MAX + 1).expect("small"),
-        99,
+        199,
         u8::MAX,
     ] {
         let mut other = bytes[..bytes.len() - tick_is_number_one.len()].to_vec();

@@ -14,6 +14,8 @@ mod groups;
 mod networks;
 #[path = "property/settings.rs"]
 mod settings;
+#[path = "property/storage.rs"]
+mod storage;
 
 use std::collections::BTreeMap;
 
@@ -234,12 +236,15 @@ fn tenancy() -> impl Strategy<Value = Command> {
 }
 
 /// Events that follow from an entry, and are not its audit record.
-const CONSEQUENCES: [&str; 9] = [
+const CONSEQUENCES: [&str; 12] = [
     "budget.threshold",
     "credit.exhausted",
     "instance.expire",
     "invoice.close",
     "invoice.issue",
+    "operation.cancelled",
+    "operation.failed",
+    "operation.succeeded",
     "scaling_group.failure",
     "scaling_group.replace",
     "scaling_group.scale",
@@ -298,7 +303,7 @@ fn quota_and_audit_hold(
             | Command::RecordDelivery(_)
             | Command::StepScalingGroup(_)
             | Command::AutoscaleGroup(_)
-    );
+    ) || storage::is_internal(&envelope.command);
     // A join has no request id, and is audited once.
     let spent = |state: &State| {
         state
@@ -462,6 +467,7 @@ fn command() -> impl Strategy<Value = Command> {
         8 => money(),
         12 => settings::command(),
         6 => groups::command(),
+        3 => storage::command(),
     ]
 }
 
@@ -483,6 +489,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         2 => lost_host(),
         2 => settings::sequence(),
         1 => groups::sequence(),
+        1 => storage::sequence(),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);
@@ -610,10 +617,10 @@ fn agents_keep_to_themselves(
     Ok(())
 }
 
-/// C1: an instance gets a new placement only by a replacement or, on the same host, by a snapshot
-/// restore or a rebuild. It changes its host only by a replacement from a fenced one. An eviction
-/// ends only by the old host's report or its removal.
-fn hosts_change_by_replacement_alone(
+/// C1: an instance gets a new placement only by a replacement, a move or, on the same host, by a
+/// snapshot restore or a rebuild. It changes its host only by a replacement from a fenced one, or
+/// by the report of a move's target. An eviction ends only by the old host's report or its removal.
+fn hosts_change_by_replacement_or_move(
     before: &State,
     after: &State,
     command: &Command,
@@ -636,7 +643,8 @@ fn hosts_change_by_replacement_alone(
         }
         let replaced = matches!(command, Command::ReplaceInstance(c) if c.instance == instance.id);
         let from = before.nodes.get(&instance.node);
-        prop_assert!(replaced && from.is_some_and(|node| node.fenced && !node.reachable));
+        let is_fenced = from.is_some_and(|node| node.fenced && !node.reachable);
+        prop_assert!(replaced && is_fenced || storage::has_received(before, command, now));
         prop_assert_eq!(now.epoch.0, instance.epoch.0 + 1);
         prop_assert_eq!(now.address, instance.address);
         let owed = after.evictions.get(&(instance.id, instance.node));
@@ -750,7 +758,7 @@ proptest! {
             let broken = invariant::broken(&state);
             prop_assert!(broken.is_empty(), "after {:?}: {:#?}", envelope, broken);
             agents_keep_to_themselves(&before, &state, &envelope.command)?;
-            hosts_change_by_replacement_alone(&before, &state, &envelope.command)?;
+            hosts_change_by_replacement_or_move(&before, &state, &envelope.command)?;
             effect_is_fair(&before, &state, envelope, &outcome)?;
             networks::every_host_hears(&before, &state)?;
             networks::traffic_only_grows(&before, &state)?;

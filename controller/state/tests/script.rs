@@ -632,6 +632,8 @@ fn rows(state: &State) -> BTreeMap<String, String> {
             Subject::Disk(id) => ("disk ", id.0),
             Subject::Image(id) => ("image ", id.0),
             Subject::Snapshot(id) => ("snapshot ", id.0),
+            Subject::Volume(id) => ("volume ", id.0),
+            Subject::Backup(id) => ("backup ", id.0),
         };
         let mut row = format!("{} to {end}", shown_time(usage.start));
         if usage.size > 1 {

@@ -75,6 +75,16 @@ fn scaling_groups_need_version_1() {
 }
 
 #[test]
+fn volumes_moves_backups_and_layers_need_version_1() {
+    let numbers: BTreeSet<_> = fixture::storage::all().map(|it| it.number()).collect();
+    assert_eq!(numbers, (96..=114).collect());
+    let layered = Command::RegisterImage(fixture::storage::layered());
+    for command in fixture::storage::all().chain([layered]) {
+        assert_eq!(version::needed(&command), 1, "{command:?}");
+    }
+}
+
+#[test]
 fn a_load_balancer_needs_version_1_only_for_labels_that_version_0_refuses() {
     for (key, needed) in [("team", 0), ("cost center", 1)] {
         let mut balancer = fixture::networks::balancer(60, "front");

@@ -10,7 +10,7 @@ const PROCESSOR: &str = "3";
 const MEMORY: &str = "4";
 const DISK_DRIVE: &str = "17";
 
-/// The file of the boot disk.
+/// The file of a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
     pub href: String,
@@ -20,30 +20,55 @@ pub struct File {
     pub is_chunked: bool,
 }
 
-pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
-    let wrong = |text: &str| Refused::Description("OVF", text.to_owned());
-    let document = machine::xml("OVF", text)?;
-    let root = document.root();
+fn wrong(text: &str) -> Refused {
+    Refused::Description("OVF", text.to_owned())
+}
+
+/// The boot disk, and the other disks that have a file.
+fn disks<'a, 'b>(root: Node<'a, 'b>) -> Result<(Node<'a, 'b>, Vec<Node<'a, 'b>>), Refused> {
     if all(root, "VirtualSystem").nth(1).is_some() {
         return Err(wrong("has several VMs; export one at a time"));
     }
     let disks = all(root, "Disk").filter(|disk| attribute(*disk, "fileRef").is_some());
-    let disks: Vec<_> = disks.collect();
+    let mut disks: Vec<_> = disks.collect();
     // As `ovf:/disk/vmdisk1`.
     let drive = item(root, DISK_DRIVE).and_then(|drive| field(drive, "HostResource"));
     let first = drive.and_then(|text| text.rsplit('/').next());
-    let named = disks.iter().find(|it| attribute(**it, "diskId") == first);
-    let disk = named.or(disks.first());
-    let disk = *disk.ok_or_else(|| wrong("names no disk with a file"))?;
+    if disks.is_empty() {
+        return Err(wrong("names no disk with a file"));
+    }
+    let named = disks
+        .iter()
+        .position(|it| attribute(*it, "diskId") == first);
+    Ok((disks.remove(named.unwrap_or(0)), disks))
+}
+
+fn file_of(root: Node<'_, '_>, disk: Node<'_, '_>) -> Result<File, Refused> {
     let reference = attribute(disk, "fileRef");
     let file = all(root, "File").find(|file| attribute(*file, "id") == reference);
     let file = file.ok_or_else(|| wrong("names a file that it does not list"))?;
     let href = attribute(file, "href").ok_or_else(|| wrong("gives its disk no name"))?;
-    let file = File {
+    Ok(File {
         href: href.to_owned(),
         size: attribute(file, "size").and_then(|size| size.parse().ok()),
         is_chunked: attribute(file, "chunkSize").is_some(),
-    };
+    })
+}
+
+/// The files of the first `count_max` disks besides the boot disk.
+pub fn data_files(text: &[u8], count_max: usize) -> Result<Vec<File>, Refused> {
+    let document = machine::xml("OVF", text)?;
+    let root = document.root();
+    let others = disks(root)?.1.into_iter().take(count_max);
+    others.map(|disk| file_of(root, disk)).collect()
+}
+
+/// The file of the boot disk, and the VM.
+pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
+    let document = machine::xml("OVF", text)?;
+    let root = document.root();
+    let (disk, others) = disks(root)?;
+    let file = file_of(root, disk)?;
     let capacity = |amount| bytes(amount, attribute(disk, "capacityAllocationUnits"), 1);
     let memory = |item| {
         let amount = field(item, "VirtualQuantity")?;
@@ -57,7 +82,7 @@ pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
         disk_bytes: attribute(disk, "capacity").and_then(capacity),
         architecture: root.descendants().find_map(os_architecture).map(Into::into),
         user: None,
-        more_disks: disks.len() - 1,
+        more_disks: others.len(),
     };
     Ok((file, machine))
 }

@@ -30,6 +30,7 @@ pub fn to_raw(work: &Workspace<'_>, disk: &Part, format: Format, disk_bytes: u64
     let job = Job {
         what: "reading",
         input: (disk, format),
+        base: None,
         output: &["-O", "raw"],
         disk_bytes,
         space_bytes: growth.max(GROWTH_FREE_BYTES),
@@ -45,6 +46,7 @@ pub fn to_qcow2(work: &Workspace<'_>, raw: &Part, disk_bytes: u64) -> Result<Par
     let job = Job {
         what: "packing",
         input: (raw, Format::Raw),
+        base: None,
         output: &["-c", "-O", "qcow2", "-o", "compression_type=zstd"],
         disk_bytes,
         space_bytes: u64::MAX,
@@ -58,6 +60,8 @@ pub fn to_qcow2(work: &Workspace<'_>, raw: &Part, disk_bytes: u64) -> Result<Par
 pub struct Job<'a> {
     pub what: &'static str,
     pub input: (&'a Part, Format),
+    /// The backing file of a qcow2 input. This program must have chosen its name.
+    pub base: Option<(&'a Path, Format)>,
     /// Options for the output.
     pub output: &'a [&'a str],
     pub disk_bytes: u64,
@@ -82,6 +86,13 @@ impl Job<'_> {
             // A size computed from the CHS geometry would cut off the end of the disk.
             Format::Vhd => node["force_size_calc"] = "current_size".into(),
             Format::Raw | Format::Vdi | Format::Vhdx => {}
+        }
+        if let Some((path, format)) = self.base {
+            let file = json!({"driver": "file", "filename": path.to_string_lossy()});
+            node["backing"] = json!({"driver": format.qemu_driver(), "file": file});
+            if format == Format::Qcow2 {
+                node["backing"]["backing"] = serde_json::Value::Null;
+            }
         }
         format!("json:{node}")
     }
@@ -122,7 +133,10 @@ impl Job<'_> {
     }
 
     fn patience(&self) -> Result<Duration> {
-        let bytes = self.input.0.allocated()?;
+        let mut bytes = self.input.0.allocated()?;
+        if let Some((base, _)) = self.base {
+            bytes += Part::open(base)?.allocated()?;
+        }
         Ok(PATIENCE + Duration::from_millis(bytes.saturating_mul(PATIENCE_PER_GIB_MS) >> 30))
     }
 

@@ -43,10 +43,7 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
         say("left out: its internal snapshots; the current state is imported");
     }
     if machine.more_disks > 0 {
-        say(&format!(
-            "left out: {} more disks; a VM has one",
-            machine.more_disks
-        ));
+        say(&format!("left out: {} more disks", machine.more_disks));
     }
     let raw = match format {
         Format::Raw => disk.clone(),
@@ -68,6 +65,21 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
     }
     drop(disk);
     Ok((image, convert::to_qcow2(work, &raw, bytes)?))
+}
+
+/// A disk that need not boot, and its size.
+pub fn convert_data(work: &Workspace<'_>, disk: &Part) -> Result<(Part, u64)> {
+    let (format, bytes) = disk.inspect(|pieces| {
+        let format = format::detect(pieces)?;
+        let bytes = nube_disk::inspect(format, pieces, IMAGE_DISK_BYTES_MAX)?;
+        Ok((format, bytes.next_multiple_of(512)))
+    })?;
+    tables::check(format, disk).in_file(disk)?;
+    let raw = match format {
+        Format::Raw => disk.clone(),
+        _ => convert::to_raw(work, disk, format, bytes)?,
+    };
+    Ok((convert::to_qcow2(work, &raw, bytes)?, bytes))
 }
 
 fn describe(options: &Options, machine: &Machine, system: &System) -> Result<v1::Image> {

@@ -18,10 +18,10 @@ pub enum Target {
     Ova,
 }
 
-/// `to` appears in one step, when it is complete.
+/// Writes one flat disk from the stored disk and its layer. `to` appears in one step, when it is complete.
 pub fn write(
     image: &Image,
-    stored: &Path,
+    (stored, layer): (&Path, Option<&Path>),
     target: Target,
     to: &Path,
     progress: &dyn Progress,
@@ -37,9 +37,11 @@ pub fn write(
         DiskFormat::Raw => Format::Raw,
         _ => Format::Qcow2,
     };
+    let top = Part::open(layer.unwrap_or(stored))?;
     let job = Job {
         what: "writing",
-        input: (&Part::open(stored)?, format),
+        input: (&top, layer.map_or(format, |_| Format::Qcow2)),
+        base: layer.map(|_| (stored, format)),
         output,
         disk_bytes: image.virtual_size_bytes,
         space_bytes: u64::MAX,

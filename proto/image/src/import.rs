@@ -27,9 +27,18 @@ use crate::{digest, disk, installer, layers, rootfs, sandbox};
 pub struct Prepared {
     pub image: v1::Image,
     pub path: PathBuf,
+    pub data_disks: Vec<DataDisk>,
     download: Option<Download>,
     _file: Part,
     _scratch: Scratch,
+}
+
+/// A disk besides the boot disk, as a qcow2 file.
+pub struct DataDisk {
+    pub path: PathBuf,
+    pub blob: v1::Blob,
+    pub disk_bytes: u64,
+    _file: Part,
 }
 
 impl Prepared {
@@ -58,13 +67,17 @@ pub fn prepare(source: &str, options: &Options, progress: &dyn Progress) -> Resu
     }
     let name = options.name.clone().map_or_else(|| source.name(), Ok)?;
     let scratch = Scratch::create()?;
+    let mut work = Workspace::new(&scratch, progress);
+    work.data_disks_max = options.data_disks_max;
     let mut import = Import {
-        work: &Workspace::new(&scratch, progress),
+        work: &work,
         options,
         download: None,
         input: None,
     };
-    let (mut image, file) = match import.run(&source) {
+    let converted = import.run(&source);
+    let converted = converted.and_then(|boot| Ok((boot, import.data_disks()?)));
+    let ((mut image, file), data_disks) = match converted {
         Ok(converted) => converted,
         Err(error) => {
             // The next attempt can use it only if the file itself is not at fault.
@@ -83,6 +96,7 @@ pub fn prepare(source: &str, options: &Options, progress: &dyn Progress) -> Resu
     Ok(Prepared {
         image,
         path,
+        data_disks,
         download: import.download,
         _file: file,
         _scratch: scratch,
@@ -122,6 +136,23 @@ impl Import<'_> {
             Content::Rootfs(archive, root) => rootfs::convert(work, archive, &root, options),
             Content::Layers(files) => layers::convert(work, &Bundle::local(files, tag), options),
         }
+    }
+
+    fn data_disks(&self) -> Result<Vec<DataDisk>> {
+        let convert = |file: &Part| {
+            let disk = unpack::data_disk(self.work, file)?;
+            let (packed, disk_bytes) = disk::convert_data(self.work, &disk)?;
+            let (file, path, blob) = self.blob(&packed)?;
+            let size = nube_types::Mib(disk_bytes.div_ceil(1 << 20));
+            self.work.progress.say(&format!("a data disk of {size}"));
+            Ok(DataDisk {
+                path,
+                blob,
+                disk_bytes,
+                _file: file,
+            })
+        };
+        self.work.data_disks.take().iter().map(convert).collect()
     }
 
     fn pull(&mut self, reference: &Reference) -> Result<Converted> {

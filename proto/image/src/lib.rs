@@ -39,7 +39,7 @@ mod workspace;
 pub use cache::Scratch;
 pub use digest::of_file as digest;
 pub use error::{Error, Kind};
-pub use import::{Prepared, prepare};
+pub use import::{DataDisk, Prepared, prepare};
 pub use nube_disk::Format;
 pub use nube_disk::boot::Firmware;
 pub use options::{Login, Options};

@@ -17,6 +17,8 @@ pub struct Options {
     /// For a registry. Without it, the logins that Docker and Podman store are used.
     pub login: Option<Login>,
     pub plain_http: bool,
+    /// How many disks of an OVF package are converted besides its boot disk.
+    pub data_disks_max: usize,
 }
 
 /// Has no `Debug`, so that it cannot reach an error or a log.

@@ -42,6 +42,17 @@ pub fn container(work: &Workspace<'_>, files: Container, options: &Options) -> R
     unpacker.run(level)
 }
 
+/// Decompresses a disk that a descriptor names. It cannot be an archive.
+pub fn data_disk(work: &Workspace<'_>, file: &Part) -> Result<Part> {
+    let options = Options::default();
+    let mut unpacker = Unpacker::new(work, &options);
+    unpacker.machine = Some(Machine::default());
+    match unpacker.run(Level::Inner(file.clone()))? {
+        Content::Vm(Vm { disk, .. }) | Content::Installer(disk) => Ok(disk),
+        _ => Err(Refused::Archive("its disk is an archive again")).in_file(file),
+    }
+}
+
 struct Unpacker<'a> {
     work: &'a Workspace<'a>,
     options: &'a Options,

@@ -31,6 +31,9 @@ const BLOCK_BYTES: usize = 4096;
 pub struct Workspace<'a> {
     pub scratch: &'a Scratch,
     pub progress: &'a dyn Progress,
+    /// How many disks besides the boot disk are wanted, and those that were found.
+    pub data_disks_max: usize,
+    pub data_disks: RefCell<Vec<Part>>,
     input_bytes: Cell<u64>,
     counted: RefCell<BTreeSet<Option<PathBuf>>>,
     /// Written, without and with zeros.
@@ -44,6 +47,8 @@ impl<'a> Workspace<'a> {
         Self {
             scratch,
             progress,
+            data_disks_max: 0,
+            data_disks: RefCell::default(),
             input_bytes: Cell::new(0),
             counted: RefCell::default(),
             data_bytes: Cell::new(0),

@@ -15,6 +15,8 @@ pub const FORWARDING: &str = "forwarding";
 pub const UPLINK_PREFIX: &str = "nl-";
 /// UDP port of WireGuard between hosts.
 pub const WIREGUARD_PORT: u16 = 61789;
+/// TCP port on which a host receives the instances and volumes that move to it.
+pub const MOVE_PORT: u16 = 61789;
 
 /// The chains in this network namespace that drop what they do not accept.
 #[derive(Debug, Default)]

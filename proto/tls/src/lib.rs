@@ -2,13 +2,15 @@
 //! connections. The controller has the server side and the authorization.
 //!
 //! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
-//! connections), `pin` (the first connection of a joining host), `request` (a new key).
+//! connections), `pin` (the first connection of a joining host), `request` (a new key),
+//! `shared_key` (connections between hosts).
 
 pub mod dial;
 pub mod identity;
 pub mod lifetime;
 pub mod pin;
 pub mod request;
+pub mod shared_key;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -104,6 +104,21 @@ typed_id!(
     SnapshotId, "snap-"
 );
 typed_id!(
+    /// A disk that outlives instances.
+    VolumeId,
+    "vol-"
+);
+typed_id!(
+    /// A copy of a disk in the object store.
+    BackupId,
+    "bak-"
+);
+typed_id!(
+    /// Work that outlives its request.
+    OperationId,
+    "op-"
+);
+typed_id!(
     /// A set of identical instances whose size the cluster maintains.
     ScalingGroupId, "asg-"
 );

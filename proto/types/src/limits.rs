@@ -222,3 +222,22 @@ pub const LEASE_SLACK_MS: u64 = 1_000;
 /// How long after its last grant the leader must wait until the lease has certainly
 /// ended.
 pub const LEASE_WAIT_MS: u64 = LEASE_MS * (100 + LEASE_DRIFT_PERCENT) / 100 + LEASE_SLACK_MS;
+
+/// Volumes of one instance besides a root volume: a VM has this many spare PCI ports.
+pub const VOLUMES_PER_INSTANCE_MAX: u8 = 4;
+/// Names are looked up by a scan of the project's volumes.
+pub const VOLUMES_PER_PROJECT_MAX: usize = 1_000;
+/// The smallest size holds a file system with a journal, and the largest is ext4's for one file.
+pub const VOLUME_MIB: std::ops::RangeInclusive<u64> = 16..=16 * 1024 * 1024 - 1;
+/// A volume's default I/O limits. Higher ones need a role in the cluster.
+pub const VOLUME_IOPS: u32 = 3_000;
+pub const VOLUME_MIB_PER_S: u32 = 125;
+/// Every backup keeps a list of its files in the replicated state.
+pub const BACKUPS_PER_PROJECT_MAX: usize = 5_000;
+/// A smaller interval would keep a host busy with reading one disk.
+pub const BACKUP_EVERY_S: std::ops::RangeInclusive<u64> = 15 * 60..=366 * 86_400;
+pub const BACKUPS_KEPT_MAX: u32 = 100;
+/// Running operations that a project may ask for.
+pub const OPERATIONS_PER_PROJECT_MAX: usize = 16;
+/// Moves that one host sends or receives at a time. More would share the same link and disk.
+pub const MOVES_PER_HOST_MAX: usize = 2;

@@ -243,6 +243,7 @@ pub fn image() -> anyhow::Result<Command> {
         firmware: nube_state::Firmware::Bios,
         exposed_ports: Vec::new(),
         hints: None,
+        layer: None,
         disk_use: nube_state::DiskUse::Unknown,
     }))
 }

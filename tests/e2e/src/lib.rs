@@ -9,6 +9,7 @@ pub mod mirror;
 pub mod openssh;
 pub mod outsider;
 pub mod registry;
+pub mod storage;
 pub mod user_data;
 
 use std::io::{Read, Write};

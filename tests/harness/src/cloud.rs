@@ -179,6 +179,19 @@ impl Cloud {
         self.ctl(&[&up[..], &["--base-port", &port], more].concat())
     }
 
+    /// Restarts the agents so that they build no boot snapshot before an image's first launch. For
+    /// tests that expect that launch to boot, and for measurements.
+    pub fn without_prepared_snapshots(self) -> anyhow::Result<Self> {
+        for node in (1..=self.size.nodes).map(|n| format!("node-{n}")) {
+            self.process(&node)?.kill()?;
+            let file = self.dir.join(node).join("agent.toml");
+            let text = fs::read_to_string(&file)?;
+            fs::write(file, format!("prepare_boot_snapshots = false\n{text}"))?;
+        }
+        self.start_with(&[])?;
+        Ok(self)
+    }
+
     /// Runs `cloudctl up` with a failpoint, such as `disk-copied@1`, in the processes it starts.
     pub fn start_to_crash(&self, point: &str) -> anyhow::Result<()> {
         let (controllers, nodes) = (self.size.controllers, self.size.nodes);

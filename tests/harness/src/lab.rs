@@ -232,7 +232,7 @@ impl Lab {
         write!(
             file,
             "\ndriver = \"{driver}\"\nuid_base = {uid_base}\nvcpus = 4\nmemory_mib = 4096\n\
-             disk_mib = 20480\nimage_cache_mib = 512\n"
+             disk_mib = 20480\nimage_cache_mib = 512\nprepare_boot_snapshots = false\n"
         )?;
         Ok(())
     }
@@ -268,6 +268,20 @@ impl Lab {
     #[must_use]
     pub fn scratch(&self) -> &Path {
         self.home.path()
+    }
+
+    /// The address at which the members reach a server that the test starts.
+    #[must_use]
+    pub fn hub_address() -> String {
+        format!("{}.1", network::SUBNET)
+    }
+
+    /// Restarts a host's agent with one more line in its `agent.toml`.
+    pub fn configure(&mut self, host: &str, line: &str) -> anyhow::Result<()> {
+        self.daemon(host)?.kill()?;
+        let path = self.dir(host).join("agent.toml");
+        fs::write(&path, format!("{line}\n{}", fs::read_to_string(&path)?))?;
+        self.start(host)
     }
 
     /// `host:port` of a controller.

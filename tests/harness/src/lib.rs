@@ -1,6 +1,7 @@
 //! Starts and removes real clusters for tests through `cloudctl`, as a user would. Access to
 //! internals such as pids and files belongs in this crate.
 
+mod ceph;
 mod cloud;
 mod host;
 mod internet;
@@ -9,6 +10,7 @@ pub mod lab;
 mod run;
 mod scratch;
 
+pub use ceph::Ceph;
 pub use cloud::{Cloud, Size, image, micro_image};
 pub use host::{Leftovers, Process, guest_of, machines, shim_of};
 pub use internet::Internet;

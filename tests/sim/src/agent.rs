@@ -1,13 +1,16 @@
-//! A simulated agent: the real hub and reconciler core on a simulated host. Only the code for file
-//! and network I/O is replaced.
+//! A simulated agent: the real hub, reconciler core and storage core on a simulated host. Only the
+//! code for file and network I/O is replaced.
 
 mod full_disk;
 pub mod host;
 mod keys;
 mod lie;
 pub mod links;
+pub mod moves;
 pub mod process;
 mod removal;
+mod storage;
+pub mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +45,7 @@ pub struct Agent {
 pub struct Process {
     pub(crate) core: Core,
     pub(crate) hub: Hub,
+    storage: storage::Storage,
     pub(crate) view: View,
     pub(crate) agent_epoch: u64,
     pub(crate) wanted: watch::Receiver<Vec<String>>,

@@ -5,6 +5,7 @@ pub mod billing;
 pub mod groups;
 pub mod ops;
 pub mod settings;
+pub mod storage;
 pub mod watch;
 
 use nube_state::{Outcome, Quota, Request};

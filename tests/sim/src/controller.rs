@@ -8,6 +8,7 @@ pub mod leader;
 pub mod lifecycle;
 pub mod raft;
 pub mod sessions;
+pub mod storage;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  seed ─► scenario ─► world ─► queue of events ──► controllers (real core, state, plans)
-//!                        │                     ├──► agents (real hub and reconciler) on hosts
+//!                        │                     ├──► agents (real hub and cores) on hosts
 //!                        │                     ├──► clients and watchers
 //!                        └─► fault             └──► checker: invariants, after every step
 //! ```

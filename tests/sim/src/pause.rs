@@ -44,6 +44,7 @@ pub(crate) fn concerns(event: &Event) -> Option<(Machine, bool)> {
         | Event::HostSpace { agent }
         | Event::Connect { agent, .. }
         | Event::StepDone { agent, .. }
+        | Event::JobDue { agent, .. }
         | Event::GuestEnds { agent, .. } => (Machine::Host(*agent), true),
         Event::Fencer { agent } | Event::Down { agent, .. } | Event::LinkLost { agent, .. } => {
             (Machine::Host(*agent), false)

@@ -158,15 +158,15 @@ fn converge(world: &mut World) -> u64 {
     took_ms
 }
 
-/// How often hard limits and scaling groups have changed the desired state. Fails a run in which
-/// they never stop doing so.
+/// How often hard limits, scaling groups and operations have changed the desired state. Fails a
+/// run in which they never stop doing so.
 fn own_changes(world: &World) -> u64 {
     let is_in_time = world.now_ms < world.scenario.trouble_ms + CHANGING_MS;
     hold("A10", is_in_time, || {
         format!("the desired state still changes {CHANGING_MS} ms after the last fault")
     });
     let reference = &world.check.reference;
-    reference.books.stops + reference.groups.changes
+    reference.books.stops + reference.groups.changes + reference.storage.changes
 }
 
 /// Returns the time since the call, or since the leader last changed the desired state or paused.
@@ -310,6 +310,7 @@ impl World {
             return Some(format!("{id} is still {}", state.word()));
         }
         let differs = (0..self.agents.len()).find_map(|agent| self.differs(state, agent));
+        let differs = differs.or_else(|| self.unsettled_storage(state));
         differs.or_else(|| groups::unsettled(state))
     }
 

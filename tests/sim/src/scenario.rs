@@ -130,6 +130,8 @@ pub struct Scenario {
     pub edits: bool,
     /// Clients also create, change and delete scaling groups.
     pub groups: bool,
+    /// Clients also use volumes, moves and backups.
+    pub storage: bool,
     pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
@@ -170,6 +172,7 @@ impl Scenario {
             bills: false,
             edits: false,
             groups: false,
+            storage: false,
             calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
@@ -195,6 +198,7 @@ impl Scenario {
         }
         scenario.edits = random.random_bool(0.4);
         scenario.groups = random.random_bool(0.25);
+        scenario.storage = random.random_bool(0.35);
         scenario.cut(cut);
         scenario
     }

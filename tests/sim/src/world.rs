@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use nube_agent::sandbox::watch::GuestEnded;
+use nube_agent::storage::core::Key;
 use nube_consensus::{Outgoing, SnapshotMeta};
 use nube_controller::auth::secret::Secret;
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
 use nube_state::Quota;
+use nube_types::{OperationId, VolumeId};
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::agent::Agent;
+use crate::agent::moves::Transfer;
 use crate::agent::process::Step;
+use crate::agent::volumes::CephImage;
 use crate::checker::Checker;
 use crate::client::{Call, Client, Reply};
 use crate::controller::Controller;
@@ -147,6 +151,12 @@ pub enum Event {
         life: u64,
         step: Box<Step>,
     },
+    /// The storage job with this key and token continues.
+    JobDue {
+        agent: usize,
+        life: u64,
+        job: (Key, u64),
+    },
     GuestEnds {
         agent: usize,
         ended: Box<GuestEnded>,
@@ -198,6 +208,8 @@ pub struct World {
     /// The controller at which each watcher asked last.
     pub(crate) watched_at: BTreeMap<usize, usize>,
     pub(crate) network: Network,
+    pub(crate) ceph: BTreeMap<VolumeId, CephImage>,
+    pub(crate) transfers: BTreeMap<OperationId, Transfer>,
     /// Events held for paused hosts and controllers.
     pub(crate) waiting: BTreeMap<Machine, Waiting>,
     /// Numbers of tickets and calls so far. None is used twice.
@@ -231,6 +243,8 @@ impl World {
             clients: Vec::new(),
             watched_at: BTreeMap::new(),
             network: Network::default(),
+            ceph: BTreeMap::new(),
+            transfers: BTreeMap::new(),
             waiting: BTreeMap::new(),
             tickets: 0,
             tasks: 0,
@@ -351,6 +365,7 @@ impl World {
             Event::LinkLost { agent, number } => self.link_lost(agent, number),
             Event::SessionLost { at, number } => self.session_lost(at, number),
             Event::StepDone { agent, life, step } => self.step_done(agent, life, *step),
+            Event::JobDue { agent, life, job } => self.job_due(agent, life, job),
             Event::GuestEnds { agent, ended } => self.guest_ends(agent, *ended),
             Event::HostBack { agent } => self.host_back(agent),
             Event::HostSpace { agent } => self.host_space(agent),

@@ -19,10 +19,19 @@ const TOP_LEVEL: [&str; 8] = [
 /// The agent's modules from the top down. None imports from a line above its own.
 const AGENT_LAYERS: &[&[&str]] = &[
     &["lib", "main", "args", "run", "halt", "health", "exporter"],
-    &["session", "reconciler", "stream", "image", "keys"],
+    &[
+        "session",
+        "reconciler",
+        "stream",
+        "image",
+        "keys",
+        "storage",
+        "warm",
+    ],
     &["driver"],
     &["runtime"],
     &["sandbox"],
+    &["volume", "transfer"],
     &["network"],
     &["guest"],
     &["host"],

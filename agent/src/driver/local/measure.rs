@@ -79,7 +79,11 @@ impl LocalDriver {
             cpu: usage.user + usage.system,
             // The cgroup also holds QEMU or the container shim.
             memory_bytes: working_set.min(spec.memory_mib << 20),
-            disk_used_bytes: runtime.disk_file(spec).metadata()?.blocks() * 512,
+            disk_used_bytes: match spec.root_volume {
+                // RBD does not track it without its exclusive lock.
+                Some(id) if self.host.ceph().has_daemon(id) => 0,
+                _ => runtime.disk_file(spec).metadata()?.blocks() * 512,
+            },
             disk_bytes: disk_bytes.ok().flatten(),
             network_bytes: None,
         }))

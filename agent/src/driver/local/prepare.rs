@@ -16,6 +16,7 @@ impl LocalDriver {
         &self,
         spec: &GuestSpec,
         files: &ImageFiles,
+        is_incoming: bool,
     ) -> Result<(), DriverError> {
         let directory = self.host.directory(spec.instance);
         if directory.is_removing() {
@@ -26,7 +27,8 @@ impl LocalDriver {
         let before = directory
             .read()
             .map_err(|error| DriverError::host("read record", error))?;
-        let record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
+        let mut record = Record::new(self.allocate_uid(spec.instance)?, spec, files);
+        record.is_incoming = is_incoming;
         if let Some(before) = &before {
             self.check_change(&slot, before, &record)?;
             // Only the old record names the old port, so remove the port first.
@@ -44,8 +46,11 @@ impl LocalDriver {
                 .write(&record)
                 .map_err(|error| DriverError::host("write record", error))?;
         }
-        // Both are awaited even if one fails, so that no network is left half made.
         let runtime = self.runtime(spec);
+        if spec.root_volume.is_some() {
+            return self.stand(&mut slot, &record).await;
+        }
+        // Both are awaited even if one fails, so that no network is left half made.
         let (disk, port) =
             tokio::join!(runtime.create_disk(&record), self.stand(&mut slot, &record));
         disk.and(port)?;

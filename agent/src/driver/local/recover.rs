@@ -17,6 +17,7 @@ use crate::host::{lock, process};
 use crate::runtime::qemu::boot_snapshot;
 use crate::sandbox::record;
 use crate::sandbox::record::Record;
+use crate::volume::ceph;
 
 fn fault(error: io::Error) -> DriverError {
     DriverError::host("recover", error)
@@ -51,14 +52,15 @@ impl LocalDriver {
                 let port = (record.spec.instance, record.spec.port.clone());
                 running.entry(port.1.network_number).or_default().push(port);
             }
-            recovered.push(found);
+            // The storage task finishes or discards one that is still arriving.
+            recovered.extend((!record.is_incoming).then_some(found));
         }
         self.repair(&running, &records, &mut unexplained).await?;
         for (uid, pids) in by_uid {
             unexplained.push(format!("processes {pids:?} of uid {uid}"));
         }
         for name in self.host.cgroups.list() {
-            if !known.contains(&name) {
+            if !known.contains(&name) && !name.starts_with(ceph::CGROUP_PREFIX) {
                 unexplained.push(format!("cgroup {name}"));
             }
         }

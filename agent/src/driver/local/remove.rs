@@ -46,8 +46,9 @@ impl LocalDriver {
         // Readers of the serial log open its files by path, so stop them first.
         self.port(instance).remove();
         lock(&self.ports).remove(&instance);
-        directory
-            .remove()
+        let sockets = self.host.volumes.remove_sockets(instance);
+        sockets
+            .and_then(|()| directory.remove())
             .map_err(|error| DriverError::host("remove files", error))?;
         *slot = Slot::default();
         lock(&self.held_uids).remove(&instance);

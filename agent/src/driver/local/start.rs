@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
+use nube_proto::v1::VolumeContent;
 use nube_types::InstanceId;
 
 use super::{LocalDriver, Slot};
 use crate::error::{DriverError, fault};
-use crate::host::process::{self, Run};
+use crate::host::{
+    self,
+    process::{self, Run},
+};
+use crate::runtime::container::grow;
 use crate::sandbox::process::Process;
 use crate::sandbox::record::Record;
 
@@ -26,6 +31,22 @@ impl LocalDriver {
             return Ok(run);
         }
         self.stand(&mut slot, &record).await?;
+        let disks = self.host.volumes.disks_of(instance)?;
+        let root = disks.iter().find(|it| it.user.slot.is_none());
+        if root.map(|it| it.spec.id) != record.spec.root_volume {
+            return Err(DriverError::host(
+                "start",
+                "its root volume is not attached",
+            ));
+        }
+        for disk in disks
+            .iter()
+            .filter(|it| it.spec.content != VolumeContent::Block)
+            .cloned()
+        {
+            let growing = host::blocking(move || grow::resting(&disk.file, disk.spec.size_mib));
+            growing.await.map_err(fault("grow volume"))?;
+        }
         let (lock, context) = (Arc::new(slot), self.context(instance));
         let live = self
             .runtime(&record.spec)
@@ -33,7 +54,17 @@ impl LocalDriver {
             .await?;
         let mut slot = Arc::into_inner(lock).expect("a runtime keeps no lock after its start");
         self.host.guests.started(instance, &live.run);
-        Ok(slot.live.insert(live).run.clone())
+        let live = slot.live.insert(live);
+        for disk in &disks {
+            // The guest has the volume already and may have run, so the start must not be repeated.
+            let limited = self
+                .runtime(&record.spec)
+                .attach_volume(&record, live, disk);
+            if let Err(error) = limited.await {
+                tracing::warn!(%instance, volume = %disk.spec.id, %error, "cannot apply a volume's limits");
+            }
+        }
+        Ok(live.run.clone())
     }
 
     /// `pids` are candidates besides the processes in the instance's cgroup.

@@ -39,6 +39,7 @@ impl Bench {
         let scratch = Scratch::new(ordinal);
         let directory = tempfile::tempdir().expect("directory");
         let config = Settings {
+            ceph: None,
             node: scratch.node,
             instances_dir: directory.path().join("instances"),
             qemu: PathBuf::from(QEMU),
@@ -104,6 +105,7 @@ impl Drop for Bench {
 
 fn spec(number: u8, image: ImageSpec) -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance: InstanceId(0x1000 + u64::from(number)),
         epoch: PlacementEpoch(1),
         hostname: format!("guest-{number}"),
@@ -140,6 +142,7 @@ fn empty_image(directory: &Path) -> (ImageSpec, ImageFiles) {
     let disk = directory.join("empty.raw");
     std::fs::write(&disk, vec![0; 1 << 20]).expect("disk");
     let image = ImageSpec {
+        layer: None,
         disk_sha256: "00".repeat(32),
         disk_size_bytes: 1 << 20,
         disk_format: DiskFormat::Raw,
@@ -147,7 +150,14 @@ fn empty_image(directory: &Path) -> (ImageSpec, ImageFiles) {
         seed_volume: false,
         uefi: false,
     };
-    (image, ImageFiles { disk, boot: None })
+    (
+        image,
+        ImageFiles {
+            layer: None,
+            disk,
+            boot: None,
+        },
+    )
 }
 
 fn micro_image() -> (ImageSpec, ImageFiles) {
@@ -160,6 +170,7 @@ fn micro_image() -> (ImageSpec, ImageFiles) {
     let bytes = |part: &str| json[part]["size_bytes"].as_u64().expect("size");
     let file = |part: &str| directory.join(json[part]["file"].as_str().expect("file"));
     let image = ImageSpec {
+        layer: None,
         disk_sha256: digest("disk"),
         disk_size_bytes: bytes("disk"),
         disk_format: DiskFormat::Qcow2,
@@ -174,6 +185,7 @@ fn micro_image() -> (ImageSpec, ImageFiles) {
         uefi: false,
     };
     let files = ImageFiles {
+        layer: None,
         disk: file("disk"),
         boot: Some((file("kernel"), file("initrd"))),
     };

@@ -10,6 +10,7 @@ use crate::guest::{DiskFormat, ImageSpec};
 /// A guest of the network `net`.
 pub(super) fn guest(number: u8) -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance: InstanceId(0x1000 + u64::from(number)),
         epoch: PlacementEpoch(1),
         hostname: format!("guest-{number}"),
@@ -17,6 +18,7 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         memory_mib: 128,
         disk_mib: 128,
         image: ImageSpec {
+            layer: None,
             disk_sha256: "ab".repeat(32),
             disk_size_bytes: 1,
             disk_format: DiskFormat::Raw,

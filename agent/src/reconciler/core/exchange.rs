@@ -1,9 +1,12 @@
 //! The inputs and outputs of the reconciler's core.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use nube_types::InstanceId;
 
+use crate::driver::Recovered;
+use crate::guest::GuestSpec;
 use crate::reconciler::instance::record::Record;
 use crate::reconciler::instance::{DesiredInstance, Done, Verb};
 use crate::reconciler::lease::Held;
@@ -20,6 +23,10 @@ pub enum Input {
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
+    /// All instances that are moving here, each with its specification unless it was deleted.
+    Incoming(BTreeMap<InstanceId, Option<Arc<GuestSpec>>>),
+    /// One of them belongs to this host now. It comes before a list that has it.
+    Arrived { found: Recovered, was_live: bool },
     /// The leader granted a lease.
     Lease(Held),
     /// The leader has committed that these instances were found dead.

@@ -42,7 +42,10 @@ impl Core {
     /// Publishes what the driver cannot explain, and instances that the leader does not list.
     pub(super) fn show_unknown(&mut self) {
         let mut unknown = self.unexplained.clone();
-        let unlisted = |slot: &&Slot| slot.desired.is_none() && !slot.is_being_dropped();
+        let unlisted = |slot: &&Slot| {
+            let is_arriving = self.incoming.contains_key(&slot.machine.id);
+            slot.desired.is_none() && !slot.is_being_dropped() && !is_arriving
+        };
         unknown.extend(self.slots.values().filter(unlisted).map(|slot| {
             format!(
                 "instance {} is not in the controllers' list; it is left alone",
@@ -61,7 +64,8 @@ impl Core {
 
     /// Keeps images in the cache, also those of stopped guests, whose disks depend on them.
     pub(super) fn pin_images(&mut self) {
-        let mut pinned = BTreeSet::new();
+        let expected = self.expected().flat_map(|spec| image::digests(&spec.image));
+        let mut pinned: BTreeSet<String> = expected.cloned().collect();
         for slot in self.slots.values() {
             let desired = slot
                 .desired

@@ -4,6 +4,8 @@
 use nube_types::{InstanceId, PlacementEpoch};
 
 use super::{Ending, Failure, Goal, LocalInstance, Phase, Verb, Version};
+use crate::driver::Recovered;
+use crate::guest::GuestSpec;
 use crate::host::process::Run;
 
 /// The durable part of a [`LocalInstance`]. Holds no secrets: the driver keeps the spec.
@@ -72,6 +74,22 @@ pub enum Found {
     Prepared(PlacementEpoch),
     /// A process of this placement.
     Running(PlacementEpoch, Run),
+}
+
+impl Found {
+    #[must_use]
+    pub fn of(recovered: Recovered) -> (Box<GuestSpec>, Self) {
+        match recovered {
+            Recovered::Prepared(spec) => {
+                let found = Self::Prepared(spec.epoch);
+                (spec, found)
+            }
+            Recovered::Running(spec, run) => {
+                let found = Self::Running(spec.epoch, run);
+                (spec, found)
+            }
+        }
+    }
 }
 
 impl LocalInstance {

@@ -20,6 +20,7 @@ const ID: InstanceId = InstanceId(1);
 
 pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance: id,
         epoch: PlacementEpoch(epoch),
         hostname: "web".to_owned(),
@@ -27,6 +28,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         memory_mib: 128,
         disk_mib: 512,
         image: ImageSpec {
+            layer: None,
             disk_sha256: "a".repeat(64),
             disk_size_bytes: 10,
             disk_format: DiskFormat::Raw,

@@ -10,17 +10,19 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 
 use nube_proto::v1::DiskUse;
 use tokio_util::sync::CancellationToken;
 
 use super::freeze::{self, Frozen};
-use super::{Containers, base, blocking, disk, namespaces, pack};
+use super::{Containers, base, blocking, disk, namespaces, pack, root, volume};
 use crate::error::DriverError;
 use crate::guest::DiskFormat;
-use crate::host::{copy, settled};
+use crate::host::{self, copy, settled, sparse};
 use crate::runtime::{Allocate, DiskCopy, Locked, Relock, Runtime};
 use crate::sandbox::record::Record;
+use crate::volume::Disk;
 
 const STEP: &str = "copy disk";
 
@@ -38,7 +40,7 @@ impl Containers {
         let base = base::ensure(record.disk.clone()).await.map_err(fault)?;
         // Reserve no space, because most of a disk is holes.
         let (disk, disk_use) = self
-            .copy_still(record, relock, space(0).map_err(fault)?)
+            .copy_still(record, relock, None, space(0).map_err(fault)?)
             .await?;
         let archive = space(expected_bytes(record, &disk).map_err(fault)?).map_err(fault)?;
         let first_uid = namespaces::first_uid(record.uid);
@@ -56,14 +58,47 @@ impl Containers {
         })
     }
 
-    /// Makes a point-in-time copy of the container's disk in `to`.
-    async fn copy_still(
+    /// Copies only the container's own disk, which holds its changes to the image.
+    pub(super) async fn layer(
         &self,
         record: &Record,
         relock: Relock<'_>,
+        space: Allocate<'_>,
+    ) -> Result<DiskCopy, DriverError> {
+        let (disk, disk_use) = self
+            .copy_still(record, relock, None, space(0).map_err(fault)?)
+            .await?;
+        let metadata = disk.metadata().map_err(fault)?;
+        let mut layer = space(metadata.blocks() * 512).map_err(fault)?;
+        let packing = host::cancellable(move |is_over| {
+            sparse::pack(&disk, &mut layer, |_| {}, is_over)?;
+            // Release the reserved space that was not needed.
+            layer.set_len(layer.metadata()?.len())?;
+            Ok(layer)
+        });
+        Ok(DiskCopy {
+            file: settled::for_reading(packing.await.map_err(fault)?)
+                .await
+                .map_err(fault)?,
+            format: DiskFormat::Raw,
+            virtual_size_bytes: metadata.len(),
+            disk_use,
+        })
+    }
+
+    /// Makes a point-in-time copy of a data volume, or else of the root disk, in `to`.
+    pub(super) async fn copy_still(
+        &self,
+        record: &Record,
+        relock: Relock<'_>,
+        data: Option<&Disk>,
         to: File,
     ) -> Result<(File, DiskUse), DriverError> {
-        let disk = File::open(self.disk_file(&record.spec)).map_err(fault)?;
+        let (path, mount) = match data {
+            Some(disk) => (disk.file.clone(), volume::mount_point(disk.spec.id)),
+            None => (self.disk_file(&record.spec), root::DISK.to_owned()),
+        };
+        let disk = blocking(STEP, move || File::open(path)).await?;
         // The blocking copy would outlive a cancelled caller, so a drop guard stops it.
         let left = CancellationToken::new();
         let _leaves = left.clone().drop_guard();
@@ -77,15 +112,23 @@ impl Containers {
         let Locked { lock, live } = relock.await?;
         let shim = live.map(|live| live.run);
         let boot_id = self.host.boot_id.clone();
+        let is_fuse = data.is_some_and(|it| it.spec.is_ceph);
         let second = blocking(STEP, move || {
             let _lock = lock;
+            let copy_again = || {
+                // The loop device's direct writes bypass the pages that the first pass has cached.
+                if is_fuse {
+                    rustix::fs::fadvise(&disk, 0, None, rustix::fs::Advice::DontNeed)?;
+                }
+                copy::copy(&disk, &to, &is_over)
+            };
             let Some(shim) = shim else {
                 disk::wait_until_free(&disk)?;
-                copy::copy(&disk, &to, &is_over)?;
+                copy_again()?;
                 return Ok((to, DiskUse::Off));
             };
-            let frozen = Frozen::freeze(freeze::disk_of(&shim, &boot_id)?)?;
-            copy::copy(&disk, &to, &is_over)?;
+            let frozen = Frozen::freeze(freeze::mount_of(&shim, &boot_id, &mount)?)?;
+            copy_again()?;
             frozen.thaw()?;
             Ok((to, DiskUse::AtRest))
         });
@@ -95,7 +138,6 @@ impl Containers {
 
 /// Estimates the archive's largest size: the container's own data plus its image.
 fn expected_bytes(record: &Record, disk: &File) -> io::Result<u64> {
-    use std::os::unix::fs::MetadataExt;
     let own = disk.metadata()?.blocks() * 512;
     Ok(own.saturating_add(std::fs::metadata(&record.disk)?.len()))
 }

@@ -209,6 +209,7 @@ mod test {
     #[test]
     fn a_container_s_confinement_is_whole() {
         let order = Order {
+            volumes: Vec::new(),
             files: Descriptors {
                 base: 10,
                 disk: 11,

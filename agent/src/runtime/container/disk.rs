@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use nube_os::durable;
 
 use crate::host::copy::copy;
-use crate::host::settled;
+use crate::host::{settled, sparse};
 
 pub const MAKER: &str = "/sbin/mkfs.ext4";
 pub const LOOPS: &str = "/dev/loop-control";
@@ -88,6 +88,17 @@ pub fn ensure(path: &Path, mib: u64, blanks: &Path) -> io::Result<()> {
     durable::write_with(path, 0o600, |file| match &blank {
         Some(blank) => copy(blank, file, || false),
         None => make(file, mib),
+    })
+}
+
+/// Like [`ensure`], with the contents of an image's layer.
+pub fn ensure_from(path: &Path, mib: u64, layer: &Path) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let mut layer = io::BufReader::new(File::open(layer)?);
+    durable::write_with(path, 0o600, |file| {
+        sparse::unpack(&mut layer, file, mib << 20, &|| false)
     })
 }
 
@@ -197,7 +208,7 @@ fn wait_for(file: BorrowedFd<'_>, may_share: bool) -> io::Result<Option<Attached
 pub struct Attached {
     /// Keeps the file attached while it is open.
     pub device: File,
-    path: String,
+    pub path: String,
     flags: u32,
 }
 

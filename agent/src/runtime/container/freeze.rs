@@ -15,8 +15,9 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::root::DISK;
-use crate::host::process;
+use super::volume;
 use crate::host::process::Run;
+use crate::host::{process, unless_absent};
 
 /// The hidden subcommand of the helper. It waits for EOF on standard input, then thaws the file
 /// system of the directory that is its standard output.
@@ -80,7 +81,12 @@ impl Drop for Frozen {
 
 /// Opens the directory where a shim has mounted its container's disk.
 pub fn disk_of(shim: &Run, boot_id: &str) -> io::Result<File> {
-    let disk = File::open(format!("/proc/{}/root{DISK}", shim.pid))?;
+    mount_of(shim, boot_id, DISK)
+}
+
+/// Opens a directory in a shim's mount namespace.
+pub fn mount_of(shim: &Run, boot_id: &str, path: &str) -> io::Result<File> {
+    let disk = File::open(format!("/proc/{}/root{path}", shim.pid))?;
     // Checked after opening, so that it does not belong to a process that reused the pid.
     match process::is_alive(shim, boot_id) {
         true => Ok(disk),
@@ -90,10 +96,12 @@ pub fn disk_of(shim: &Run, boot_id: &str) -> io::Result<File> {
 
 /// Thaws what an earlier agent may have left frozen.
 pub fn thaw_left(shim: &Run, boot_id: &str) -> io::Result<()> {
-    match disk_of(shim, boot_id) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        disk => ensure_thawed(&disk?),
+    let volumes = volume::mounted(&format!("/proc/{}/root", shim.pid))?;
+    let mounts = volumes.into_iter().map(|(id, _)| volume::mount_point(id));
+    for path in mounts.chain([DISK.to_owned()]) {
+        unless_absent(mount_of(shim, boot_id, &path).and_then(|disk| ensure_thawed(&disk)))?;
     }
+    Ok(())
 }
 
 fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {

@@ -35,7 +35,7 @@ pub fn running(path: &Path, mounted: &File, mib: u64) -> io::Result<()> {
 /// Enlarges the disk of a container that does not run, unless it is large enough.
 pub fn resting(path: &Path, mib: u64) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
-    if file_system_bytes(&file)? + LEFT_OUT_BYTES >= mib << 20 {
+    if !is_smaller(&file, mib)? {
         return Ok(());
     }
     disk::wait_until_free(&file)?;
@@ -50,6 +50,11 @@ pub fn resting(path: &Path, mib: u64) -> io::Result<()> {
         true => file.sync_all(),
         false => Err(complaint(RESIZER, &resized)),
     }
+}
+
+/// Whether the file system in this file can grow to this size.
+pub fn is_smaller(file: &File, mib: u64) -> io::Result<bool> {
+    Ok(file_system_bytes(file)? + LEFT_OUT_BYTES < mib << 20)
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {

@@ -43,6 +43,11 @@ impl Spaces {
     /// That process shares the memory of this one, as after `vfork`. A `fork` would copy the
     /// agent's page tables, and make all its threads take page faults afterwards.
     pub fn create(first_uid: u32) -> io::Result<Self> {
+        Self::with_map(&format!("0 {first_uid} {UIDS}\n"))
+    }
+
+    /// `map` is the text of `uid_map` and `gid_map`.
+    pub fn with_map(map: &str) -> io::Result<Self> {
         let mut opened: Option<rustix::io::Result<Self>> = None;
         let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
         let shared = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
@@ -57,7 +62,7 @@ impl Spaces {
             return Err(io::Error::other(text));
         }
         // An exited process keeps its user namespace until it is reaped.
-        let mapped = map_users(child, first_uid);
+        let mapped = map_users(child, map);
         // SAFETY: a child of this function, which nothing else waits for.
         unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) };
         mapped?;
@@ -81,14 +86,13 @@ extern "C" fn open_own(opened: *mut libc::c_void) -> libc::c_int {
     0
 }
 
-fn map_users(child: libc::pid_t, first_uid: u32) -> io::Result<()> {
+fn map_users(child: libc::pid_t, lines: &str) -> io::Result<()> {
     for map in ["uid_map", "gid_map"] {
         // One write: the kernel takes a map only as a whole.
-        let line = format!("0 {first_uid} {UIDS}\n");
         let mut file = File::options()
             .write(true)
             .open(format!("/proc/{child}/{map}"))?;
-        file.write_all(line.as_bytes())?;
+        file.write_all(lines.as_bytes())?;
     }
     Ok(())
 }

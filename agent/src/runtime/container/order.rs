@@ -3,6 +3,7 @@
 use std::os::fd::RawFd;
 use std::path::PathBuf;
 
+use nube_types::VolumeId;
 use serde::{Deserialize, Serialize};
 
 use super::view::Share;
@@ -29,6 +30,8 @@ pub struct Order {
     pub gauges: Gauges,
     /// Its cgroup of version 2, if the host has any.
     pub cgroup: Option<PathBuf>,
+    /// Data volumes, each with its open file and its mount point.
+    pub volumes: Vec<(VolumeId, RawFd, String)>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

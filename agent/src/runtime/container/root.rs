@@ -3,8 +3,8 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
@@ -13,6 +13,7 @@ use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
 };
 
+use super::namespaces::{Spaces, UIDS};
 use super::{disk, speed};
 
 /// A tmpfs that covers the host's directory for the shim alone. All other paths are below it.
@@ -101,6 +102,12 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
         // Last: after a crash in between all of it is done again.
         fs::create_dir(&work)?;
     }
+    // A disk keeps the uids of the container that first had it. This one may have another range.
+    let stored = fs::metadata(&upper)?.uid() / UIDS * UIDS;
+    if stored != layers.first_uid {
+        let map = format!("{stored} {} {UIDS}\n0 0 1\n", layers.first_uid);
+        show_as(DISK, Spaces::with_map(&map)?.user.as_fd())?;
+    }
     let options = format!("lowerdir={BASE},upperdir={upper},workdir={work}");
     let flags = MountFlags::NODEV | MountFlags::NOSUID;
     mount("overlay", ROOT, "overlay", flags, &options)?;
@@ -120,14 +127,20 @@ pub fn release() -> io::Result<()> {
     Ok(())
 }
 
-fn mount(source: &str, to: &str, kind: &str, flags: MountFlags, data: &str) -> io::Result<()> {
+pub(super) fn mount(
+    source: &str,
+    to: &str,
+    kind: &str,
+    flags: MountFlags,
+    data: &str,
+) -> io::Result<()> {
     let data = std::ffi::CString::new(data)?;
     rustix::mount::mount(source, to, kind, flags, Some(data.as_c_str()))
         .map_err(|error| io::Error::other(format!("mount {kind} for the container: {error}")))
 }
 
-/// Makes an idmapped mount, so that one copy of the image serves all containers.
-fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
+/// Replaces a mount with an idmapped one, so that the same files serve containers of any uid range.
+pub(super) fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let tree = rustix::mount::open_tree(rustix::fs::CWD, path, flags)?;
     let attributes = Attributes {
@@ -149,9 +162,10 @@ fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
     };
     if code < 0 {
         let error = io::Error::last_os_error();
-        let text = format!("create an idmapped mount of the image (needs Linux 5.19): {error}");
+        let text = format!("create an idmapped mount (needs Linux 5.19): {error}");
         return Err(io::Error::other(text));
     }
+    rustix::mount::unmount(path, UnmountFlags::DETACH)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(&tree, "", rustix::fs::CWD, path, flags)?;
     Ok(())

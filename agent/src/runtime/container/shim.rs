@@ -28,7 +28,7 @@ use super::console::{Console, Event};
 use super::first::{self, BY_SIGNAL};
 use super::subtree::Subtree;
 use super::view::View;
-use super::{CONFIG, Order, RUNTIME, STATE, bundle, control, root};
+use super::{CONFIG, Order, RUNTIME, STATE, bundle, control, root, volume};
 use crate::host::process;
 
 /// The runtime needs a tenth of a second; a busy host, seconds.
@@ -76,6 +76,7 @@ fn keep(order: RawFd) -> io::Result<()> {
         cgroup: order.cgroup.as_deref(),
         is_limited: true,
     })?;
+    volume::mount_all(&order, file(order.files.user))?;
     protect_runtime()?;
     root::set_machine_id(&order.machine_uuid)?;
     // SAFETY: given for this alone, as above.
@@ -225,8 +226,9 @@ fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
         let text = bundle::text(order, name)?;
         write(format!("{top}/{name}"), 0o644, text.as_bytes())?;
     }
-    let config = serde_json::to_vec(&bundle::config(order, first)?)?;
-    fs::write(CONFIG, config)
+    let mut config = bundle::config(order, first)?;
+    volume::add_binds(&mut config)?;
+    fs::write(CONFIG, serde_json::to_vec(&config)?)
 }
 
 enum End {

@@ -15,8 +15,22 @@ const DEVICES: &str = "/sys/dev/block";
 /// Limits the device of a container's disk. `cgroup` is the container's version 2 cgroup, and the
 /// limit is removed with it.
 pub fn limit(device: &str, cgroup: Option<&Path>) -> io::Result<()> {
+    limit_to(
+        device,
+        cgroup,
+        CONTAINER_DISK_BYTES_PER_S,
+        CONTAINER_DISK_OPERATIONS_PER_S,
+    )
+}
+
+/// Like [`limit`], with limits per second for each direction.
+pub fn limit_to(
+    device: &str,
+    cgroup: Option<&Path>,
+    bytes: u64,
+    operations: u64,
+) -> io::Result<()> {
     let number = number_of(device)?;
-    let (bytes, operations) = (CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_PER_S);
     let unified = cgroup.map(|cgroup| cgroup.join("io.max"));
     if let Some(file) = unified.filter(|file| file.exists()) {
         let limits = format!("rbps={bytes} wbps={bytes} riops={operations} wiops={operations}");

@@ -45,11 +45,17 @@ pub async fn assemble(
     let directory = host.directory(spec.instance);
     let base = base::ensure(record.disk.clone()).await;
     let base = base.and_then(File::open).map_err(fault("unpack image"))?;
-    let disk = File::options()
-        .read(true)
-        .write(true)
-        .open(directory.container_disk(spec.epoch))
-        .map_err(fault("open disk"))?;
+    let disks = host.volumes.disks_of(spec.instance)?;
+    let own = directory.container_disk(spec.epoch);
+    let root = spec.root_volume.map_or(own, |id| host.volumes.file(id));
+    // A Ceph volume's file may block.
+    let (disk, data) = blocking("open disk", move || {
+        let open = |path: &PathBuf| File::options().read(true).write(true).open(path);
+        let data = disks.into_iter().filter(|it| it.user.slot.is_some());
+        let data = data.map(|it| Ok((it.spec.id, open(&it.file)?, it.user.path)));
+        Ok((open(&root)?, data.collect::<io::Result<Vec<_>>>()?))
+    })
+    .await?;
     let first_uid = namespaces::first_uid(record.uid);
     let spaces = blocking("create namespaces", move || Spaces::create(first_uid)).await?;
     let inside = spaces.network.try_clone().map_err(fault("make port"))?;
@@ -69,7 +75,11 @@ pub async fn assemble(
     };
     let gauges = host.cgroups.gauges(&spec.instance.hex());
     let gauges = gauges.ok_or_else(|| DriverError::host("find cgroup", "there is none"))?;
+    let volumes = data
+        .into_iter()
+        .map(|(id, file, path)| (id, inherited.add(file), path));
     let order = Order {
+        volumes: volumes.collect(),
         cgroup: host.cgroups.version_2(&spec.instance.hex()),
         ..order(spec, files, first_uid, gauges)
     };
@@ -79,6 +89,7 @@ pub async fn assemble(
     // The shim reads the last descriptor to find the others.
     inherited.add(order);
     let launch = Launch {
+        sockets: None,
         program: PathBuf::new(),
         arguments: Vec::new(),
         inherited: inherited.0,
@@ -111,5 +122,6 @@ fn order(spec: &GuestSpec, files: Descriptors, first_uid: u32, gauges: Gauges) -
         },
         gauges,
         cgroup: None,
+        volumes: Vec::new(),
     }
 }

@@ -43,10 +43,11 @@ use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use self::ids::Mark;
-use super::command_line::{self, Descriptors};
+use super::command_line::{self, Chain, Descriptors};
 use crate::guest::seed::{ENTROPY, SeedFiles};
 use crate::guest::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
+use crate::host::fingerprint::processor;
 use crate::host::lock;
 use crate::sandbox::Settings;
 use crate::sandbox::record::Record;
@@ -101,18 +102,22 @@ pub enum StartMode<'a> {
     /// Boot, then wait for an identity. The file backs the VM's memory.
     Capture(&'a OwnedFd),
     Resume(&'a BootSnapshot),
+    /// Wait for a VM that moves here, which may once have resumed from a snapshot.
+    Incoming {
+        was_resumed: bool,
+    },
 }
 
 impl StartMode<'_> {
     pub fn seed(self, mut files: SeedFiles) -> SeedFiles {
         let told = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
         let mut text = match self {
-            Self::Boot => return files,
+            Self::Boot | Self::Incoming { was_resumed: false } => return files,
             Self::Capture(_) => {
                 told.for_each(|(_, bytes)| bytes.resize(WAITING_BYTES, 0));
                 "wait".to_owned()
             }
-            Self::Resume(_) => {
+            Self::Resume(_) | Self::Incoming { was_resumed: true } => {
                 let now = SystemTime::now().duration_since(UNIX_EPOCH);
                 let now = now.unwrap_or_default();
                 let now = format!("{}.{:09}", now.as_secs(), now.subsec_nanos());
@@ -128,17 +133,21 @@ impl StartMode<'_> {
     /// The file that backs the VM's memory.
     pub fn memory(self) -> io::Result<Option<OwnedFd>> {
         match self {
-            Self::Boot => Ok(None),
+            Self::Boot | Self::Incoming { .. } => Ok(None),
             Self::Capture(memory) => memory.try_clone().map(Some),
             Self::Resume(snapshot) => snapshot.memory.try_clone().map(Some),
         }
     }
 
     /// QEMU arguments in addition to those for a normal boot.
-    pub fn arguments(self, memory: RawFd, memory_mib: u64) -> Vec<OsString> {
-        let share = match self {
-            Self::Capture(_) => "on",
-            Self::Boot | Self::Resume(_) => "off",
+    pub fn arguments(self, memory: Option<RawFd>, memory_mib: u64) -> Vec<OsString> {
+        let (memory, share) = match (self, memory) {
+            (Self::Incoming { .. }, _) => {
+                return ["-incoming", "defer", "-S"].map(Into::into).into();
+            }
+            (_, None) => return Vec::new(),
+            (Self::Capture(_), Some(memory)) => (memory, "on"),
+            (_, Some(memory)) => (memory, "off"),
         };
         let object = format!(
             "memory-backend-file,id={MEMORY_ID},size={memory_mib}M,\
@@ -157,6 +166,7 @@ impl StartMode<'_> {
 /// The same VM without any tenant data.
 fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance,
         epoch: PlacementEpoch(0),
         hostname: "nobody".to_owned(),
@@ -192,15 +202,25 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
 /// The key of this guest's snapshot. `None` if the guest has to boot.
 fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     let boot = spec.image.boot.as_ref()?;
-    if !machine::can_wait(&boot.cmdline) || spec.cold || spec.metadata_only || spec.without_token {
+    if !machine::can_wait(&boot.cmdline)
+        || spec.cold
+        || spec.metadata_only
+        || spec.without_token
+        || spec.root_volume.is_some()
+    {
         return None;
     }
     let accelerator = config.accelerator();
     let numbers = Descriptors {
         tap: 0,
         vhost: super::start::vhost(accelerator).map(|_| 0),
-        base: 0,
-        overlay: 0,
+        own_disk: Some(Chain {
+            base: 0,
+            base_format: spec.image.disk_format,
+            layer: spec.image.layer.as_ref().map(|_| 0),
+            overlay: 0,
+        }),
+        volumes: Vec::new(),
         boot: Some((0, 0)),
         cidata: spec.image.seed_volume.then_some(0),
         uefi: None,
@@ -223,19 +243,9 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     let files = (&image.disk_sha256, &boot.kernel_sha256, &boot.initrd_sha256);
     // The guest kernel has cached the size of its disk.
     let disk_mib = spec.disk_mib;
-    let all = format!("{FORMAT} {program:?} {processor} {files:?} {disk_mib} {arguments:?}");
+    let layer = image.layer.as_ref().map_or("", |(sha256, _)| sha256);
+    let all = format!("{FORMAT} {program:?} {processor} {files:?}{layer} {disk_mib} {arguments:?}");
     Some(hex::encode(Sha256::digest(all)))
-}
-
-/// What a guest on KVM sees of the host's processor.
-fn processor(cpuinfo: &str) -> String {
-    let first = cpuinfo.split("\n\n").next().unwrap_or_default();
-    let told = ["vendor_id", "cpu family", "model", "stepping", "flags"];
-    let lines = first.lines().filter(|line| {
-        let name = line.split(':').next().unwrap_or_default();
-        told.contains(&name.trim())
-    });
-    lines.collect::<Vec<_>>().join(";")
 }
 
 /// A host's boot snapshots: stored on disk, with the most recently used ones in memory.

@@ -3,7 +3,7 @@
 //!
 //! QEMU opens nothing by its path. The agent opens every disk, socket, tap and seed
 //! file, and the arguments refer to them by number, so QEMU needs no access to any
-//! directory. No text from a user gets into the arguments, only numbers and ids. The
+//! directory but that of its Ceph volumes' sockets. No text from a user gets into the arguments, only numbers and ids. The
 //! one exception is the kernel command line, which the publisher of the image sets and
 //! which is a single argument.
 
@@ -15,8 +15,10 @@ use nube_types::limits::CMDLINE_BYTES_MAX;
 use nube_types::net::METADATA;
 use serde_json::{Value, json};
 
+use super::volume;
 use crate::guest::{DiskFormat, GuestSpec};
 use crate::host::accelerator::Accelerator;
+use crate::volume::Disk;
 
 /// The machine type is fixed, so that a guest sees the same hardware after an upgrade
 /// of QEMU, and can move between hosts with different versions.
@@ -25,7 +27,7 @@ const MACHINE_OPTIONS: &str = "usb=off,vmport=off,dump-guest-core=off";
 /// x86-64-v2, which RHEL 9 and its relatives need. AVX would make emulation slower.
 const EMULATED_CPU: &str = "qemu64,+cx16,+lahf-lm,+popcnt,+ssse3,+sse4.1,+sse4.2";
 /// Free PCI slots for disks and ports that are added while the guest runs.
-const SPARE_ROOT_PORTS: u32 = 4;
+const SPARE_ROOT_PORTS: u8 = nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
 /// QEMU's seccomp filter. It forbids system calls that QEMU never needs.
 const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 /// Smallest buffer for translated code of an emulated guest. QEMU's own default of up
@@ -45,10 +47,10 @@ pub struct Descriptors {
     pub tap: RawFd,
     /// `/dev/vhost-net`, for KVM guests on hosts that have it.
     pub vhost: Option<RawFd>,
-    /// The disk of the image, open for reading only.
-    pub base: RawFd,
-    /// The guest's own disk, which contains the differences to the image.
-    pub overlay: RawFd,
+    /// `None` if the root disk is a volume.
+    pub own_disk: Option<Chain>,
+    /// Each with its open file, unless QEMU reaches it through a socket.
+    pub volumes: Vec<(Disk, Option<RawFd>)>,
     /// Kernel and initial RAM disk.
     pub boot: Option<(RawFd, RawFd)>,
     /// The NoCloud volume with the guest's name, keys and user-data.
@@ -65,6 +67,17 @@ pub struct Descriptors {
     pub guest_agent: RawFd,
     /// Firmware files for the guest, with their names below `opt/nube/`.
     pub seed: Vec<(&'static str, RawFd)>,
+}
+
+/// The files of an instance's own disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Chain {
+    /// The disk of the image, and its layer. Both are open for reading only.
+    pub base: RawFd,
+    pub base_format: DiskFormat,
+    pub layer: Option<RawFd>,
+    /// The differences to the image.
+    pub overlay: RawFd,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -100,6 +113,13 @@ pub fn arguments(
             "-device",
             format!("pcie-root-port,id=spare{number},bus=pcie.0,chassis={chassis}"),
         );
+    }
+    for (disk, _) in descriptors
+        .volumes
+        .iter()
+        .filter(|(it, _)| it.user.slot.is_some())
+    {
+        line.pair("-device", volume::device(disk).to_string());
     }
     line.pair("-object", "rng-builtin,id=rng");
     line.pair("-device", "virtio-rng-pci,rng=rng,disable-legacy=on");
@@ -185,29 +205,45 @@ fn firmware(line: &mut Line, uefi: Option<(RawFd, RawFd)>) {
 
 /// Arguments for a QEMU without a processor. It opens the disk of a stopped guest, so
 /// that the disk can be copied. `qmp` is a connected socket.
-pub fn copier(spec: &GuestSpec, base: RawFd, overlay: RawFd, qmp: RawFd) -> Vec<OsString> {
+pub fn copier(
+    own_disk: Option<Chain>,
+    volumes: &[(Disk, Option<RawFd>)],
+    qmp: RawFd,
+) -> Vec<OsString> {
     let mut line = Line::default();
     line.pair("-machine", "none");
     line.one("-no-user-config");
     line.one("-nodefaults");
     line.pair("-display", "none");
     line.pair("-sandbox", SANDBOX);
-    root_disk(&mut line, spec, base, overlay);
+    nodes(&mut line, own_disk, volumes);
     line.pair("-chardev", format!("socket,id=qmp,fd={qmp}"));
     line.pair("-mon", "chardev=qmp,mode=control");
     line.0
 }
 
+fn nodes(line: &mut Line, own_disk: Option<Chain>, volumes: &[(Disk, Option<RawFd>)]) {
+    if let Some(chain) = own_disk {
+        root_disk(line, chain);
+    }
+    for (disk, file) in volumes {
+        if let Some(number) = file {
+            line.fdset(volume::fd_set(&disk.user), *number);
+        }
+        line.blockdev(&volume::node(disk));
+    }
+}
+
 /// The node `root`: the guest's own disk on top of the image's, or beside a disc.
-fn root_disk(line: &mut Line, spec: &GuestSpec, base: RawFd, overlay: RawFd) {
-    let base_format = match spec.image.disk_format {
+fn root_disk(line: &mut Line, chain: Chain) {
+    let base_format = match chain.base_format {
         // An archive never gets here; as a raw disk it would boot nothing.
         DiskFormat::Raw | DiskFormat::Rootfs | DiskFormat::Cd => "raw",
         DiskFormat::Qcow2 => "qcow2",
     };
     // QEMU finds a set member by access mode: the base is only ever readable.
-    line.fdset(1, base);
-    line.fdset(2, overlay);
+    line.fdset(1, chain.base);
+    line.fdset(2, chain.overlay);
     line.blockdev(&json!({
         "driver": "file", "node-name": "base-file", "filename": "/dev/fdset/1", "read-only": true,
     }));
@@ -215,15 +251,23 @@ fn root_disk(line: &mut Line, spec: &GuestSpec, base: RawFd, overlay: RawFd) {
     let mut node = json!({
         "driver": base_format, "node-name": "base", "file": "base-file", "read-only": true,
     });
-    if spec.image.disk_format == DiskFormat::Qcow2 {
+    if chain.base_format == DiskFormat::Qcow2 {
         node["backing"] = Value::Null;
     }
     line.blockdev(&node);
     line.blockdev(&json!({
         "driver": "file", "node-name": "root-file", "filename": "/dev/fdset/2", "discard": "unmap",
     }));
-    let below = match spec.image.disk_format {
+    if let Some(number) = chain.layer {
+        line.fdset(7, number);
+        line.blockdev(&json!({
+            "driver": "qcow2", "node-name": "layer", "read-only": true, "backing": "base",
+            "file": { "driver": "file", "filename": "/dev/fdset/7", "read-only": true },
+        }));
+    }
+    let below = match chain.base_format {
         DiskFormat::Cd => Value::Null,
+        _ if chain.layer.is_some() => json!("layer"),
         _ => json!("base"),
     };
     line.blockdev(&json!({
@@ -233,12 +277,12 @@ fn root_disk(line: &mut Line, spec: &GuestSpec, base: RawFd, overlay: RawFd) {
 }
 
 fn disks(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
-    root_disk(line, spec, descriptors.base, descriptors.overlay);
+    nodes(line, descriptors.own_disk, &descriptors.volumes);
     line.pair(
         "-device",
         "virtio-blk-pci,drive=root,id=disk0,serial=root,disable-legacy=on,bootindex=1",
     );
-    if spec.image.disk_format == DiskFormat::Cd {
+    if spec.image.disk_format == DiskFormat::Cd && descriptors.own_disk.is_some() {
         // The disk is tried first, so the CD boots only until a system is installed.
         line.pair("-device", "ide-cd,drive=base,id=cd0,bus=ide.0,bootindex=2");
     }

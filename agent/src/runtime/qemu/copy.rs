@@ -7,12 +7,11 @@
 //! QEMU makes the copy with a backup job, which copies each block before the guest overwrites it,
 //! so the guest keeps running. If it has a guest agent, its file systems are frozen while the job
 //! starts (`guest_agent::freeze`). A crash needs no repair: the new file has no name, and the next
-//! agent that connects to QEMU removes the job. A stopped VM's disk is opened by an equally
-//! confined QEMU without a CPU, because the agent should not parse what a guest may have written.
+//! agent that connects to QEMU removes the job. A stopped VM's disk is opened by a `Copier`.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,27 +19,23 @@ use std::time::Duration;
 
 use nube_proto::v1::DiskUse;
 use serde_json::{Value, json};
-use tokio::net::UnixStream;
 
+use super::copier::{Copier, Disks};
 use super::guest_agent::GuestAgent;
 use super::guest_agent::freeze::{self, Frozen};
-use super::{Qemu, command_line, overlay};
+use super::{Qemu, overlay, volume};
 use crate::error::DriverError;
-use crate::guest::DiskFormat;
-use crate::host::settled;
+use crate::guest::{DiskFormat, ImageFiles};
+use crate::host::{self, settled, uid};
 use crate::runtime::{Allocate, DiskCopy, Locked};
-use crate::sandbox::Host;
-use crate::sandbox::child::Child;
-use crate::sandbox::jail::View;
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
-use crate::sandbox::spawn::Launch;
+use crate::volume::Disk;
 
 /// Name of the job and of its target in QEMU. QEMU's other parts have other names.
 const NAME: &str = "copy";
-/// Number of the set that the new file is passed in. The command line uses lower
-/// numbers.
-const FD_SET: u32 = 64;
+/// The sets that the new file and its raw data file are passed in. Disks use lower numbers.
+const FD_SETS: [u32; 2] = [64, 65];
 /// Time between two checks whether the job has finished.
 const POLL: Duration = Duration::from_millis(50);
 /// How often to check whether a cancelled job has ended. It finishes its current
@@ -48,8 +43,6 @@ const POLL: Duration = Duration::from_millis(50);
 const CLEAR_POLLS_MAX: u32 = 200;
 /// Assumed worst-case compression ratio of an image's file.
 const COMPRESSION: u64 = 4;
-/// Longest wait for a QEMU without a processor to answer. It usually takes 70 ms.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(20);
 /// A guest agent starts some time after SSH. In a VM younger than this it may still come, and a
 /// copy waits for it: without it, freshly written files are missing.
 const AGENT_START_MAX: Duration = Duration::from_secs(180);
@@ -59,38 +52,49 @@ fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("copy disk", error)
 }
 
+/// One backup job.
+struct Job<'a> {
+    /// The node to copy.
+    source: &'a str,
+    /// A qcow2 file that is at most as large as the source.
+    target: &'a File,
+    /// See [`overlay::write_for_raw`].
+    raw: Option<&'a File>,
+    /// Copy only the guest's own changes, into a target of this size above the image's disk.
+    layer_mib: Option<u64>,
+}
+
 impl Qemu {
     pub(super) async fn back_up(
         &self,
         record: &Record,
         locked: Locked,
         space: Allocate<'_>,
+        as_layer: bool,
     ) -> Result<DiskCopy, DriverError> {
-        let instance = record.spec.instance;
-        let directory = self.host.directory(instance);
-        let overlay = directory.overlay(record.spec.epoch);
-        let bytes = expected_bytes(record, &overlay).map_err(fault)?;
+        let overlay = self
+            .host
+            .directory(record.spec.instance)
+            .overlay(record.spec.epoch);
+        let bytes = expected_bytes(record, &overlay, as_layer).map_err(fault)?;
         let mut file = space(bytes).map_err(fault)?;
-        overlay::write_empty(&mut file, record.spec.disk_mib).map_err(fault)?;
-        let disk_use = match &locked.live {
-            Some(live) => {
-                let control = live.control().await.map_err(fault)?;
-                let wait = AGENT_START_MAX
-                    .saturating_sub(live.run.age())
-                    .min(AGENT_WAIT_MAX);
-                // The guest may be stopped or removed meanwhile: that ends the job.
-                let agent = self.guest_agent(instance, locked, wait).await.ok();
-                let guest = agent.map(|agent| (agent, freeze::mark_of(directory.path())));
-                copy(&control, &file, guest).await?
+        match record.layer.clone().filter(|_| as_layer) {
+            // The new layer takes the place of the old one, so that images never have two.
+            Some(layer) => {
+                let mut to = file.try_clone().map_err(fault)?;
+                host::blocking(move || io::copy(&mut File::open(layer)?, &mut to))
+                    .await
+                    .map_err(fault)?;
             }
-            // It stays locked, so that it starts only when its disk is free again.
-            None => {
-                let copier = Copier::open(&self.host, record, &overlay).await?;
-                copy(&copier.control, &file, None).await?;
-                drop(copier);
-                DiskUse::Off
-            }
+            None => overlay::write_empty(&mut file, record.spec.disk_mib).map_err(fault)?,
+        }
+        let job = Job {
+            source: "root",
+            target: &file,
+            raw: None,
+            layer_mib: as_layer.then_some(record.spec.disk_mib),
         };
+        let disk_use = self.run_on(record, locked, None, &job).await?;
         nube_failpoint::reach("disk-copied");
         Ok(DiskCopy {
             file: settled::for_reading(file).await.map_err(fault)?,
@@ -99,59 +103,124 @@ impl Qemu {
             disk_use,
         })
     }
-}
 
-impl Copier {
-    pub(super) async fn open(
-        host: &Host,
+    pub(super) async fn back_up_raw(
+        &self,
         record: &Record,
-        overlay: &std::path::Path,
-    ) -> Result<Self, DriverError> {
-        let mut base = File::open(&record.disk).map_err(fault)?;
-        overlay::base_bytes(&mut base, record.spec.image.disk_format).map_err(fault)?;
-        let disk = File::options().read(true).write(true).open(overlay);
-        let (ours, theirs) = std::os::unix::net::UnixStream::pair().map_err(fault)?;
-        ours.set_nonblocking(true).map_err(fault)?;
-        let files = [base.into(), disk.map_err(fault)?.into(), theirs.into()];
-        let numbers: [RawFd; 3] = std::array::from_fn(|at| OwnedFd::as_raw_fd(&files[at]));
-        let [base, disk, control] = numbers;
-        let arguments = command_line::copier(&record.spec, base, disk, control);
-        let launch = Launch {
-            program: host.config.qemu.clone(),
-            arguments,
-            inherited: files.into(),
-            cgroups: Vec::new(),
-            uid: record.uid,
-            group: None,
-            view: View::Program,
-            fencer: None,
+        locked: Locked,
+        disk: Option<&Disk>,
+    ) -> Result<(File, DiskUse), DriverError> {
+        let overlay = self
+            .host
+            .directory(record.spec.instance)
+            .overlay(record.spec.epoch);
+        let (source, mib, bytes) = match disk {
+            None => (
+                "root".to_owned(),
+                record.spec.disk_mib,
+                expected_bytes(record, &overlay, false),
+            ),
+            Some(disk) => {
+                // How much of a Ceph image is used is not known.
+                let used = (!disk.spec.is_ceph).then(|| Ok(disk.file.metadata()?.blocks() * 512));
+                (
+                    volume::node_name(disk.spec.id, &disk.user),
+                    disk.spec.size_mib,
+                    used.unwrap_or(Ok(0)),
+                )
+            }
         };
-        let process = Child::start(launch, 0, "disk-copy").map_err(fault)?;
-        let handshake = Qmp::handshake(UnixStream::from_std(ours).map_err(fault)?);
-        let connection = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await;
-        let (control, mut events) = connection.map_err(fault)?.map_err(fault)?;
-        // Discard events, because a full queue would block the replies.
-        tokio::spawn(async move { while events.recv().await.is_some() {} });
-        Ok(Self {
-            control: Arc::new(control),
-            _process: process,
-        })
+        let volumes = &self.host.volumes;
+        volumes.check_space(bytes.map_err(fault)?).map_err(fault)?;
+        let raw = volumes.scratch().map_err(fault)?;
+        raw.set_len(mib << 20).map_err(fault)?;
+        let job = Job {
+            source: &source,
+            target: &self.tables_for(mib)?,
+            raw: Some(&raw),
+            layer_mib: None,
+        };
+        let disk_use = self.run_on(record, locked, disk, &job).await?;
+        Ok((settled::for_reading(raw).await.map_err(fault)?, disk_use))
+    }
+
+    /// Writes an image's disk to a raw file of this size that reads as zeros.
+    pub(crate) async fn unpack(
+        &self,
+        files: &ImageFiles,
+        format: DiskFormat,
+        raw: &File,
+        mib: u64,
+    ) -> Result<(), DriverError> {
+        let mut overlay = self.host.volumes.scratch().map_err(fault)?;
+        overlay::write_empty(&mut overlay, mib).map_err(fault)?;
+        let mut disks = Disks::default();
+        disks.own_disk = Some(
+            disks
+                .inherited
+                .chain((&files.disk, format, files.layer.as_deref()), overlay)?,
+        );
+        let uid = uid::of_snapshot_builder(self.host.config.uid_base);
+        let copier = Copier::open(&self.host, uid, disks).await?;
+        let job = Job {
+            source: "root",
+            target: &self.tables_for(mib)?,
+            raw: Some(raw),
+            layer_mib: None,
+        };
+        copy(&copier.control, &job, None).await.map(drop)
+    }
+
+    fn tables_for(&self, mib: u64) -> Result<File, DriverError> {
+        let mut tables = self.host.volumes.scratch().map_err(fault)?;
+        overlay::write_for_raw(&mut tables, mib).map_err(fault)?;
+        Ok(tables)
+    }
+
+    /// Runs the job in the VM, or in a copier if the VM is stopped.
+    async fn run_on(
+        &self,
+        record: &Record,
+        locked: Locked,
+        disk: Option<&Disk>,
+        job: &Job<'_>,
+    ) -> Result<DiskUse, DriverError> {
+        let instance = record.spec.instance;
+        if let Some(live) = &locked.live {
+            let control = live.control().await.map_err(fault)?;
+            let wait = AGENT_START_MAX
+                .saturating_sub(live.run.age())
+                .min(AGENT_WAIT_MAX);
+            // The guest may be stopped or removed meanwhile: that ends the job.
+            let agent = self.guest_agent(instance, locked, wait).await.ok();
+            let mark = freeze::mark_of(self.host.directory(instance).path());
+            return copy(&control, job, agent.map(|agent| (agent, mark))).await;
+        }
+        // It stays locked, so that it starts only when its disk is free again.
+        let copier = if let Some(disk) = disk {
+            let mut disks = Disks::default();
+            disks.volumes = disks.inherited.volumes(std::slice::from_ref(disk))?;
+            disks.sockets = self.sockets(instance)?;
+            Copier::open(&self.host, record.uid, disks).await?
+        } else {
+            Copier::of_own_disk(&self.host, record).await?
+        };
+        copy(&copier.control, job, None).await?;
+        Ok(DiskUse::Off)
     }
 }
 
 /// The largest size that the copy can have. Without that much space the copy is refused, rather
 /// than failing midway.
-fn expected_bytes(record: &Record, overlay: &std::path::Path) -> io::Result<u64> {
-    let own = std::fs::metadata(overlay)?.blocks() * 512;
-    let base = std::fs::metadata(&record.disk)?.len();
-    let base = base.saturating_mul(COMPRESSION);
-    Ok(own.saturating_add(base).min(record.spec.disk_mib << 20))
-}
-
-/// A QEMU without a CPU. Dropping it kills the process.
-pub(super) struct Copier {
-    pub(super) control: Arc<Qmp>,
-    _process: Child,
+fn expected_bytes(record: &Record, overlay: &std::path::Path, as_layer: bool) -> io::Result<u64> {
+    let mut bytes = overlay.metadata()?.blocks() * 512;
+    if let Some(layer) = &record.layer {
+        bytes += layer.metadata()?.len();
+    }
+    if !as_layer {
+        bytes = bytes.saturating_add(record.disk.metadata()?.len().saturating_mul(COMPRESSION));
+    }
+    Ok(bytes.min(record.spec.disk_mib << 20))
 }
 
 /// Removes the job from QEMU if the caller stops waiting for it.
@@ -168,35 +237,65 @@ impl Drop for JobGuard {
 /// The guest agent that can freeze the file systems, and the path of the marker file.
 type Guest = (Arc<GuestAgent>, PathBuf);
 
-/// Copies the disk `root` into the file, which must be an empty disk of the same size.
 async fn copy(
     control: &Arc<Qmp>,
-    file: &File,
+    job: &Job<'_>,
     guest: Option<Guest>,
 ) -> Result<DiskUse, DriverError> {
     clear(control).await;
     let mut begun = JobGuard(Some(Arc::clone(control)));
-    let done = run_job(control, file, guest).await;
+    let done = run_job(control, job, guest).await;
     clear(control).await;
     begun.0.take();
     done
 }
 
-async fn run_job(control: &Qmp, file: &File, guest: Option<Guest>) -> Result<DiskUse, DriverError> {
-    let set = json!({ "fdset-id": FD_SET });
-    let added = control.tell("add-fd", set, Some(file.as_fd())).await;
-    added.map_err(fault)?;
-    let filename = PathBuf::from(format!("/dev/fdset/{FD_SET}"));
-    let node = json!({
-        "driver": "qcow2", "node-name": NAME,
-        "file": { "driver": "file", "filename": filename },
-    });
-    control
-        .tell("blockdev-add", node, None)
-        .await
-        .map_err(fault)?;
+async fn add_target(control: &Qmp, job: &Job<'_>) -> Result<(), qmp::Error> {
+    let mut node = json!({ "driver": "qcow2", "node-name": NAME, "backing": null });
+    for ((key, file), set) in [("file", Some(job.target)), ("data-file", job.raw)]
+        .into_iter()
+        .zip(FD_SETS)
+    {
+        if let Some(file) = file {
+            control
+                .tell("add-fd", json!({ "fdset-id": set }), Some(file.as_fd()))
+                .await?;
+            node[key] = json!({ "driver": "file", "filename": format!("/dev/fdset/{set}") });
+        }
+    }
+    if job.raw.is_some() {
+        node["detect-zeroes"] = json!("on");
+    }
+    if job.layer_mib.is_some() {
+        // Otherwise QEMU would not store the zeros that hide data of the image.
+        node["backing"] = json!("base");
+    }
+    control.tell("blockdev-add", node, None).await?;
+    if let Some(mib) = job.layer_mib {
+        control
+            .tell(
+                "block_resize",
+                json!({ "node-name": NAME, "size": mib << 20 }),
+                None,
+            )
+            .await?;
+    }
+    Ok(())
+}
+
+async fn run_job(
+    control: &Qmp,
+    job: &Job<'_>,
+    guest: Option<Guest>,
+) -> Result<DiskUse, DriverError> {
+    add_target(control, job).await.map_err(fault)?;
+    let sync = if job.layer_mib.is_some() {
+        "top"
+    } else {
+        "full"
+    };
     let job = json!({
-        "job-id": NAME, "device": "root", "target": NAME, "sync": "full", "auto-dismiss": false,
+        "job-id": NAME, "device": job.source, "target": NAME, "sync": sync, "auto-dismiss": false,
     });
     let still = freeze_guest(guest).await;
     // After the reply, each block is copied before the guest overwrites it.
@@ -282,8 +381,11 @@ pub(super) async fn clear(control: &Qmp) {
     }
     let node = json!({ "node-name": NAME });
     let _ = control.tell("blockdev-del", node, None).await;
-    let set = json!({ "fdset-id": FD_SET });
-    let _ = control.tell("remove-fd", set, None).await;
+    for set in FD_SETS {
+        let _ = control
+            .tell("remove-fd", json!({ "fdset-id": set }), None)
+            .await;
+    }
     if is_halted(control).await {
         let _ = control.ask("cont").await;
     }

@@ -7,28 +7,61 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::boot_snapshot::StartMode;
-use super::{overlay, uefi};
+use super::command_line::Chain;
+use super::{overlay, uefi, volume};
 use crate::error::{DriverError, fault};
-use crate::guest::{GuestSpec, seed};
+use crate::guest::{DiskFormat, GuestSpec, seed};
 use crate::sandbox::inherited::{self, Inherited};
 use crate::sandbox::record::Record;
+use crate::volume::Disk;
 
 impl Inherited {
-    pub(super) fn disks(
+    /// `image` is the image's disk, its format and its layer.
+    pub(super) fn chain(
+        &mut self,
+        (disk, base_format, layer): (&Path, DiskFormat, Option<&Path>),
+        overlay: File,
+    ) -> Result<Chain, DriverError> {
+        let mut open = |path, format| {
+            let mut file = File::open(path).map_err(fault("open image"))?;
+            // Checked again after `prepare`, because the cached file may have been replaced.
+            overlay::base_bytes(&mut file, format)
+                .map_err(|error| DriverError::host("open image", error))?;
+            Ok(self.add(file))
+        };
+        Ok(Chain {
+            base: open(disk, base_format)?,
+            base_format,
+            layer: layer
+                .map(|path| open(path, DiskFormat::Qcow2))
+                .transpose()?,
+            overlay: self.add(overlay),
+        })
+    }
+
+    pub(super) fn own_disk(
         &mut self,
         record: &Record,
         overlay: &Path,
-    ) -> Result<(RawFd, RawFd), DriverError> {
-        let mut base = File::open(&record.disk).map_err(fault("open image"))?;
-        // Checked again after `prepare`, because the cached file may have been replaced.
-        overlay::base_bytes(&mut base, record.spec.image.disk_format)
-            .map_err(|error| DriverError::host("open image", error))?;
-        let overlay = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(overlay)
-            .map_err(fault("open disk"))?;
-        Ok((self.add(base), self.add(overlay)))
+    ) -> Result<Chain, DriverError> {
+        let overlay = OpenOptions::new().read(true).write(true).open(overlay);
+        let image = (
+            &*record.disk,
+            record.spec.image.disk_format,
+            record.layer.as_deref(),
+        );
+        self.chain(image, overlay.map_err(fault("open disk"))?)
+    }
+
+    pub(super) fn volumes(
+        &mut self,
+        disks: &[Disk],
+    ) -> Result<Vec<(Disk, Option<RawFd>)>, DriverError> {
+        let open = |disk: &Disk| {
+            let file = volume::open(disk).map_err(fault("open volume"))?;
+            Ok((disk.clone(), file.map(|file| self.add(file))))
+        };
+        disks.iter().map(open).collect()
     }
 
     pub(super) fn boot(&mut self, record: &Record) -> Result<Option<(RawFd, RawFd)>, DriverError> {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::copy::Copier;
+use super::copier::Copier;
 use super::overlay;
 use crate::error::DriverError;
 use crate::sandbox::Host;
@@ -24,7 +24,7 @@ pub async fn stopped(host: &Host, record: &Record) -> Result<(), DriverError> {
     if overlay::size_bytes(&disk).map_err(fault)? >= spec.disk_mib << 20 {
         return Ok(());
     }
-    let copier = Copier::open(host, record, &disk).await?;
+    let copier = Copier::of_own_disk(host, record).await?;
     resize(&copier.control, spec.disk_mib).await
 }
 

@@ -100,6 +100,15 @@ pub fn write_empty(file: &mut File, disk_mib: u64) -> Result<(), Error> {
     }
 }
 
+/// Like [`write_empty`], for a disk that keeps its data in a second, raw file. Zeros are only noted
+/// in this file, so the raw one stays sparse.
+pub fn write_for_raw(file: &mut File, disk_mib: u64) -> Result<(), Error> {
+    const EXTERNAL_DATA_FILE: u64 = 1 << 2;
+    write_empty(file, disk_mib)?;
+    file.seek(SeekFrom::Start(72))?;
+    Ok(file.write_all(&EXTERNAL_DATA_FILE.to_be_bytes())?)
+}
+
 /// Whether a disk of this size is as [`ensure`] created it. Any write grows the file for good.
 pub fn is_untouched(overlay: &Path, disk_mib: u64) -> io::Result<bool> {
     let (_, clusters) = clusters(disk_mib << 20);

@@ -2,11 +2,15 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::sync::Arc;
+
+use nube_types::InstanceId;
 
 use super::Qemu;
 use super::boot_snapshot::{BootSnapshot, StartMode};
 use super::command_line::{self, Descriptors};
+use super::migrate::Machine;
 use crate::error::{DriverError, fault};
 use crate::guest::GuestSpec;
 use crate::host::accelerator::Accelerator;
@@ -21,6 +25,7 @@ use crate::sandbox::record::{Directory, Record};
 use crate::sandbox::spawn::{self, Launch};
 use crate::sandbox::watch::{Context, Live};
 use crate::sandbox::{Settings, socket};
+use crate::volume::Disk;
 
 impl Qemu {
     pub(super) async fn resume_or_boot(
@@ -31,7 +36,11 @@ impl Qemu {
     ) -> Result<Live, DriverError> {
         let (host, instance) = (&self.host, record.spec.instance);
         let directory = host.directory(instance);
-        if let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await {
+        let disks = host.volumes.disks_of(instance)?;
+        // A boot snapshot has no volumes.
+        if disks.is_empty()
+            && let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await
+        {
             // Taking its identity costs the guest a second of CPU time, which must not take a
             // minute on a busy host. After a crash here, the next agent resets the weight.
             let boost = |is_urgent| host.cgroups.boost(&instance.hex(), is_urgent);
@@ -46,9 +55,13 @@ impl Qemu {
             }
             self.snapshots.refuse(&key, &snapshot, record, &directory)?;
         }
-        let spawned = self.spawn(record, StartMode::Boot, &context, lock).await?;
-        self.builder
-            .order(&self.snapshots, record, self.limits(&record.spec));
+        let spawned = self
+            .spawn(record, &disks, StartMode::Boot, &context, lock)
+            .await?;
+        if disks.is_empty() {
+            self.builder
+                .order(&self.snapshots, record, self.limits(&record.spec), false);
+        }
         Ok(spawned.watch(context))
     }
 
@@ -64,7 +77,7 @@ impl Qemu {
             .lay_disk(&self.host.directory(spec.instance), spec.epoch)
             .await?;
         let mut spawned = self
-            .spawn(record, StartMode::Resume(snapshot), context, lock)
+            .spawn(record, &[], StartMode::Resume(snapshot), context, lock)
             .await?;
         // Normally read from its arguments, which the kernel may not show yet.
         spawned.process.run.resumed = true;
@@ -76,9 +89,10 @@ impl Qemu {
         Ok(spawned)
     }
 
-    async fn spawn(
+    pub(super) async fn spawn(
         &self,
         record: &Record,
+        disks: &[Disk],
         mode: StartMode<'_>,
         context: &Context,
         lock: Lock,
@@ -88,11 +102,36 @@ impl Qemu {
         let tap = tap.map_err(fault("open tap"))?;
         let directory = host.directory(spec.instance);
         let place = (&directory, spec.instance.hex());
-        let launch = machine(&host.config, &host.cgroups, record, place, tap, mode)?;
-        Spawned::start(launch, spawn::exec, context, &host.boot_id, lock, async {
-            Ok(())
-        })
-        .await
+        let mut launch = machine(
+            &host.config,
+            &host.cgroups,
+            (record, disks),
+            place,
+            tap,
+            mode,
+        )?;
+        launch.0.sockets = self.sockets(spec.instance)?;
+        let nothing = async { Ok(()) };
+        let spawned =
+            Spawned::start(launch, spawn::exec, context, &host.boot_id, lock, nothing).await?;
+        let machine = Machine::new(&spawned.process.run, host.config.accelerator(), mode);
+        if let Err(error) = machine.write(&directory) {
+            tracing::warn!(instance = %spec.instance, %error, "this run cannot move live");
+        }
+        Ok(spawned)
+    }
+
+    /// The directory of a VM's sockets, on a host that has Ceph.
+    pub(super) fn sockets(&self, instance: InstanceId) -> Result<Option<PathBuf>, DriverError> {
+        let directory = self
+            .host
+            .config
+            .ceph
+            .as_ref()
+            .map(|_| self.host.volumes.sockets(instance));
+        directory
+            .transpose()
+            .map_err(fault("create socket directory"))
     }
 }
 
@@ -100,7 +139,7 @@ impl Qemu {
 pub(super) fn machine(
     config: &Settings,
     cgroups: &Cgroups,
-    record: &Record,
+    (record, disks): (&Record, &[Disk]),
     place: (&Directory, String),
     tap: OwnedFd,
     mode: StartMode<'_>,
@@ -112,7 +151,11 @@ pub(super) fn machine(
     let mut inherited = Inherited::default();
     let tap = inherited.add(tap);
     let vhost = vhost(accelerator).map(|device| inherited.add(device));
-    let (base, overlay) = inherited.disks(record, &directory.overlay(spec.epoch))?;
+    let own_disk = match spec.root_volume {
+        Some(_) => None,
+        None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch))?),
+    };
+    let volumes = inherited.volumes(disks)?;
     let boot = inherited.boot(record)?;
     let cidata = match boot {
         Some(_) if !spec.image.seed_volume => None,
@@ -134,8 +177,8 @@ pub(super) fn machine(
     let descriptors = Descriptors {
         tap,
         vhost,
-        base,
-        overlay,
+        own_disk,
+        volumes,
         boot,
         cidata,
         uefi,
@@ -147,10 +190,8 @@ pub(super) fn machine(
     };
     let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
         .map_err(|error| DriverError::host("make command line", error))?;
-    if let Some(memory) = mode.memory().map_err(fault("open memory"))? {
-        let memory = inherited.add(memory);
-        arguments.extend(mode.arguments(memory, spec.memory_mib));
-    }
+    let memory = mode.memory().map_err(fault("open memory"))?;
+    arguments.extend(mode.arguments(memory.map(|it| inherited.add(it)), spec.memory_mib));
     let (group, view) = access(accelerator).map_err(fault("open /dev/kvm"))?;
     let launch = Launch {
         program: config.qemu.clone(),
@@ -160,6 +201,7 @@ pub(super) fn machine(
         uid: record.uid,
         group,
         view,
+        sockets: None,
         fencer: config.fencer(spec)?,
     };
     Ok((launch, buffer))

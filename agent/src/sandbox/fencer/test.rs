@@ -75,6 +75,7 @@ fn try_start(deadline: &Deadline) -> std::io::Result<u32> {
     let file = std::fs::File::open(deadline.path()).expect("open");
     let launched = launch(
         Launch {
+            sockets: None,
             program: "/bin/sleep".into(),
             arguments: vec!["3600".into()],
             inherited: Vec::new(),
@@ -252,6 +253,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
     let arguments = vec!["--list".into()];
     let launched = launch(
         Launch {
+            sockets: None,
             program: "/bin/sleep".into(),
             arguments: vec!["3600".into()],
             inherited: Vec::new(),
@@ -279,6 +281,7 @@ fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
     let file = std::fs::File::open(deadline.path()).expect("open");
     let launched = launch(
         Launch {
+            sockets: None,
             program: "/nonexistent/qemu".into(),
             arguments: Vec::new(),
             inherited: Vec::new(),

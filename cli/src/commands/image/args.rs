@@ -17,7 +17,8 @@ pub enum Image {
     ///
     /// For VMs: qcow2, raw, VMDK (also split), VDI, VHD, VHDX, OVA, an OVF, VMware or VirtualBox
     /// folder, a Vagrant box, a Xen XVA, an Incus export. An installer ISO starts with an empty
-    /// disk; answer its questions in `cloudctl console`.
+    /// disk; answer its questions in `cloudctl console`. Up to four more disks of an OVA or OVF
+    /// folder become the volumes NAME-disk2, NAME-disk3, …
     ///
     /// For system containers: a root file system with an init, as tar or squashfs, or an Incus or
     /// LXC export.
@@ -168,6 +169,9 @@ pub struct ImportOptions {
     /// Refuse the file unless it has this SHA-256 digest as published, before decompression.
     #[arg(long, value_name = "DIGEST")]
     pub sha256: Option<String>,
+    /// Do not create volumes from the other disks of an OVA or OVF folder.
+    #[arg(long)]
+    pub boot_disk_only: bool,
     /// Convert and show what would be registered. If a cluster is reachable, also check name and
     /// quota.
     #[arg(long)]

@@ -44,7 +44,11 @@ pub async fn run(
     let progress = Progress::new();
     let scratch = Scratch::create()?;
     let stored = scratch.path().join("stored");
-    download(client, &image, &stored, &progress).await?;
+    download(client, &image, false, &stored, &progress).await?;
+    let layer = image.layer.as_ref().map(|_| scratch.path().join("layer"));
+    if let Some(layer) = &layer {
+        download(client, &image, true, layer, &progress).await?;
+    }
     if image.kernel.is_some() {
         progress.say("the kernel is not exported: elsewhere the disk needs its own boot loader");
     }
@@ -56,7 +60,8 @@ pub async fn run(
         ExportFormat::Vhd => Target::Disk(Format::Vhd),
         ExportFormat::Ova => Target::Ova,
     };
-    tokio::task::block_in_place(|| export::write(&image, &stored, target, &file, &progress))?;
+    let files = (stored.as_path(), layer.as_deref());
+    tokio::task::block_in_place(|| export::write(&image, files, target, &file, &progress))?;
     progress.say(&format!("{}: written", file.display()));
     Ok(())
 }
@@ -73,9 +78,17 @@ fn of_name(file: &Path) -> Option<ExportFormat> {
     }
 }
 
-/// Downloads the disk. If a controller fails, resumes at the same offset from another.
-async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress) -> Result<()> {
-    let blob = image.disk.clone().unwrap_or_default();
+/// Downloads the disk or its layer. If a controller fails, resumes at the same offset from another.
+async fn download(
+    client: &Client,
+    image: &Image,
+    layer: bool,
+    to: &Path,
+    progress: &Progress,
+) -> Result<()> {
+    let blob = if layer { &image.layer } else { &image.disk };
+    let blob = blob.clone().unwrap_or_default();
+    let base = !layer && image.layer.is_some();
     let meter = &progress.bytes("download", blob.size_bytes);
     let file = std::sync::Mutex::new((File::create(to).context("create a file")?, 0_u64));
     let file = std::sync::Arc::new(file);
@@ -90,6 +103,8 @@ async fn download(client: &Client, image: &Image, to: &Path, progress: &Progress
             let request = DownloadImageRequest {
                 image: id,
                 offset_bytes,
+                base,
+                layer,
             };
             let mut service = ImageServiceClient::new(channel);
             let mut chunks = service.download_image(request).await?.into_inner();

@@ -1,6 +1,7 @@
 //! `image import`: verifies an image locally, uploads the missing files and registers it.
 
 mod options;
+mod volumes;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_image::Meter as _;
+use nube_image::{DataDisk, Meter as _};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     Datasource, Firmware, Image, PreviewImageRequest, RegisterImageRequest, UploadBlobRequest,
@@ -36,13 +37,15 @@ const UPLOAD_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Imports a directory with `image.json` unchanged, and converts any other source. Returns the
 /// registered image, even if it already existed.
-pub async fn run(app: &App, source: String, options: ImportOptions) -> Result<Image> {
+pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Result<Image> {
     options.check()?;
     // Check the client configuration before a conversion that takes minutes.
     let client = match app.client() {
         Err(error) if !options.dry_run => return Err(error),
         client => client.ok(),
     };
+    // `--request-id` names one mutation, which is the image's registration.
+    options.boot_disk_only |= client.iter().any(|it| it.allow_mutations(2).is_err());
     let progress = Progress::new();
     let dir = Path::new(&source);
     let (mut image, files, prepared) = if dir.join(MANIFEST).is_file() {
@@ -61,9 +64,12 @@ pub async fn run(app: &App, source: String, options: ImportOptions) -> Result<Im
         (prepared.image.clone(), vec![file], Some(prepared))
     };
     image.version = options.version.unwrap_or(image.version);
+    let data_disks = prepared.as_ref().map_or(&[][..], |it| &it.data_disks);
     let done = match (nube_proto::image::check(&image), client, options.dry_run) {
         (Err((field, rule)), ..) => Err(Error::failed(format!("the image's {field}: {rule}"))),
-        (Ok(()), Some(client), false) => send(&client, image, &files, &progress).await,
+        (Ok(()), Some(client), false) => {
+            send_all(&client, image, &files, data_disks, &progress).await
+        }
         (Ok(()), Some(client), true) => rehearse(&client, image).await,
         (Ok(()), None, _) => Ok(image),
     };
@@ -126,6 +132,18 @@ pub fn for_containers(source: &str, options: &ImportOptions) -> Option<(String, 
     let mut options = options.clone();
     options.version = options.version.map(|version| version + "+container");
     Some((inside.to_str()?.to_owned(), options))
+}
+
+async fn send_all(
+    client: &Client,
+    wanted: Image,
+    files: &[Checked],
+    data_disks: &[DataDisk],
+    progress: &Progress,
+) -> Result<Image> {
+    let image = send(client, wanted, files, progress).await?;
+    volumes::create_all(client, &image, data_disks, progress).await?;
+    Ok(image)
 }
 
 /// Uploads the files that the cluster lacks and registers the image.

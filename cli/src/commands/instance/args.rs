@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use nube_proto::v1::VolumeAttachment;
 use nube_types::{Labels, Mib, label};
 
 use crate::args::{parse_seconds, size};
@@ -22,7 +23,8 @@ use crate::complete;
   cloudctl launch micro --name web --type n1.small --ssh-key me --label team=web
   cloudctl launch micro --count 3 --wait running -o json
   cloudctl launch micro --count 3 --dry-run
-  cloudctl launch micro --user-data setup.sh")]
+  cloudctl launch micro --user-data setup.sh
+  cloudctl launch --boot-volume system --volume data")]
 pub struct Launch {
     /// Host name: 1 to 63 of a-z, 0-9 and '-', starting with a letter. With --count, -1, -2, … is
     /// appended. Default: generated.
@@ -30,7 +32,18 @@ pub struct Launch {
     pub name: Option<String>,
 
     #[command(flatten)]
-    pub template: Template,
+    pub template: Box<Template>,
+
+    /// Boot from this volume instead of IMAGE. The volume outlives the instance.
+    #[arg(long, value_name = "VOLUME", add = complete::names("volume"))]
+    #[arg(conflicts_with_all = ["image", "disk"])]
+    pub boot_volume: Option<String>,
+
+    /// Attach a volume before the first boot; repeat for several. PATH is the mount point in a
+    /// container. Default: /mnt/VOLUME.
+    #[arg(long = "volume", value_name = "VOLUME[:PATH]", value_parser = parse_volume)]
+    #[arg(add = complete::names("volume"))]
+    pub volumes: Vec<VolumeAttachment>,
 
     /// Refuse to delete the instance or to replace its disk, until `cloudctl update --unprotect`.
     #[arg(long)]
@@ -88,12 +101,21 @@ pub struct Launch {
     pub wait_timeout: Duration,
 }
 
+fn parse_volume(text: &str) -> Result<VolumeAttachment, &'static str> {
+    let (volume, path) = text.split_once(':').unwrap_or((text, ""));
+    if volume.is_empty() || (text.contains(':') && !path.starts_with('/')) {
+        return Err("a volume, optionally with an absolute path, such as data or data:/srv");
+    }
+    let (volume, path) = (volume.to_owned(), path.to_owned());
+    Ok(VolumeAttachment { volume, path })
+}
+
 // No doc comment: clap would show it instead of the command's help.
 #[derive(Debug, Args)]
 pub struct Template {
     /// Name or id of the image (`cloudctl image list`).
-    #[arg(value_name = "IMAGE", add = complete::names("image"))]
-    pub image: String,
+    #[arg(value_name = "IMAGE", required = true, add = complete::names("image"))]
+    pub image: Option<String>,
 
     /// Kind of instance, if the image supports both. Default: the kind of --type, otherwise a VM.
     #[arg(long, value_enum)]

@@ -47,10 +47,19 @@ pub enum Node {
         confirm: crate::args::Confirm,
     },
     /// Stop placing new instances on a node. Existing instances keep running.
+    #[command(after_help = "Example: cloudctl node drain node-1 --evacuate")]
     Drain {
         /// Name or id.
         #[arg(add = complete::names("node"))]
         node: String,
+        /// Also move its instances and local volumes to other hosts, as `cloudctl move` does.
+        #[arg(long)]
+        evacuate: bool,
+        /// Stop running VMs for their moves.
+        #[arg(long, requires = "evacuate")]
+        cold: bool,
+        #[command(flatten)]
+        wait: crate::commands::operation::Wait,
     },
     /// Allow new instances on a drained node again.
     Uncordon {

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use nube_present::json;
 use nube_present::text::enum_word;
 use nube_proto::v1::change::Object;
-use nube_proto::v1::{Change, InstanceState, NodeState};
+use nube_proto::v1::{Change, Event, Instance, InstanceState, NodeState};
 use serde_json::{Map, Value as Json};
 
 use super::Seen;
+use crate::commands::operation;
 use crate::output::table::Tone;
 
 /// Beyond this many resources, entries are evicted, and their next change is shown without the
@@ -66,20 +67,7 @@ impl Known {
 /// Name, current state and tone. `None` for kinds that have no state worth showing.
 fn summary(object: &Object) -> Option<(String, String, Tone)> {
     Some(match object {
-        Object::Instance(one) => {
-            let state = enum_word(one.state().as_str_name(), "INSTANCE_STATE");
-            let tone = match one.state() {
-                InstanceState::Running => Tone::Good,
-                InstanceState::Failed => Tone::Bad,
-                InstanceState::Stopped | InstanceState::Deleted => Tone::Plain,
-                _ => Tone::Busy,
-            };
-            let place = match one.node_name.as_str() {
-                "" => String::new(),
-                node => format!(" on {node}"),
-            };
-            (one.name.clone(), state + &place, tone)
-        }
+        Object::Instance(one) => instance(one),
         Object::Node(one) => {
             let state = enum_word(one.state().as_str_name(), "NODE_STATE");
             let drained = if one.drained { ", drained" } else { "" };
@@ -117,20 +105,44 @@ fn summary(object: &Object) -> Option<(String, String, Tone)> {
             let whose = format!("of {}", one.instance_name);
             (one.name.clone(), whose, Tone::Plain)
         }
+        Object::Volume(one) => {
+            let what = enum_word(one.state().as_str_name(), "VOLUME_STATE");
+            (one.name.clone(), what, Tone::Plain)
+        }
+        Object::Operation(one) => (
+            one.resource_name.clone(),
+            operation::summary(one),
+            operation::tone(one),
+        ),
         Object::AccessKey(one) => {
             let whose = format!("of {}", one.principal_name);
             (one.id.clone(), whose, Tone::Plain)
         }
-        Object::Event(one) => {
-            let detail = match one.detail.as_str() {
-                "" => String::new(),
-                detail => format!(": {detail}"),
-            };
-            let what = format!("{} by {}{detail}", one.action, one.actor);
-            (one.resource_name.clone(), what, Tone::Plain)
-        }
+        Object::Event(one) => (one.resource_name.clone(), event(one), Tone::Plain),
         _ => return None,
     })
+}
+
+fn instance(one: &Instance) -> (String, String, Tone) {
+    let state = enum_word(one.state().as_str_name(), "INSTANCE_STATE");
+    let tone = match one.state() {
+        InstanceState::Running => Tone::Good,
+        InstanceState::Failed => Tone::Bad,
+        InstanceState::Stopped | InstanceState::Deleted => Tone::Plain,
+        _ => Tone::Busy,
+    };
+    let place = match one.node_name.as_str() {
+        "" => String::new(),
+        node => format!(" on {node}"),
+    };
+    (one.name.clone(), state + &place, tone)
+}
+
+fn event(one: &Event) -> String {
+    match one.detail.as_str() {
+        "" => format!("{} by {}", one.action, one.actor),
+        detail => format!("{} by {}: {detail}", one.action, one.actor),
+    }
 }
 
 /// The fields of a change's object, as JSON.

@@ -67,6 +67,7 @@ fn word(output: &Output) -> String {
             None => format!("beat ack {}", ack.sequence),
         },
         Output::Down(Down::OpenStream(_)) => "stream".to_owned(),
+        Output::Down(Down::WarmImages(_)) => "warm images".to_owned(),
         Output::Heard { is_known: true } => "heard".to_owned(),
         Output::Heard { is_known: false } => "heard new".to_owned(),
         Output::Propose(command) => match command.as_ref() {

@@ -10,12 +10,14 @@ use futures::{FutureExt, StreamExt};
 use nube_proto::agent::v1::{DiskTarget, open_stream};
 use nube_proto::{machine, v1};
 use nube_state::command::RegisterImage;
-use nube_state::{Blob, Command, DiskFormat, DiskUse, Image, Instance, State, image};
+use nube_state::volume::{Backend, attach};
+use nube_state::{Blob, Command, DiskFormat, DiskUse, Image, Instance, State, image, version};
 use nube_types::ImageId;
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 use tonic::Status;
 
 use crate::agents::attach::{Attached, FromGuest};
+use crate::agents::facts;
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::{stream, upload};
 use crate::auth::{Caller, Permit, guarded};
@@ -45,7 +47,7 @@ pub(super) async fn create(
     let command = RegisterImage {
         name,
         version,
-        ..of_disk(context, &state, permit.caller(), instance).await?
+        ..of_disk(context, &state, permit.caller(), instance, false).await?
     };
     let register = |_: &State| {
         let mut command = command.clone();
@@ -56,37 +58,60 @@ pub(super) async fn create(
 }
 
 /// Copies the disk and describes it as an image with the boot settings of the instance's image.
+/// With `incremental`, the copy is a layer if every host can use one.
 pub(in crate::api) async fn of_disk(
     context: &SharedContext,
     state: &State,
     caller: Caller,
     instance: Instance,
+    incremental: bool,
 ) -> Result<RegisterImage, Status> {
     let source = check(state, &instance)?;
+    let is_layer = incremental
+        && source.spec.disk_format != DiskFormat::Cd
+        && version::of(state) >= 1
+        && state
+            .hosts()
+            .all(|node| Backend::Local.is_on(node) || node.facts.drivers.is_empty());
     let project = instance.project;
     // Counts against the caller's limit on concurrent uploads.
     let share = context.blobs.uploads.take(caller.actor.clone());
     let _share = share.ok_or_else(|| status::too_many("uploads"))?;
-    // Keep the kernel and initrd: the owner may delete the instance and its image during the copy.
-    for file in source.spec.kernel.iter().chain(&source.spec.initrd) {
+    // Keep the image's files: the owner may delete the instance and its image during the copy.
+    let base = is_layer.then_some(&source.spec.disk);
+    for file in source
+        .spec
+        .kernel
+        .iter()
+        .chain(&source.spec.initrd)
+        .chain(base)
+    {
         upload::note(context, &caller, file, false).await?;
     }
-    let copying = copied_disk(Arc::clone(context), caller.clone(), instance).into_stream();
+    let copying =
+        copied_disk(Arc::clone(context), caller.clone(), instance, is_layer).into_stream();
     // The copy may take long, so the permission is checked throughout.
     let (disk, virtual_size_bytes, disk_use) =
         guarded(Arc::clone(context), caller, copying.boxed())
             .next()
             .await
             .ok_or_else(lost)??;
+    let (disk, disk_format, layer) = match (is_layer, source.is_for_containers()) {
+        (true, _) => (
+            source.spec.disk.clone(),
+            source.spec.disk_format,
+            Some(disk),
+        ),
+        // The archive has the same format as the container's original image.
+        (false, true) => (disk, source.spec.disk_format, None),
+        (false, false) => (disk, DiskFormat::Qcow2, None),
+    };
     Ok(RegisterImage {
         id: ImageId(rand::random()),
         project,
         disk,
-        disk_format: match source.is_for_containers() {
-            // The archive has the same format as the container's original image.
-            true => source.spec.disk_format,
-            false => DiskFormat::Qcow2,
-        },
+        disk_format,
+        layer,
         virtual_size_bytes,
         clones_of: None,
         disk_use,
@@ -97,6 +122,7 @@ pub(in crate::api) async fn of_disk(
 
 /// Fails before the copy if the operation cannot succeed.
 fn check(state: &State, instance: &Instance) -> Result<Image, Status> {
+    attach::check_own_disk(state, instance).map_err(|refusal| status::from_refusal(&refusal))?;
     let node = state.nodes.get(&instance.node);
     if !node.is_some_and(|node| node.reachable) {
         let text = format!(
@@ -119,9 +145,11 @@ async fn copied_disk(
     context: SharedContext,
     caller: Caller,
     instance: Instance,
+    layer: bool,
 ) -> Result<(Blob, u64, DiskUse), Status> {
     let kind = open_stream::Kind::Disk(DiskTarget {
         placement_epoch: instance.epoch.0,
+        layer,
     });
     // Keep `down` until the end: the host aborts the copy when it closes.
     let Attached { mut up, down } = stream::open(&context, &instance, kind, 0).await?;
@@ -148,12 +176,6 @@ async fn copied_disk(
     });
     upload::take(&context, &caller, &blob, data).await?;
     drop(down);
-    let disk_use = match copied.disk_use() {
-        // Older agents do not report it.
-        v1::DiskUse::Unspecified => DiskUse::Unknown,
-        v1::DiskUse::AtRest => DiskUse::AtRest,
-        v1::DiskUse::WrittenTo => DiskUse::WrittenTo,
-        v1::DiskUse::Off => DiskUse::Off,
-    };
+    let disk_use = facts::disk_use(copied.disk_use());
     Ok((blob, copied.virtual_size_bytes, disk_use))
 }

@@ -1,7 +1,7 @@
 //! Chooses the image version for a launch when one name has both VM and container versions.
 
 use nube_proto::v1;
-use nube_state::{Image, State, image};
+use nube_state::{Image, State, Volume, image};
 use nube_types::{ImageId, ProjectId};
 use tonic::Status;
 
@@ -17,6 +17,9 @@ pub fn image<'a>(
     project: ProjectId,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<&'a Image, Status> {
+    if !request.boot_volume.is_empty() {
+        return of_volume(state, project, request);
+    }
     let named = &request.image;
     let found = resolve::image(state, project, named)?;
     let asked = match v1::InstanceKind::try_from(request.kind) {
@@ -49,6 +52,28 @@ pub fn image<'a>(
     }
 }
 
+fn of_volume<'a>(
+    state: &'a State,
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<&'a Image, Status> {
+    if !request.image.is_empty() {
+        return Err(status::invalid(
+            "image",
+            "a boot volume has its own image; leave it out",
+        ));
+    }
+    let volume: &Volume = resolve::owned(state, project, &request.boot_volume)?;
+    let image = volume.image.and_then(|id| state.images.get(&id));
+    image.ok_or_else(|| {
+        let text = format!(
+            "volume `{}` is not bootable; create one with `cloudctl volume create NAME --image IMAGE`",
+            volume.name
+        );
+        status::precondition("CONFLICT", text)
+    })
+}
+
 /// The name that `apply` resolves again: the caller's, or a fully qualified one if the caller's
 /// would resolve to another version.
 pub(super) fn reference(
@@ -57,7 +82,7 @@ pub(super) fn reference(
     named: &str,
     image: &Image,
 ) -> Option<String> {
-    if named.parse::<ImageId>().is_ok() {
+    if named.is_empty() || named.parse::<ImageId>().is_ok() {
         return None;
     }
     let meant = image::find(state, project, named);

@@ -90,6 +90,7 @@ impl TestCluster {
             firmware: Firmware::Bios,
             exposed_ports: Vec::new(),
             hints: None,
+            layer: None,
             disk_use: DiskUse::Unknown,
         }));
         cluster.done(Command::RegisterNode(facts(LOST, "a")));

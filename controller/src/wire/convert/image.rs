@@ -25,16 +25,19 @@ pub fn disk_use(of: state::DiskUse) -> v1::DiskUse {
     }
 }
 
-/// An image as hosts need it.
-pub fn image(image: &state::Image) -> v1::Image {
-    let spec = &image.spec;
-    let format = match spec.disk_format {
+pub fn disk_format(format: state::DiskFormat) -> v1::DiskFormat {
+    match format {
         state::DiskFormat::Raw => v1::DiskFormat::Raw,
         state::DiskFormat::Qcow2 => v1::DiskFormat::Qcow2,
         state::DiskFormat::Rootfs => v1::DiskFormat::Rootfs,
         state::DiskFormat::Application => v1::DiskFormat::Application,
         state::DiskFormat::Cd => v1::DiskFormat::Cd,
-    };
+    }
+}
+
+/// An image as hosts need it.
+pub fn image(image: &state::Image) -> v1::Image {
+    let spec = &image.spec;
     let datasource = match spec.datasource {
         state::Datasource::Seed => v1::Datasource::Seed,
         state::Datasource::Ec2 => v1::Datasource::Ec2,
@@ -60,7 +63,8 @@ pub fn image(image: &state::Image) -> v1::Image {
         architecture: spec.architecture.clone(),
         user: spec.user.clone(),
         disk: Some(blob(&spec.disk)),
-        disk_format: format.into(),
+        layer: spec.layer.as_ref().map(blob),
+        disk_format: disk_format(spec.disk_format).into(),
         virtual_size_bytes: spec.virtual_size_bytes,
         kernel: spec.kernel.as_ref().map(blob),
         initrd: spec.initrd.as_ref().map(blob),
@@ -126,6 +130,7 @@ pub fn image_for(state: &State, of: &state::Image, project: ProjectId) -> v1::Im
         architecture: all.architecture,
         user: all.user,
         disk: all.disk.map(size),
+        layer: all.layer.map(size),
         disk_format: all.disk_format,
         virtual_size_bytes: all.virtual_size_bytes,
         kernel: all.kernel.map(size),

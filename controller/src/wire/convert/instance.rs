@@ -3,6 +3,7 @@
 use nube_proto::{machine, v1};
 use nube_state as state;
 use nube_state::instance::keys::{self, KeyState};
+use nube_state::operation::moves;
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
 
 use super::{fingerprint, image, mac_text, network, price_of, reason};
@@ -25,6 +26,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let image_name = image.map(|image| image::image_name(state, image, instance.project));
     let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2);
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
+    let volumes = state::volume::of_instance(state, instance.id);
+    let moving = moves::of_instance(state, instance.id);
     let mut message = v1::Instance {
         id: instance.id.to_string(),
         name: instance.name.to_string(),
@@ -40,11 +43,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         vcpus: instance.vcpus,
         memory_mib: instance.memory.0,
         disk_mib: instance.disk.0,
-        node_id: if sees_hosts {
-            instance.node.to_string()
-        } else {
-            String::new()
-        },
+        node_id: super::id_or_empty(sees_hosts.then_some(instance.node)),
         node_name: node
             .filter(|_| sees_hosts)
             .map(|node| node.facts.name.to_string())
@@ -81,6 +80,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         expires_at_ms: instance.expires_at.map_or(0, |at| at.0),
         ssh_key_state: ssh_key_state.into(),
         ssh_key_problem,
+        volume_ids: volumes.map(|it| it.id.to_string()).collect(),
+        move_operation_id: super::id_or_empty(moving.map(|it| it.id)),
         ..v1::Instance::default()
     };
     network::fill_network(state, instance, &mut message);

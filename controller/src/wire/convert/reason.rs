@@ -19,6 +19,7 @@ pub fn code(reason: Reason<'_>) -> ReasonCode {
         Reason::SpendingLimit => ReasonCode::SpendingLimit,
         Reason::Placed { .. } => ReasonCode::Placed,
         Reason::Replaced { .. } => ReasonCode::Replaced,
+        Reason::Moved { .. } => ReasonCode::Moved,
         Reason::NodeReachable => ReasonCode::NodeReachable,
         Reason::NodeUnreachable => ReasonCode::NodeUnreachable,
         Reason::NodeFenced => ReasonCode::NodeFenced,

@@ -63,6 +63,9 @@ pub struct RegisterImage {
     /// copied from an instance of such an image.
     #[n(19)]
     pub hints: Option<crate::image::Hints>,
+    /// Changes on top of `disk`, for an incremental snapshot or clone.
+    #[n(20)]
+    pub layer: Option<Blob>,
 }
 
 pub(crate) fn note_register(_: &State, c: &RegisterImage) -> Note {

@@ -18,25 +18,21 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{budget, eviction, network, placement, project, resource, security_group, traffic};
 
-/// Dry run of a launch.
-pub fn preview(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
-    launch(&mut state.clone(), command).map(drop)
-}
-
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
-    launch_into(state, command, None)
+    launch_into(state, command, None, false)
 }
 
 pub(crate) fn launch_into(
     state: &mut State,
     command: &LaunchInstances,
     group: Option<ScalingGroupId>,
+    has_root_volume: bool,
 ) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     budget::admit(state, command.project)?;
     check_revision(state, command)?;
     check_count(state, command)?;
-    let (image, size) = check_image_and_type(state, command)?;
+    let (image, size) = check_size(state, command, has_root_volume)?;
     let isolation = project::find(state, command.project)?.isolation_of_host(&image)?;
     let count = command.instances.len() as u64;
     project::check(&project::quota_rows(state, command.project, &size, count))?;
@@ -108,6 +104,20 @@ fn check_count(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
         });
     }
     Ok(())
+}
+
+/// With a root volume, the instance's own disk is unused, so it keeps the size of its type.
+pub(crate) fn check_size(
+    state: &State,
+    command: &LaunchInstances,
+    has_root_volume: bool,
+) -> Result<(Image, InstanceType), Refusal> {
+    let (image, size) = check_image_and_type(state, command)?;
+    let own = state
+        .instance_types
+        .get(&size.name)
+        .filter(|_| has_root_volume);
+    Ok((image, own.cloned().unwrap_or(size)))
 }
 
 pub(crate) fn check_image_and_type(

@@ -125,6 +125,9 @@ fn is_overdue(state: &State, instance: &Instance) -> bool {
         .get(&instance.node)
         .filter(|node| node.reachable);
     node.is_some_and(|node| late(instance.state_changed_at.max(node.reachable_since)))
+        && (instance.state == InstanceState::Stopping
+            || crate::volume::of_instance(state, instance.id)
+                .all(|it| it.ready_since().is_some_and(late)))
 }
 
 fn purge_deleted(state: &mut State) {

@@ -3,14 +3,16 @@
 
 use nube_billing::EndReason;
 
+use crate::backup::{Origin, schedule};
 use crate::command::{ChangeInstance, PowerAction};
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
+use crate::operation::moves;
 use crate::outcome::{Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
-use crate::{address, budget, load_balancer, resource, trust};
+use crate::{address, budget, load_balancer, resource, trust, volume};
 
 pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
     let id = &command.instance;
@@ -36,14 +38,17 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
             });
         }
         PowerAction::Start => start(state, instance)?,
-        PowerAction::Stop => stop(state, instance, command.force, String::new()),
+        PowerAction::Stop => {
+            moves::keep_stopped(state, instance.id);
+            stop(state, instance, command.force, String::new());
+        }
         PowerAction::Reboot => reboot(state, instance, command.force)?,
     }
     // Return the id, so that a retry finds the instance even if its name was reused.
     Ok(Outcome::Instances(vec![command.instance]))
 }
 
-fn start(state: &mut State, mut instance: Instance) -> Result<(), Refusal> {
+pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Refusal> {
     let fulfilled = instance.desired == DesiredState::Running;
     if fulfilled && instance.state != InstanceState::Failed {
         return Ok(());
@@ -71,7 +76,7 @@ pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
     }
 }
 
-fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) {
+pub(crate) fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) {
     let under_way = instance.desired == DesiredState::Stopped
         && instance.state == InstanceState::Stopping
         && (instance.force || !force);
@@ -141,5 +146,8 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
         let nothing_left = trust::is_stranded(state, &instance);
         instance::lifecycle::conclude_delete(&mut instance, nothing_left);
     }
-    instance::store(state, instance);
+    // First, because it aborts a move.
+    instance::store(state, instance.clone());
+    volume::attach::forget_instance(state, &instance);
+    schedule::forget(state, Origin::Instance(instance.id));
 }

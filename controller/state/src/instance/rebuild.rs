@@ -12,9 +12,10 @@ use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, resize,
     update,
 };
+use crate::operation::moves;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{resource, trust, usage};
+use crate::{resource, trust, usage, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RebuildInstance {
@@ -73,6 +74,8 @@ pub(crate) fn replace_disk(
     advice: &str,
 ) -> Result<Outcome, Refusal> {
     update::check_unprotected(&instance)?;
+    moves::check_still(state, &instance)?;
+    volume::attach::check_own_disk(state, &instance)?;
     let refuse = |state: &str| Refusal::WrongState {
         name: instance.name.clone(),
         state: state.to_owned(),

@@ -10,9 +10,10 @@ use crate::event::Note;
 use crate::image::Image;
 use crate::instance::{self, DesiredState, Instance, InstanceState};
 use crate::instance_type::{self, InstanceType};
+use crate::operation::moves;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{project, trust, usage};
+use crate::{project, trust, usage, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ResizeInstance {
@@ -109,8 +110,10 @@ pub(crate) fn note(state: &State, command: &ResizeInstance) -> Note {
 
 pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outcome, Refusal> {
     let before = instance::living(state, command.project, command.instance)?.clone();
+    moves::check_still(state, &before)?;
     let mut after = before.clone();
     if let Some(disk) = command.disk {
+        volume::attach::check_own_disk(state, &before)?;
         if disk < before.disk {
             return Err(Refusal::Invalid {
                 field: "disk_mib".to_owned(),

@@ -103,7 +103,7 @@ fn launch_members(
     while !rest.is_empty() {
         let (new, later) = rest.split_at(at_once.min(rest.len()));
         let each = launch_of(state, group, new.to_vec());
-        match launch::launch_into(state, &each, Some(group.id)) {
+        match launch::launch_into(state, &each, Some(group.id), false) {
             Ok(_) => rest = later,
             // A launch is all or nothing, and the network may have addresses for some.
             Err(Refusal::NoAddress) if new.len() > 1 => {

@@ -14,6 +14,7 @@ use nube_types::{
 
 use crate::fixture::{
     self, ALICE, IMAGE, KEY, OTHER, PROJECT, at_ms, billing, groups, networks as net, settings,
+    storage,
 };
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -404,6 +405,14 @@ fn scaling(t: &mut Teller) {
     t.ask(groups::delete());
 }
 
+/// A volume is backed up, moves with its instance and is deleted. Then the old host is removed.
+fn volumes(t: &mut Teller) {
+    for command in storage::scenario() {
+        t.ask(command);
+    }
+    t.ask(fixture::remove_node(storage::SOURCE, true));
+}
+
 /// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
     let mut teller = Teller::default();
@@ -421,6 +430,7 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     money(&mut teller);
     edits(&mut teller);
     scaling(&mut teller);
+    volumes(&mut teller);
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));

@@ -1,4 +1,4 @@
-//! An OVF package, as an OVA or a folder: the boot disk, verified against the manifest.
+//! An OVF package, as an OVA or a folder: its disks, verified against the manifest.
 
 use nube_disk::checksums::{self, Algorithm, Checksum};
 use nube_disk::machine::Machine;
@@ -23,37 +23,45 @@ pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part
         Ok::<_, Error>(file)
     };
     let descriptor = verified(name)?;
-    let (file, machine) =
-        ovf::read(&descriptor.text(DESCRIPTOR_BYTES_MAX)?).in_file(&descriptor)?;
+    let text = descriptor.text(DESCRIPTOR_BYTES_MAX)?;
+    let (file, mut machine) = ovf::read(&text).in_file(&descriptor)?;
     let locate = |reference: &str| {
         // The reference is a URL, but not every exporter escapes it.
         let decoded = percent_decode_str(reference).decode_utf8_lossy();
         sibling(files, &descriptor, name, reference)
             .or_else(|_| sibling(files, &descriptor, name, &decoded))
     };
-    let (stored, disk) = match file.is_chunked {
-        false => {
-            let name = locate(&file.href)?;
-            (verified(&name)?, Some(name))
-        }
-        true => {
-            let chunk = |number: u32| locate(&format!("{}.{number:09}", file.href));
-            let mut joined = work.create(format!("`{}` in {files}", file.href))?;
-            chunk(0)?;
-            for name in (0..).map_while(|number| chunk(number).ok()) {
-                joined.copy(verified(&name)?.reader())?;
+    let open = |file: &ovf::File| -> Result<Part> {
+        let (stored, disk) = match file.is_chunked {
+            false => {
+                let name = locate(&file.href)?;
+                (verified(&name)?, Some(name))
             }
-            (joined.finish()?, None)
+            true => {
+                let chunk = |number: u32| locate(&format!("{}.{number:09}", file.href));
+                let mut joined = work.create(format!("`{}` in {files}", file.href))?;
+                chunk(0)?;
+                for name in (0..).map_while(|number| chunk(number).ok()) {
+                    joined.copy(verified(&name)?.reader())?;
+                }
+                (joined.finish()?, None)
+            }
+        };
+        if file.size.is_some_and(|size| size > stored.len()) {
+            let refused = Refused::Cut("part of what the OVF descriptor lists");
+            return Err(refused).in_file(&stored);
+        }
+        match disk {
+            Some(name) => disk_file(work, files, &name),
+            None => Ok(stored),
         }
     };
-    if file.size.is_some_and(|size| size > stored.len()) {
-        let refused = Refused::Cut("part of what the OVF descriptor lists");
-        return Err(refused).in_file(&stored);
+    let boot = open(&file)?;
+    for file in ovf::data_files(&text, work.data_disks_max).in_file(&descriptor)? {
+        work.data_disks.borrow_mut().push(open(&file)?);
+        machine.more_disks -= 1;
     }
-    match disk {
-        Some(name) => Ok((disk_file(work, files, &name)?, machine)),
-        None => Ok((stored, machine)),
-    }
+    Ok((boot, machine))
 }
 
 struct Manifest {

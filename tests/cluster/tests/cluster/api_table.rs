@@ -27,6 +27,8 @@ AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, Disasso
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
 AgentService: Attach A, FetchBlob A, Session A
+BackupService: CreateBackup m, DeleteBackup m, DeleteBackupSchedule m, GetBackup v, ListBackups v
+BackupService: ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
 BillingService: VerifyBill v
 BudgetService: AddCredit a, GetBudget v, SetBudget p, SetPrepaid a
@@ -53,6 +55,8 @@ NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, G
 NetworkService: ListNetworks v, SetInternetGateway m
 NodeService: DrainNode o, GetNode o, ListNodes o, RemoveNode a, SetNodeLabels o, UncordonNode o
 NodeService: SetNodeOvercommit a
+OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperations v
+OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
 PeerService: ReadClock C
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
@@ -69,6 +73,8 @@ SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SshKeyService: RevokeSshKey m
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v
+VolumeService: AttachVolume m, CreateVolume m, DeleteVolume m, DetachVolume m, GetVolume v
+VolumeService: ListVolumes v, UpdateVolume m
 WatchService: Watch v
 WebhookService: AllowWebhookNetworks a, CreateWebhook p, DeleteWebhook p, ListWebhooks p
 WebhookService: TestWebhook p
@@ -162,6 +168,7 @@ impl World {
         let rest = other(&["snapshot", "list", "--label", "keep=no"])?;
         assert_eq!(find_id(&rest), None);
         let group = other(&["scaling-group", "create", "theirs", "micro", "--size", "0"])?;
+        let volume = other(&["volume", "create", "theirs", "--size", "1GiB"])?;
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");
         anyhow::ensure!(find_id(&image).is_some(), "{image}");
         Ok(BTreeMap::from([
@@ -170,6 +177,7 @@ impl World {
             ("instance", id(&instance)?),
             ("scaling_group", id(&group)?),
             ("snapshot", id(&snapshot)?),
+            ("volume", id(&volume)?),
         ]))
     }
 
@@ -464,6 +472,7 @@ fn base(method: &MethodDescriptor) -> serde_json::Value {
             serde_json::json!({"name": "spoilt", "template": {"image": nowhere}})
         }
         "ScalingGroupService/UpdateScalingGroup" => serde_json::json!({"scaling_group": nowhere}),
+        "VolumeService/CreateVolume" => serde_json::json!({"name": "spoilt", "image": nowhere}),
         "NetworkService/ExplainPath" => {
             serde_json::json!({"from": nowhere, "to": nowhere, "port": 80})
         }

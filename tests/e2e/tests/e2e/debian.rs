@@ -27,6 +27,7 @@ pub fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
         &disk,
     ];
     cloud.start_with(&[&sizes[..], &["--vcpus-per-node", "8"]].concat())?;
+    let cloud = cloud.without_prepared_snapshots()?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;
     cloud.import("debian-12")?;
     Ok(cloud)

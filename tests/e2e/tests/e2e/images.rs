@@ -117,3 +117,36 @@ fn exports_are_whole(cloud: &Cloud, raw: &Path) -> anyhow::Result<()> {
     let again = cloud.try_ctl(&["image", "export", "from-vmdk", text(&back)?])?;
     again.refused(5).map(drop)
 }
+
+#[test]
+#[ignore = "long: builds a bootable disk, and needs a cluster of its own"]
+fn the_second_disk_of_an_ova_becomes_a_volume() -> anyhow::Result<()> {
+    let cloud = Cloud::up(SMALL)?;
+    let scratch = cloud.scratch();
+    let packed = ova(&cloud, &disk::bootable(&micro_image()?, scratch)?)?;
+    let description = std::fs::read_to_string(scratch.join("packed.ovf"))?
+        .replace(
+            "</References>",
+            r#"<File ovf:id="file2" ovf:href="data.vmdk"/></References>"#,
+        )
+        .replace(
+            "</DiskSection>",
+            r#"<Disk ovf:diskId="disk2" ovf:fileRef="file2"/></DiskSection>"#,
+        );
+    std::fs::write(scratch.join("packed.ovf"), description)?;
+    let mut data = b"second\n".to_vec();
+    data.resize(20 << 20, 0);
+    std::fs::write(scratch.join("data.raw"), data)?;
+    for (program, arguments) in [
+        ("qemu-img", "convert -f raw -O vmdk data.raw data.vmdk"),
+        ("tar", "-cf packed.ova packed.ovf packed.vmdk data.vmdk"),
+    ] {
+        let mut command = Command::new(program);
+        run(command.current_dir(scratch).args(arguments.split(' ')))?.ok()?;
+    }
+    import(&cloud, &packed, "two")?;
+    cloud.ctl(&["launch", "micro", "--name", "vm", "--volume", "two-disk2"])?;
+    let device = nube_e2e::storage::device(&cloud, "vm", "two-disk2")?;
+    assert_eq!(cloud.ssh("vm", &["head -n 1", &device])?, "second");
+    Ok(())
+}

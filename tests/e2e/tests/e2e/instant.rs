@@ -37,7 +37,8 @@ fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 1,
-    })?;
+    })?
+    .without_prepared_snapshots()?;
     let script = cloud.scratch().join("script");
     std::fs::write(&script, "#!/bin/sh\ncat /etc/machine-id >~/said\n")?;
     let script = script.to_str().context("a UTF-8 path")?;
@@ -99,7 +100,8 @@ fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 1,
-    })?;
+    })?
+    .without_prepared_snapshots()?;
     cloud.launch("first")?;
     let snapshot = kept(&cloud, KEPT_WITHIN)?;
     // Restart the agent so that it reads the corrupted file from disk.

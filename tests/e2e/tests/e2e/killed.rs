@@ -106,7 +106,8 @@ fn a_crash_at_any_step_leaves_no_partial_result() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 1,
         nodes: 1,
-    })?;
+    })?
+    .without_prepared_snapshots()?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;
     let image = micro_image()?;
     let import = ["image", "import", image.to_str().context("a UTF-8 path")?];

@@ -1,4 +1,4 @@
-//! Images and snapshots cross a slow link without breaking the agent's session.
+//! Images cross a slow link in both directions without breaking the agent's session.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -64,7 +64,7 @@ fn throttle(cloud: &Cloud) -> anyhow::Result<[Direction; 2]> {
 
 #[test]
 #[ignore = "long: sends disks over a throttled link"]
-fn an_image_and_a_snapshot_cross_a_slow_link_in_one_session() -> anyhow::Result<()> {
+fn an_image_and_its_copy_cross_a_slow_link_in_one_session() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up_bare(Size {
             controllers: 1,
@@ -86,8 +86,9 @@ fn an_image_and_a_snapshot_cross_a_slow_link_in_one_session() -> anyhow::Result<
         cloud.ctl(&["launch", "noise", "--name", "far", "--wait", "running"])?;
         assert!(*down.lock().expect("no panic") >= IMAGE_BYTES);
         let log = || std::fs::read_to_string(cloud.dir().join("node-1/log"));
-        let snapshot = cloud.ctl(&["snapshot", "create", "copy", "--from", "far"]);
-        snapshot.with_context(|| log().unwrap_or_default())?;
+        // A snapshot would send only what the guest has changed.
+        let copy = cloud.ctl(&["image", "create", "copy", "--from", "far"]);
+        copy.with_context(|| log().unwrap_or_default())?;
         assert!(*up.lock().expect("no panic") >= IMAGE_BYTES);
         let log = log()?;
         let (_, since) = log.rsplit_once("agent starts").context("a start")?;

@@ -16,7 +16,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use crate::run::run;
 
 /// All labs can use the same addresses because their namespaces are isolated.
-const SUBNET: &str = "10.214.0";
+pub const SUBNET: &str = "10.214.0";
 const HUB: &str = "hub";
 const NAMESPACES: &str = "/run/netns";
 

@@ -9,7 +9,9 @@ use nube_agent::host::process::Run;
 use nube_agent::reconciler::instance::record::Record;
 use nube_agent::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
 use nube_agent::sandbox::watch::{GuestEnded, GuestExit};
-use nube_types::InstanceId;
+use nube_types::{InstanceId, OperationId, VolumeId};
+
+use super::volumes::Disks;
 
 /// Everything that survives the agent's process.
 #[derive(Default)]
@@ -17,6 +19,7 @@ pub struct Host {
     /// Grows with each boot of the host.
     pub boot: u64,
     pub guests: BTreeMap<InstanceId, Guest>,
+    pub disks: Disks,
     /// The running VMs that the full disk has paused.
     pub paused: BTreeSet<InstanceId>,
     /// Whether a VM was paused before the cluster version could record that.
@@ -41,6 +44,47 @@ pub struct Host {
 pub struct Guest {
     pub spec: GuestSpec,
     pub run: Option<Run>,
+    /// The volumes that its process has open.
+    pub volumes: BTreeSet<VolumeId>,
+    /// The last live move that has touched its process.
+    pub moving: Option<OperationId>,
+    /// Its process is paused until a move is decided.
+    pub is_frozen: bool,
+    /// It has not finished its move here, so the reconciler does not see it.
+    pub is_incoming: bool,
+}
+
+impl Guest {
+    #[must_use]
+    pub fn new(spec: GuestSpec) -> Self {
+        Self {
+            spec,
+            run: None,
+            volumes: BTreeSet::new(),
+            moving: None,
+            is_frozen: false,
+            is_incoming: false,
+        }
+    }
+
+    #[must_use]
+    pub fn executes(&self) -> bool {
+        self.run.is_some() && !self.is_frozen
+    }
+
+    pub(super) fn recovered(&self) -> Recovered {
+        let spec = Box::new(self.spec.clone());
+        match &self.run {
+            Some(run) => Recovered::Running(spec, run.clone()),
+            None => Recovered::Prepared(spec),
+        }
+    }
+
+    fn end(&mut self) -> Option<Run> {
+        self.volumes.clear();
+        (self.moving, self.is_frozen) = (None, false);
+        self.run.take()
+    }
 }
 
 pub struct Effect {
@@ -69,14 +113,8 @@ impl Host {
     /// What the driver finds after a start of the agent.
     #[must_use]
     pub fn found(&self) -> Vec<Recovered> {
-        let recovered = |guest: &Guest| {
-            let spec = Box::new(guest.spec.clone());
-            match &guest.run {
-                Some(run) => Recovered::Running(spec, run.clone()),
-                None => Recovered::Prepared(spec),
-            }
-        };
-        self.guests.values().map(recovered).collect()
+        let own = self.guests.values().filter(|guest| !guest.is_incoming);
+        own.map(Guest::recovered).collect()
     }
 
     pub fn perform(
@@ -101,32 +139,30 @@ impl Host {
                     ended: self.end(instance, exit),
                 }
             }
-            Verb::Remove => {
-                let exit = GuestExit::Crashed("it was removed".to_owned());
-                let ended = self.end(instance, exit);
-                self.guests.remove(&instance);
-                Effect {
-                    done: Done::Ok,
-                    ended,
-                }
-            }
+            Verb::Remove => Effect {
+                done: Done::Ok,
+                ended: self.remove(instance),
+            },
         }
+    }
+
+    pub(super) fn remove(&mut self, instance: InstanceId) -> Option<GuestEnded> {
+        let ended = self.end(instance, GuestExit::Crashed("it was removed".to_owned()));
+        self.guests.remove(&instance);
+        ended
     }
 
     fn prepare(&mut self, desired: &DesiredInstance) -> Effect {
         let Desire::Running(spec) = &desired.desire else {
             return Effect::failed("the spec changed before its step began");
         };
-        let run = self
-            .guests
-            .remove(&spec.instance)
-            .and_then(|guest| guest.run);
-        let spec = GuestSpec::clone(spec);
-        self.guests.insert(spec.instance, Guest { spec, run });
+        let entry = self.guests.entry(spec.instance);
+        let guest = entry.or_insert_with(|| Guest::new(GuestSpec::clone(spec)));
+        (guest.spec, guest.is_incoming) = (GuestSpec::clone(spec), false);
         Effect::ok()
     }
 
-    fn start(&mut self, instance: InstanceId) -> Effect {
+    pub(super) fn start(&mut self, instance: InstanceId) -> Effect {
         let Some(guest) = self.guests.get_mut(&instance) else {
             return Effect::failed("it is not on this host");
         };
@@ -145,7 +181,7 @@ impl Host {
     }
 
     pub fn end(&mut self, instance: InstanceId, exit: GuestExit) -> Option<GuestEnded> {
-        let run = self.guests.get_mut(&instance)?.run.take()?;
+        let run = self.guests.get_mut(&instance)?.end()?;
         self.paused.remove(&instance);
         Some(GuestEnded {
             instance,
@@ -157,8 +193,9 @@ impl Host {
     /// The power fails: all processes are gone, and the disks stay.
     pub fn lose_power(&mut self) {
         for guest in self.guests.values_mut() {
-            guest.run = None;
+            guest.end();
         }
+        self.disks.daemons.clear();
         self.paused.clear();
         self.boot += 1;
     }

@@ -3,6 +3,7 @@
 use nube_proto::agent::v1::{AgentMessage, agent_message};
 use nube_proto::v1::InstanceState;
 use nube_state::State;
+use nube_state::operation::moves;
 use nube_types::{InstanceId, NodeId};
 use rand::Rng;
 
@@ -44,10 +45,12 @@ impl World {
     }
 }
 
-/// The instances that are not placed on this node and have no eviction pending there.
+/// The instances that are not placed on this node, have no eviction pending there, and are not
+/// moving, possibly to it.
 fn elsewhere(state: &State, node: NodeId) -> impl Iterator<Item = InstanceId> + '_ {
     let owed = move |id| state.evictions_on(node).any(|e| e.instance == id);
     let others = state.instances.iter().filter(move |i| i.node != node);
+    let others = others.filter(|i| moves::of_instance(state, i.id).is_none());
     others.map(|i| i.id).filter(move |id| !owed(*id))
 }
 

@@ -4,6 +4,7 @@
 use nube_agent::session::hub::HubInput;
 use nube_controller::agents::protocol::{AgentSession, Input};
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage, Hello, agent_message};
+use nube_proto::host::{CEPH_VOLUMES, LOCAL_VOLUMES};
 use rand::Rng;
 
 use crate::controller::Controller;
@@ -132,7 +133,9 @@ impl World {
             disk_mib: 32_768,
             accelerator: "tcg".to_owned(),
             isolation: "none".to_owned(),
-            drivers: vec!["simulated".to_owned()],
+            drivers: ["simulated", LOCAL_VOLUMES, CEPH_VOLUMES]
+                .map(str::to_owned)
+                .into(),
             ..Hello::default()
         };
         AgentMessage {

@@ -12,7 +12,7 @@ use rand::Rng;
 
 use super::Process;
 use super::removal::Fate;
-use crate::checker::hold;
+use super::storage::Storage;
 use crate::network::HOST;
 use crate::numbers::Owner;
 use crate::world::{Event, World};
@@ -62,6 +62,7 @@ impl World {
         known.process = Some(Process {
             core,
             hub,
+            storage: Storage::default(),
             view,
             agent_epoch,
             wanted,
@@ -79,10 +80,11 @@ impl World {
     /// Kills an agent's process. Steps in progress end up done, half done or not done.
     pub(crate) fn agent_kill(&mut self, agent: usize) {
         let known = &mut self.agents[agent];
-        if known.process.take().is_none() {
+        let Some(process) = known.process.take() else {
             return;
-        }
+        };
         known.life += 1;
+        self.storage_dies(process.storage);
         for at in 0..self.controllers.len() {
             let open = self
                 .network
@@ -107,6 +109,7 @@ impl World {
         self.after(TICK_MS, Event::AgentTick { agent, life });
         self.follow_roster(agent);
         self.hub(agent, HubInput::Tick);
+        self.storage_tick(agent);
     }
 
     pub(crate) fn agent_wake(&mut self, agent: usize, life: u64, at_ms: u64) {
@@ -162,8 +165,9 @@ impl World {
                         self.hub(agent, HubInput::Tell(Box::new(report)));
                     }
                 }
-                // Simulated hosts have no networks.
-                HubOutput::Networks(_) => {}
+                // Simulated hosts have no networks or boot snapshots.
+                HubOutput::Networks(_) | HubOutput::Warm(_) => {}
+                HubOutput::Storage(desired) => self.desire_storage(agent, desired),
                 HubOutput::Lease(held) => self.core(agent, Input::Lease(held)),
                 HubOutput::Told(ids) => self.core(agent, Input::Told(ids)),
                 HubOutput::NoteTerm(term) => self.agents[agent].host.leader_term = term,
@@ -276,6 +280,9 @@ impl World {
         if alive && verb == Verb::Fetch && !self.still_fetches(agent, instance, token) {
             return;
         }
+        if alive && verb == Verb::Fetch && self.awaits_volumes(agent, instance) {
+            return self.begin_step(agent, life, Box::new(step));
+        }
         if fails && alive {
             self.mark("fault: step on a host fails", agent as u64);
             let done = Done::Failed("the host said no".to_owned());
@@ -298,6 +305,11 @@ impl World {
                 Done::Failed("the host's lease ended before the guest could begin".to_owned());
             return self.finished(agent, instance, token, done);
         }
+        let volumes = self.boot_volumes(agent, instance);
+        if verb == Verb::Start && volumes.is_none() {
+            let done = Done::Failed("a volume is not ready".to_owned());
+            return self.finished(agent, instance, token, done);
+        }
         let effect = self.agents[agent]
             .host
             .perform(instance, verb, &step.desired);
@@ -308,8 +320,9 @@ impl World {
                 step.desired.version
             )
         });
-        self.look_at_hosts(agent, instance);
+        self.check_guest("C1", agent, instance);
         if verb == Verb::Start {
+            self.plug(agent, instance, &volumes.unwrap_or_default());
             // The fencer starts with its guest, and checks the lease at once.
             self.after(1, Event::Fencer { agent });
         }
@@ -343,6 +356,7 @@ impl World {
             return;
         }
         let guest = self.agents[agent].host.guests.get(&instance);
+        let guest = guest.filter(|guest| guest.executes());
         let Some(run) = guest.and_then(|guest| guest.run.clone()) else {
             return;
         };
@@ -398,37 +412,6 @@ impl World {
     pub(crate) fn tell_ended(&mut self, agent: usize, ended: GuestEnded) {
         self.tell_paused(agent);
         self.core(agent, Input::GuestEnded(ended));
-    }
-
-    /// Checks on the hosts that an instance runs on one host only and that an address is used once
-    /// (C1, C3).
-    fn look_at_hosts(&mut self, agent: usize, instance: InstanceId) {
-        let host = &self.agents[agent].host;
-        let Some(guest) = host.guests.get(&instance).filter(|g| g.run.is_some()) else {
-            return;
-        };
-        let port = (guest.spec.port.network, guest.spec.port.address);
-        let mac = guest.spec.port.mac;
-        for (other, known) in self.agents.iter().enumerate() {
-            // Guests of a paused host do nothing.
-            if other == agent || known.paused_until_ms >= self.now_ms {
-                continue;
-            }
-            for (id, there) in known.host.guests.iter().filter(|(_, g)| g.run.is_some()) {
-                hold("C1", *id != instance, || {
-                    format!("{instance} runs on hosts {agent} and {other}")
-                });
-                // Other hosts accept no traffic from a removed host, so its addresses are free.
-                if known.is_removed() || self.agents[agent].is_removed() {
-                    continue;
-                }
-                let same = (there.spec.port.network, there.spec.port.address) == port
-                    || there.spec.port.mac == mac;
-                hold("C3", !same, || {
-                    format!("{instance} and {id} run with one address or MAC")
-                });
-            }
-        }
     }
 }
 

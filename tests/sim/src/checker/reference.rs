@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::books::Books;
 use super::groups::Groups;
+use super::storage::Storage;
 use super::{fail, hold, settings};
 use crate::clock::{Calendar, Clock};
 
@@ -87,6 +88,7 @@ pub struct Reference {
     pub calendar: Calendar,
     pub books: Books,
     pub groups: Groups,
+    pub storage: Storage,
 }
 
 impl Reference {
@@ -192,6 +194,8 @@ impl Reference {
         let marks = &mut self.books.marks;
         settings::mark(&self.state, &envelope.command, &outcome, marks);
         self.groups.applied(&self.state, &envelope.command, marks);
+        let entry = (&envelope.command, &outcome);
+        self.storage.applied(&self.state, entry, marks);
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
         if !seen.is_empty() {
@@ -285,7 +289,8 @@ impl Reference {
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
             let invariant = [
-                "A5", "A7", "C13", "C14", "C1", "C2", "C3", "D2", "D8", "D9", "E5", "H",
+                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C2", "C3", "D2", "D8", "D9", "E5",
+                "H",
             ];
             let invariant = invariant
                 .into_iter()

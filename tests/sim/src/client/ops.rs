@@ -19,7 +19,7 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Client, Known, billing, groups, settings};
+use super::{Client, Known, billing, groups, settings, storage};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
 use crate::scenario::Scenario;
@@ -82,7 +82,7 @@ pub enum Op {
     List {
         project: ProjectId,
     },
-    /// See [`billing::draw`], [`groups::draw`] and [`settings::draw`].
+    /// See [`billing::draw`], [`groups::draw`], [`settings::draw`] and [`storage::draw`].
     Prepared(Box<Command>),
 }
 
@@ -287,6 +287,7 @@ fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
         clones_of: None,
         firmware: Firmware::Bios,
         exposed_ports: Vec::new(),
+        layer: None,
         hints: random.random_bool(0.5).then_some(nube_state::image::Hints {
             memory: Mib(512),
             vcpus: 2,
@@ -310,7 +311,7 @@ fn policy(replace: bool) -> HostFailurePolicy {
     }
 }
 
-fn launch(
+pub(super) fn launch(
     (state, hosts): (&State, &Hosts),
     random: &mut StdRng,
     (owner, base, count): (ProjectId, &str, u32),
@@ -399,6 +400,11 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
     }
     if scenario.groups
         && let Some(command) = groups::draw(random, state, project, &fresh("g", known))
+    {
+        return Op::Prepared(Box::new(command));
+    }
+    if scenario.storage
+        && let Some(command) = storage::draw(random, state, project, &fresh("s", known))
     {
         return Op::Prepared(Box::new(command));
     }

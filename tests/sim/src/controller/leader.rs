@@ -109,6 +109,7 @@ impl World {
             self.lead(at, term, mono_ms - since_ms);
             self.bill(at, mono_ms - since_ms);
             self.scale(at);
+            self.operate(at);
         }
     }
 

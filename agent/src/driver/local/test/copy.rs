@@ -131,6 +131,7 @@ async fn another_placement_has_another_disk() {
     let other = directory.join("other.raw");
     std::fs::write(&other, vec![7; 1 << 20]).expect("disk");
     let other = ImageFiles {
+        layer: None,
         disk: other,
         boot: None,
     };

@@ -1,13 +1,12 @@
 //! Builds a boot snapshot: boots the image in a VM without a tenant, until the guest waits for its
-//! identity. That VM is a child of the agent and dies with it. It has no network and runs at the
-//! lowest priority.
+//! identity. That VM is a child of the agent and dies with it. It has no network.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nube_types::InstanceId;
@@ -56,6 +55,8 @@ pub struct SnapshotBuilder {
     config: Settings,
     cgroups: Cgroups,
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// No guest is waiting for the current build.
+    is_ahead: Arc<AtomicBool>,
     stop: CancellationToken,
 }
 
@@ -69,13 +70,24 @@ impl SnapshotBuilder {
             config,
             cgroups,
             turn: Arc::default(),
+            is_ahead: Arc::default(),
             stop,
         }
     }
 
     /// Starts building this guest's snapshot in the background, unless that is in progress or
-    /// impossible.
-    pub fn order(&self, snapshots: &Arc<BootSnapshots>, record: &Record, limits: Limits) {
+    /// impossible. `is_ahead` if no guest needs it yet, so that it gets only idle CPU time.
+    pub fn order(
+        &self,
+        snapshots: &Arc<BootSnapshots>,
+        record: &Record,
+        limits: Limits,
+        is_ahead: bool,
+    ) {
+        if !is_ahead && self.is_ahead.swap(false, Ordering::Relaxed) {
+            // A launch may be waiting for that build, or behind it. It may have ended meanwhile.
+            drop(self.cgroups.boost(CGROUP, false));
+        }
         let Some(key) = key(&self.config, &record.spec) else {
             return;
         };
@@ -85,6 +97,7 @@ impl SnapshotBuilder {
         let (builder, snapshots, record) = (self.clone(), Arc::clone(snapshots), record.clone());
         tokio::spawn(async move {
             let _turn = builder.turn.lock().await;
+            builder.is_ahead.store(is_ahead, Ordering::Relaxed);
             tokio::select! {
                 () = builder.stop.cancelled() => {}
                 () = builder.work(&snapshots, &key, &record, limits) => {}
@@ -144,6 +157,7 @@ impl SnapshotBuilder {
         let files = ImageFiles {
             disk: record.disk.clone(),
             boot: record.boot.clone(),
+            layer: record.layer.clone(),
         };
         let record = Record::new(
             uid::of_snapshot_builder(self.config.uid_base),
@@ -157,6 +171,9 @@ impl SnapshotBuilder {
         let memory_mib = record.spec.memory_mib;
         let memory = memory_file(super::MEMORY_NAME, memory_mib << 20).map_err(fault)?;
         self.cgroups.ensure(CGROUP, &limits).map_err(fault)?;
+        if self.is_ahead.load(Ordering::Relaxed) {
+            self.cgroups.idle(CGROUP).map_err(fault)?;
+        }
 
         let devices = self.boot(&record, &directory.0, &memory).await?;
         nube_failpoint::reach("moment-made");
@@ -204,7 +221,7 @@ impl SnapshotBuilder {
         let (launch, buffer) = start::machine(
             &self.config,
             &self.cgroups,
-            record,
+            (record, &[]),
             (directory, CGROUP.to_owned()),
             tap,
             mode,

@@ -18,6 +18,16 @@ use crate::sandbox::record::Record;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 impl Qemu {
+    /// Builds a snapshot that no guest needs yet, and returns when that has ended.
+    pub(crate) async fn warm(&self, spec: &GuestSpec, files: &ImageFiles) {
+        if let Some(key) = key(&self.host.config, spec) {
+            let record = Record::new(self.host.config.uid_base, spec, files);
+            self.builder
+                .order(&self.snapshots, &record, self.limits(spec), true);
+            self.snapshots.done(&key).await;
+        }
+    }
+
     /// Returns when this guest can resume or has to boot. Changes nothing of the instance, so it
     /// may be deleted meanwhile.
     pub(in crate::runtime::qemu) async fn await_snapshot(
@@ -32,7 +42,12 @@ impl Qemu {
         let record = Record::new(self.host.config.uid_base, spec, files);
         let disk = self.host.directory(spec.instance).overlay(spec.epoch);
         let has_booted = disk.exists() && !is_disk_untouched(&record, &disk);
-        if has_booted || !self.snapshots.has_space_for(spec) {
+        let has_volumes = !self
+            .host
+            .volumes
+            .disks_of(spec.instance)
+            .is_ok_and(|it| it.is_empty());
+        if has_booted || has_volumes || !self.snapshots.has_space_for(spec) {
             return;
         }
         let (snapshots, of) = (Arc::clone(&self.snapshots), key.clone());
@@ -41,7 +56,7 @@ impl Qemu {
             return;
         }
         self.builder
-            .order(&self.snapshots, &record, self.limits(spec));
+            .order(&self.snapshots, &record, self.limits(spec), false);
         // After a timeout the guest boots.
         let _ = timeout(WAIT_MAX, self.snapshots.done(&key)).await;
     }

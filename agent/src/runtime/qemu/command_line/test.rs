@@ -12,6 +12,7 @@ const HOSTILE: &str = ",file=/etc/shadow";
 
 fn spec() -> GuestSpec {
     GuestSpec {
+        root_volume: None,
         instance: InstanceId(0x00c0_ffee),
         epoch: PlacementEpoch(1),
         hostname: format!("web{HOSTILE}"),
@@ -19,6 +20,7 @@ fn spec() -> GuestSpec {
         memory_mib: 512,
         disk_mib: 4096,
         image: ImageSpec {
+            layer: None,
             disk_sha256: "ab".repeat(32),
             disk_size_bytes: 1 << 20,
             disk_format: DiskFormat::Qcow2,
@@ -60,8 +62,13 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
     Descriptors {
         tap: 10,
         vhost: None,
-        base: 11,
-        overlay: 12,
+        own_disk: Some(Chain {
+            base: 11,
+            base_format: spec.image.disk_format,
+            layer: None,
+            overlay: 12,
+        }),
+        volumes: Vec::new(),
         boot: spec.image.boot.as_ref().map(|_| (13, 14)),
         cidata: spec.image.boot.is_none().then_some(15),
         uefi: spec.image.uefi.then_some((21, 22)),

@@ -69,6 +69,10 @@ impl ImportOptions {
             sha256: self.sha256.as_ref().map(digest).transpose()?,
             login: self.login(source)?,
             plain_http: self.registry.plain_http,
+            data_disks_max: match self.boot_disk_only {
+                true => 0,
+                false => nube_types::limits::VOLUMES_PER_INSTANCE_MAX.into(),
+            },
         })
     }
 

@@ -81,6 +81,7 @@ pub fn image(project: ProjectId, id: ImageId) -> Result<RegisterImage> {
         exposed_ports: Vec::new(),
         disk_use: DiskUse::Unknown,
         hints: None,
+        layer: None,
     })
 }
 

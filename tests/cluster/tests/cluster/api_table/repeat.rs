@@ -185,6 +185,19 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"instance": "once", "name": "twin"}"#,
     ),
     (
+        "BackupService/CreateBackup",
+        r#"{"source": {"instance": "once"}, "name": "nightly"}"#,
+    ),
+    ("BackupService/DeleteBackup", r#"{"backup": "nightly"}"#),
+    (
+        "OperationService/CancelOperation",
+        r#"{"operation": "$op-"}"#,
+    ),
+    (
+        "OperationService/MoveInstance",
+        r#"{"instance": "once", "node": "node-1"}"#,
+    ),
+    (
         "InstanceService/ResizeInstance",
         r#"{"instance": "once", "disk_mib": 1025}"#,
     ),
@@ -203,7 +216,30 @@ const CALLS: &[(&str, &str)] = &[
         "InstanceService/RebuildInstance",
         r#"{"instance": "once", "image": "micro"}"#,
     ),
+    (
+        "VolumeService/CreateVolume",
+        r#"{"name": "data", "size_mib": 16}"#,
+    ),
+    (
+        "VolumeService/UpdateVolume",
+        r#"{"volume": "data", "size_mib": 32}"#,
+    ),
+    (
+        "BackupService/SetBackupSchedule",
+        r#"{"source": {"volume": "data"}, "every_seconds": 900, "keep": 1}"#,
+    ),
+    (
+        "BackupService/DeleteBackupSchedule",
+        r#"{"source": {"volume": "data"}}"#,
+    ),
+    // Before the attach, because a retry after a real detach no longer shows the device's path.
+    ("VolumeService/DetachVolume", r#"{"volume": "data"}"#),
+    (
+        "VolumeService/AttachVolume",
+        r#"{"volume": "data", "instance": "once"}"#,
+    ),
     ("InstanceService/DeleteInstance", r#"{"instance": "once"}"#),
+    ("VolumeService/DeleteVolume", r#"{"volume": "data"}"#),
     (
         "NodeService/SetNodeOvercommit",
         r#"{"node": "node-1", "vcpu_percent": 500, "disk_percent": 150}"#,
@@ -255,6 +291,7 @@ const CALLS: &[(&str, &str)] = &[
     ),
     ("WebhookService/TestWebhook", r#"{"webhook": "alerts"}"#),
     ("WebhookService/DeleteWebhook", r#"{"webhook": "alerts"}"#),
+    ("OperationService/EvacuateNode", r#"{"node": "node-1"}"#),
     // Locks `cloudctl` out, so the caller has to issue a new certificate afterwards.
     ("ClusterService/RevokeOperatorCertificates", "{}"),
     // Last, because no other call finds a host afterwards.
@@ -266,12 +303,13 @@ const CALLS: &[(&str, &str)] = &[
 
 /// Has a `request_id` field but changes nothing.
 const READS: [&str; 1] = ["InstanceService/PreviewLaunch"];
-/// A cluster cannot remove its only member, and a new one has no invoice. These calls fail for the
-/// admin too, so they show only that weaker keys are refused before any lookup.
-const IMPOSSIBLE: [&str; 3] = [
+/// This cluster cannot remove its only member, has no invoice, and has no second host. These calls
+/// fail for the admin too, so they show only that weaker keys are refused before any lookup.
+const IMPOSSIBLE: [&str; 4] = [
     "ClusterService/RemoveMember",
     "InvoiceService/CreditInvoice",
     "InvoiceService/SetInvoicePaid",
+    "OperationService/MoveInstance",
 ];
 
 /// Roles from strongest to weakest, and whether each is cluster-wide.

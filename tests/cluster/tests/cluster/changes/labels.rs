@@ -11,7 +11,7 @@ use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use super::{column, ctl, json, number, refused, words};
 
 /// Kind, name, list command and the list's field. Snapshots are in `api_table`.
-const KINDS: [(&str, &str, &str, &str); 10] = [
+const KINDS: [(&str, &str, &str, &str); 11] = [
     ("instance", "web", "list", "instances"),
     ("image", "micro", "image list", "images"),
     ("ssh-key", "me", "ssh-key list", "ssh_keys"),
@@ -37,6 +37,7 @@ const KINDS: [(&str, &str, &str, &str); 10] = [
         "scaling_groups",
     ),
     ("project", "default", "project list", "projects"),
+    ("volume", "data", "volume list", "volumes"),
 ];
 
 pub fn of_each_kind(cloud: &Cloud) -> Result<()> {
@@ -47,6 +48,7 @@ pub fn of_each_kind(cloud: &Cloud) -> Result<()> {
         "load-balancer create entry --listener tcp:80 --target-label app=none",
     )?;
     ctl(cloud, "scaling-group create pool micro --size 0")?;
+    ctl(cloud, "volume create data --size 1GiB")?;
     for (kind, name, list, field) in KINDS {
         let label = format!("Cost center=R&D {kind}");
         let filter = [&words(list)[..], &["--label", label.as_str()]].concat();

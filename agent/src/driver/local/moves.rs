@@ -1,0 +1,387 @@
+//! Both hosts' parts in a move. A live move is in `runtime::qemu::migrate`; a cold one sends files.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use nube_os::durable;
+use nube_types::InstanceId;
+use nube_types::limits::DISK_MIB_MAX;
+use serde::{Deserialize, Serialize};
+use tokio_util::io::SyncIoBridge;
+
+use super::{LocalDriver, volumes};
+use crate::driver::Recovered;
+use crate::driver::storage::{MoveSpec, Storage};
+use crate::error::{DriverError, fault};
+use crate::guest::GuestSpec;
+use crate::host::{self, sparse};
+use crate::runtime::container::disk;
+use crate::runtime::qemu::Offer;
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::Live;
+use crate::transfer::{self, Progress, Source, Stream, Target};
+use crate::volume::{Disk, Sources, VolumeSpec};
+
+const STEP: &str = "move";
+/// A target that fails closes the connections. Its report has the cause, and should arrive first.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// The first message of a cold move.
+#[derive(Serialize, Deserialize)]
+struct Files {
+    /// For each of [`LocalDriver::paths`]: whether the source has the file.
+    present: Vec<bool>,
+    used_bytes: u64,
+}
+
+fn guest(it: &MoveSpec) -> Result<&GuestSpec, DriverError> {
+    it.guest
+        .as_deref()
+        .ok_or_else(|| DriverError::host(STEP, "the instance has no valid specification"))
+}
+
+impl LocalDriver {
+    /// The files that a cold move copies, in the order in which they are sent.
+    fn paths(&self, it: &MoveSpec) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        if let Some(spec) = &it.guest {
+            paths.push(self.host.directory(spec.instance).uefi_variables());
+            paths.extend(
+                spec.root_volume
+                    .is_none()
+                    .then(|| self.runtime(spec).disk_file(spec)),
+            );
+        }
+        let local = it.volumes.iter().filter(|volume| !volume.is_ceph);
+        paths.extend(local.map(|volume| self.host.volumes.file(volume.id)));
+        paths
+    }
+
+    fn disks(&self, it: &MoveSpec) -> Vec<Disk> {
+        it.volumes
+            .iter()
+            .filter_map(|volume| self.host.volumes.disk(volume))
+            .collect()
+    }
+
+    async fn running(
+        &self,
+        instance: Option<InstanceId>,
+    ) -> Result<Option<(Record, Live)>, DriverError> {
+        let Some(instance) = instance else {
+            return Ok(None);
+        };
+        let slot = self.slot(instance).await;
+        slot.running()
+            .map(|live| Ok((self.record(instance)?, live.clone())))
+            .transpose()
+    }
+
+    async fn send_all(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError> {
+        let target = Target::new(it.id, it.target, &it.key).map_err(fault(STEP))?;
+        match (self.running(it.instance).await?, it.is_live) {
+            (Some((record, live)), true) => {
+                self.qemu
+                    .send(
+                        (&record, &self.disks(it)),
+                        &live,
+                        (it.id, &target),
+                        progress,
+                    )
+                    .await
+            }
+            (None, false) => {
+                it.instance.map(|_| guest(it)).transpose()?;
+                self.send_files(it, &target, progress)
+                    .await
+                    .map_err(fault(STEP))
+            }
+            _ => Err(DriverError::host(
+                STEP,
+                "the instance was started or stopped meanwhile",
+            )),
+        }
+    }
+
+    async fn send_files(
+        &self,
+        it: &MoveSpec,
+        target: &Target,
+        progress: &Arc<Progress>,
+    ) -> io::Result<()> {
+        for volume in &it.volumes {
+            let holder = self.host.volumes.holder(volume.id)?;
+            if holder.is_some_and(|holder| Some(holder.instance) != it.instance) {
+                return Err(io::Error::other(
+                    "another guest has not released the volume yet",
+                ));
+            }
+            self.await_write_back(volume.id).await?;
+        }
+        let open = |path| match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            file => file.map(Some),
+        };
+        let files = self
+            .paths(it)
+            .into_iter()
+            .map(open)
+            .collect::<io::Result<Vec<_>>>()?;
+        let sizes = files
+            .iter()
+            .flatten()
+            .map(|file| Ok(file.metadata()?.blocks() * 512));
+        let offer = Files {
+            present: files.iter().map(Option::is_some).collect(),
+            used_bytes: sizes.sum::<io::Result<u64>>()?,
+        };
+        progress.set(0, offer.used_bytes);
+        let mut link = target.meet().await?;
+        transfer::send(&mut link, &offer).await?;
+        nube_failpoint::reach("move-offered");
+        transfer::receive::<()>(&mut link).await?;
+        for file in files.into_iter().flatten() {
+            let (mut to, progress) = (SyncIoBridge::new(link), Arc::clone(progress));
+            let sending = host::cancellable(move |is_over| {
+                disk::wait_until_free(&file)?;
+                let sent = |bytes| _ = progress.0.fetch_add(bytes, Ordering::Relaxed);
+                sparse::pack(&file, &mut to, sent, is_over).map(|()| to.into_inner())
+            });
+            link = sending.await?;
+            // The target reads nothing while it syncs, and TCP would time out on more data.
+            transfer::receive::<()>(&mut link).await?;
+        }
+        nube_failpoint::reach("move-sent");
+        transfer::receive(&mut link).await
+    }
+
+    /// Creates the instance's record, port and empty disk.
+    async fn prepare_arrival(
+        &self,
+        spec: &GuestSpec,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let files = sources
+            .image(&spec.image)
+            .await
+            .map_err(|error| DriverError::host(STEP, error))?;
+        self.prepare_guest(spec, &files, true).await?;
+        nube_failpoint::reach("move-prepared");
+        Ok(())
+    }
+
+    async fn receive_files(
+        &self,
+        it: &MoveSpec,
+        mut link: Stream,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let offer: Files = transfer::receive(&mut link).await.map_err(fault(STEP))?;
+        self.host
+            .volumes
+            .check_space(offer.used_bytes)
+            .map_err(fault(STEP))?;
+        if it.instance.is_some() {
+            self.prepare_arrival(guest(it)?, sources).await?;
+        }
+        let paths = self.paths(it);
+        if paths.len() != offer.present.len() {
+            return Err(DriverError::host(
+                STEP,
+                "the hosts disagree about the disks",
+            ));
+        }
+        transfer::send(&mut link, &()).await.map_err(fault(STEP))?;
+        for (path, _) in paths
+            .into_iter()
+            .zip(offer.present)
+            .filter(|(_, is_sent)| *is_sent)
+        {
+            let mut from = SyncIoBridge::new(link);
+            let receiving = host::cancellable(move |is_over| {
+                let unpack = |file: &mut File| {
+                    sparse::unpack(&mut from, file, DISK_MIB_MAX << 21, is_over)?;
+                    // After an abort, the file must not appear once the target has cleaned up.
+                    file.sync_all()?;
+                    (!is_over())
+                        .then_some(())
+                        .ok_or_else(|| io::ErrorKind::Interrupted.into())
+                };
+                durable::write_with(&path, 0o600, unpack).map(|()| from.into_inner())
+            });
+            link = receiving.await.map_err(fault(STEP))?;
+            transfer::send(&mut link, &()).await.map_err(fault(STEP))?;
+        }
+        nube_failpoint::reach("move-received");
+        // The source only waits for this before it closes, so a lost message does no harm.
+        drop(transfer::send(&mut link, &()).await);
+        Ok(())
+    }
+
+    async fn receive_live(
+        &self,
+        it: &MoveSpec,
+        mut source: Source,
+        mut link: Stream,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let offer: Offer = transfer::receive(&mut link).await.map_err(fault(STEP))?;
+        self.qemu.check_offer(&offer).await?;
+        self.host
+            .volumes
+            .check_space(offer.used_bytes)
+            .map_err(fault(STEP))?;
+        let mut spec = guest(it)?.clone();
+        spec.disk_mib = spec.disk_mib.min(offer.disk_mib);
+        self.prepare_arrival(&spec, sources).await?;
+        let disks = self.disks(it);
+        for disk in &disks {
+            self.prepare_volume(disk).await.map_err(fault(STEP))?;
+        }
+        let (lock, record) = (
+            Arc::new(self.slot(spec.instance).await),
+            self.record(spec.instance)?,
+        );
+        let context = self.context(spec.instance);
+        let live = self
+            .qemu
+            .await_arrival((&record, &disks), &offer, context, lock.clone())
+            .await?;
+        Arc::into_inner(lock)
+            .expect("a runtime keeps no lock after its start")
+            .live = Some(live.clone());
+        for disk in &disks {
+            self.runtime(&spec)
+                .attach_volume(&record, &live, disk)
+                .await?;
+        }
+        self.qemu
+            .receive((&record, &disks), &live, &mut source, link)
+            .await
+    }
+
+    /// An empty file for the mirror, or a second connection to the Ceph image.
+    async fn prepare_volume(&self, Disk { spec, user, .. }: &Disk) -> io::Result<()> {
+        let volumes = &self.host.volumes;
+        let _turn = volumes.lock(spec.id).await;
+        volumes.set_holder(spec.id, Some(user))?;
+        if spec.is_ceph {
+            return self
+                .host
+                .ceph()
+                .share(spec, volumes::export(spec, user))
+                .await;
+        }
+        let file = volumes.begin_file(spec.id)?;
+        file.set_len(spec.size_mib << 20)?;
+        file.sync_all()?;
+        volumes.keep(spec.id)
+    }
+
+    /// `None` if the host has nothing of the instance.
+    fn arrived(&self, instance: Option<InstanceId>) -> Result<Option<Record>, DriverError> {
+        match instance.map(|instance| self.record(instance)).transpose() {
+            Err(DriverError::Absent(_)) => Ok(None),
+            found => found,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Storage for LocalDriver {
+    async fn sync_volume(
+        &self,
+        volume: &Arc<VolumeSpec>,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        self.sync(volume, sources).await
+    }
+
+    fn is_broken(&self, volume: &VolumeSpec) -> bool {
+        self.needs_sync(volume)
+    }
+
+    async fn send(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError> {
+        let sent = self.send_all(it, progress).await;
+        if sent.is_err() {
+            tokio::time::sleep(REPORT_DELAY).await;
+        }
+        sent
+    }
+
+    async fn receive(&self, it: &MoveSpec, sources: &dyn Sources) -> Result<(), DriverError> {
+        let is_here = |volume: &Arc<VolumeSpec>| {
+            !volume.is_ceph && self.host.volumes.file(volume.id).exists()
+        };
+        if self.arrived(it.instance)?.is_some() || it.volumes.iter().any(is_here) {
+            return Err(DriverError::host(
+                STEP,
+                "the new host's agent was restarted",
+            ));
+        }
+        let mut source = self
+            .listener
+            .expect(it.id, &it.key)
+            .await
+            .map_err(fault(STEP))?;
+        let link = source.take().await.map_err(fault(STEP))?;
+        match it.is_live {
+            true => self.receive_live(it, source, link, sources).await,
+            false => self.receive_files(it, link, sources).await,
+        }
+    }
+
+    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
+        let Some(mut record) = self.arrived(it.instance)? else {
+            return Ok(None);
+        };
+        let instance = record.spec.instance;
+        let slot = self.slot(instance).await;
+        if std::mem::take(&mut record.is_incoming) {
+            nube_failpoint::reach("move-finishing");
+            if let Some(live) = slot.running() {
+                self.qemu.finish_arrival(live).await?;
+            }
+            nube_failpoint::reach("move-resumed");
+            self.host
+                .directory(instance)
+                .write(&record)
+                .map_err(fault(STEP))?;
+        }
+        Ok(Some(match slot.running() {
+            Some(live) => Recovered::Running(Box::new(record.spec), live.run.clone()),
+            None => Recovered::Prepared(Box::new(record.spec)),
+        }))
+    }
+
+    async fn resume(&self, it: &MoveSpec) -> Result<(), DriverError> {
+        match self.running(it.instance).await? {
+            Some((record, live)) => self.qemu.undo_departure(&record, &live, it.id).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn discard(&self, it: &MoveSpec) -> Result<(), DriverError> {
+        if let Some(record) = self
+            .arrived(it.instance)?
+            .filter(|record| record.is_incoming)
+        {
+            self.remove_guest(record.spec.instance).await?;
+        }
+        let volumes = &self.host.volumes;
+        for id in it.volumes.iter().map(|volume| volume.id) {
+            let _turn = volumes.lock(id).await;
+            // A Ceph volume may have been attached here since.
+            if volumes.desired(id).is_none() {
+                self.host.ceph().close(id).await.map_err(fault(STEP))?;
+                volumes.remove_files(id).map_err(fault(STEP))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! Brings a volume to its desired state: takes it from its last guest, creates and fills it, and
+//! gives it to its guest. The holder's record is written before a guest gets the volume, and
+//! removed after it has lost it, so no two guests of this host ever have it.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_proto::v1::VolumeContent;
+use nube_types::VolumeId;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep};
+
+use super::LocalDriver;
+use crate::error::{DriverError, fault};
+use crate::host;
+use crate::runtime::container::{disk, grow};
+use crate::volume::ceph::Export;
+use crate::volume::{Source, Sources, User, VolumeSpec, packs};
+
+const STEP: &str = "prepare volume";
+/// A backup may arrive just before the desired state that lists its volume.
+const SYNC_MAX: Duration = Duration::from_secs(60);
+
+pub(super) fn export(spec: &VolumeSpec, user: &User) -> Export {
+    match spec.is_served() {
+        true => Export::Socket {
+            instance: user.instance,
+            size_mib: spec.size_mib,
+        },
+        false => Export::File,
+    }
+}
+
+impl LocalDriver {
+    pub(super) async fn sync(
+        &self,
+        spec: &Arc<VolumeSpec>,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let volumes = &self.host.volumes;
+        let _turn = volumes.lock(spec.id).await;
+        let provided = self.provide(spec, sources).await;
+        volumes.set_ready(
+            spec,
+            provided.as_ref().copied().map_err(ToString::to_string),
+        );
+        provided?;
+        let Some(disk) = volumes.disk(spec) else {
+            return Ok(());
+        };
+        let slot = self.slot(disk.user.instance).await;
+        if let Some(live) = slot.running() {
+            let record = self.record(disk.user.instance)?;
+            return self
+                .runtime(&record.spec)
+                .attach_volume(&record, live, &disk)
+                .await;
+        }
+        if spec.content != VolumeContent::Block {
+            let growing =
+                host::blocking(move || (grow::resting(&disk.file, disk.spec.size_mib), slot).0);
+            growing.await.map_err(fault("grow volume"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn needs_sync(&self, spec: &VolumeSpec) -> bool {
+        let ceph = self.host.ceph();
+        spec.is_ceph
+            && match &spec.user {
+                Some(user) => !ceph.is_open(spec, export(spec, user)).unwrap_or(false),
+                None => ceph.has_daemon(spec.id),
+            }
+    }
+
+    /// Locks a volume once it has the holder that it should have.
+    pub(super) async fn lock_synced(
+        &self,
+        id: VolumeId,
+    ) -> Result<(Arc<VolumeSpec>, OwnedMutexGuard<()>), DriverError> {
+        let (volumes, deadline) = (&self.host.volumes, Instant::now() + SYNC_MAX);
+        while Instant::now() < deadline {
+            let turn = volumes.lock(id).await;
+            let holder = volumes.holder(id).map_err(fault(STEP))?;
+            if let Some(spec) = volumes
+                .desired(id)
+                .filter(|it| it.user == holder && !it.destroy)
+            {
+                return Ok((spec, turn));
+            }
+            drop(turn);
+            sleep(Duration::from_millis(100)).await;
+        }
+        Err(DriverError::host(
+            STEP,
+            "it is being attached or detached; try again",
+        ))
+    }
+
+    async fn provide(
+        &self,
+        spec: &Arc<VolumeSpec>,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let (volumes, ceph, id) = (&self.host.volumes, self.host.ceph(), spec.id);
+        let holder = volumes.holder(id).map_err(fault(STEP))?;
+        if let Some(holder) = holder.as_ref().filter(|it| Some(*it) != spec.user.as_ref()) {
+            self.release(id, holder).await?;
+            volumes.set_holder(id, None).map_err(fault(STEP))?;
+        }
+        let Some(user) = &spec.user else {
+            match (spec.is_ceph, spec.destroy) {
+                (true, true) => ceph.destroy(id).await,
+                (true, false) => ceph.close(id).await,
+                (false, true) => volumes.remove_files(id),
+                (false, false) => Ok(()),
+            }
+            .map_err(fault(STEP))?;
+            return Ok(());
+        };
+        if !self.open_volume(spec, user).await.map_err(fault(STEP))? {
+            if spec.is_filled {
+                return Err(DriverError::host(
+                    STEP,
+                    "its data is missing; restore a backup",
+                ));
+            }
+            self.create_volume(spec, sources).await?;
+            self.open_volume(spec, user).await.map_err(fault(STEP))?;
+        }
+        if holder.as_ref() != Some(user) {
+            volumes.set_holder(id, Some(user)).map_err(fault(STEP))?;
+        }
+        Ok(())
+    }
+
+    /// False if it has no contents yet. A file system grows later, because that may need its guest.
+    async fn open_volume(&self, spec: &VolumeSpec, user: &User) -> io::Result<bool> {
+        if spec.is_ceph {
+            return self.host.ceph().open(spec, export(spec, user)).await;
+        }
+        let file = match File::options()
+            .write(true)
+            .open(self.host.volumes.file(spec.id))
+        {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            file => file?,
+        };
+        if file.metadata()?.len() < spec.size_mib << 20 {
+            file.set_len(spec.size_mib << 20)?;
+        }
+        Ok(true)
+    }
+
+    /// A crash leaves no volume, or a complete one.
+    async fn create_volume(
+        &self,
+        spec: &Arc<VolumeSpec>,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let (volumes, ceph, path) = (
+            &self.host.volumes,
+            self.host.ceph(),
+            self.host.volumes.file(spec.id),
+        );
+        let file = if spec.is_ceph {
+            ceph.create(spec).await.map_err(fault(STEP))?;
+            File::options().read(true).write(true).open(path)
+        } else {
+            let file = volumes.begin_file(spec.id);
+            file.and_then(|file| file.set_len(spec.size_mib << 20).map(|()| file))
+        };
+        let file = Arc::new(file.map_err(fault(STEP))?);
+        self.fill(spec, sources, &file).await?;
+        host::blocking(move || file.sync_all())
+            .await
+            .map_err(fault(STEP))?;
+        nube_failpoint::reach("volume-filled");
+        let kept = if spec.is_ceph {
+            ceph.set_filled(spec).await
+        } else {
+            volumes.keep(spec.id)
+        };
+        kept.map_err(fault(STEP))
+    }
+
+    async fn fill(
+        &self,
+        spec: &VolumeSpec,
+        sources: &dyn Sources,
+        file: &Arc<File>,
+    ) -> Result<(), DriverError> {
+        let (to, bytes_max) = (Arc::clone(file), spec.size_mib << 20);
+        let filled = match &spec.source {
+            None if spec.content == VolumeContent::Block => Ok(()),
+            None => host::blocking(move || disk::format(&to, &[])).await,
+            Some(Source::Backup(index)) => packs::restore(sources, index, file).await,
+            Some(Source::Layer(layer)) => packs::unpack_layer(sources, layer, to, bytes_max).await,
+            Some(Source::Image(image)) => {
+                let files = sources
+                    .image(image)
+                    .await
+                    .map_err(|error| DriverError::host(STEP, error))?;
+                return self
+                    .qemu
+                    .unpack(&files, image.disk_format, file, spec.size_mib)
+                    .await;
+            }
+        };
+        filled.map_err(fault(STEP))
+    }
+
+    /// Returns when the guest no longer has the volume open.
+    async fn release(&self, id: VolumeId, holder: &User) -> Result<(), DriverError> {
+        let live = self.slot(holder.instance).await.running().cloned();
+        match (live, holder.slot) {
+            (None, _) => {}
+            (Some(_), None) => {
+                return Err(DriverError::host(
+                    "detach volume",
+                    "its instance is still running",
+                ));
+            }
+            (Some(live), Some(_)) => {
+                let runtime = self.runtime(&self.record(holder.instance)?.spec);
+                runtime.detach_volume(&live, id, holder).await?;
+            }
+        }
+        self.await_write_back(id)
+            .await
+            .map_err(fault("detach volume"))
+    }
+
+    /// The kernel writes a container's file system back after its last mount is gone.
+    pub(super) async fn await_write_back(&self, id: VolumeId) -> io::Result<()> {
+        let path = self.host.volumes.file(id);
+        let freeing = host::blocking(move || match File::open(path) {
+            // A VM's Ceph volume has no file, and that of a dead daemon cannot be written.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotConnected
+                ) =>
+            {
+                Ok(())
+            }
+            file => disk::wait_until_free(&file?),
+        });
+        freeing.await
+    }
+}

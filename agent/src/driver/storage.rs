@@ -1,0 +1,57 @@
+//! The interface through which the storage task changes volumes and carries out moves. As with a
+//! `Driver`, every method can be repeated after a crash, except that a transfer then fails.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use nube_proto::agent::v1::MoveStep;
+use nube_types::{InstanceId, OperationId};
+
+use super::Recovered;
+use crate::error::DriverError;
+use crate::guest::GuestSpec;
+use crate::transfer::Progress;
+use crate::volume::{Sources, VolumeSpec};
+
+/// This host's part in a move; see `DesiredMove`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MoveSpec {
+    pub id: OperationId,
+    pub step: MoveStep,
+    pub is_live: bool,
+    /// `None` if only a volume moves.
+    pub instance: Option<InstanceId>,
+    /// `None` also if the instance was deleted, or the move was aborted.
+    pub guest: Option<Arc<GuestSpec>>,
+    pub volumes: Vec<Arc<VolumeSpec>>,
+    pub target: Option<Ipv4Addr>,
+    /// Secret.
+    pub key: [u8; 32],
+}
+
+#[tonic::async_trait]
+pub trait Storage: Send + Sync + 'static {
+    /// Takes the volume from a guest that must not have it, and gives it to the one that must.
+    async fn sync_volume(
+        &self,
+        volume: &Arc<VolumeSpec>,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError>;
+
+    /// Whether a volume that was in sync needs [`Storage::sync_volume`] again. It must be quick.
+    fn is_broken(&self, volume: &VolumeSpec) -> bool;
+
+    async fn send(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError>;
+
+    /// Nothing that was received runs, or is visible to the reconciler, before [`Storage::finish`].
+    async fn receive(&self, it: &MoveSpec, sources: &dyn Sources) -> Result<(), DriverError>;
+
+    /// Resumes a VM that has arrived. Returns the instance, for the reconciler to take over.
+    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError>;
+
+    /// Undoes [`Storage::send`].
+    async fn resume(&self, it: &MoveSpec) -> Result<(), DriverError>;
+
+    /// Undoes [`Storage::receive`].
+    async fn discard(&self, it: &MoveSpec) -> Result<(), DriverError>;
+}

@@ -1,0 +1,286 @@
+//! Reads and creates the conntrack entries of the calling thread's network namespace, so that a
+//! guest's connections can follow it to another host. Without its entry, a flow would count as
+//! started by whichever side sends first, and the security groups might drop it.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use serde::{Deserialize, Serialize};
+
+// From linux/netfilter/nfnetlink_conntrack.h.
+const NEW: u16 = 0x100;
+const GET: u16 = 0x101;
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const PROTOINFO: u16 = 4;
+const NAT_SOURCE: u16 = 6;
+const TIMEOUT: u16 = 7;
+const NAT_DESTINATION: u16 = 13;
+const NESTED: u16 = 0x8000;
+/// The flag that turns off window tracking, and its mask. The new host has seen no handshake.
+const BE_LIBERAL: [u8; 2] = [8, 8];
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+
+type End = (IpAddr, u16);
+
+/// A TCP or UDP flow. Each direction is its source and its destination.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flow {
+    protocol: u8,
+    original: [End; 2],
+    reply: [End; 2],
+    timeout_s: u32,
+    tcp_state: Option<u8>,
+}
+
+fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let &[a, b, c, d] = bytes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = bytes.get(4..length)?;
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes([c, d]) & 0x3fff, value))
+    })
+}
+
+/// The value at a path of nested attributes.
+fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+    let child = |bytes, kind: &u16| Some(attributes(bytes).find(|it| it.0 == *kind)?.1);
+    path.iter().try_fold(bytes, child)
+}
+
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
+    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
+}
+
+fn nest(kind: u16, children: &[Vec<u8>]) -> Vec<u8> {
+    attribute(kind | NESTED, &children.concat())
+}
+
+impl Flow {
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let end = |direction, which: u16| {
+            let v4 =
+                find(bytes, &[direction, 1, which]).and_then(|it| <[u8; 4]>::try_from(it).ok());
+            let v6 = || <[u8; 16]>::try_from(find(bytes, &[direction, 1, which + 2])?).ok();
+            let address = v4.map(IpAddr::from).or_else(|| v6().map(IpAddr::from))?;
+            let port = find(bytes, &[direction, 2, which + 1])?.first_chunk()?;
+            Some((address, u16::from_be_bytes(*port)))
+        };
+        Some(Self {
+            protocol: *find(bytes, &[ORIGINAL, 2, 1])?
+                .first()
+                .filter(|it| [TCP, UDP].contains(it))?,
+            original: [end(ORIGINAL, 1)?, end(ORIGINAL, 2)?],
+            reply: [end(REPLY, 1)?, end(REPLY, 2)?],
+            timeout_s: u32::from_be_bytes(*find(bytes, &[TIMEOUT])?.first_chunk()?),
+            tcp_state: find(bytes, &[PROTOINFO, 1, 1]).and_then(|it| it.first().copied()),
+        })
+    }
+
+    /// Whether a guest with these addresses is one of its ends, and it can continue elsewhere. A
+    /// flow that is masqueraded to a link-local uplink leaves with its host's own address.
+    #[must_use]
+    pub fn follows(&self, addresses: &[IpAddr]) -> bool {
+        let is_masqueraded = matches!(self.reply[1].0, IpAddr::V4(it) if it.is_link_local());
+        let ends = [self.original[0].0, self.reply[0].0];
+        !is_masqueraded && ends.iter().any(|end| addresses.contains(end))
+    }
+
+    fn tuple(&self, kind: u16, [source, destination]: [End; 2]) -> Vec<u8> {
+        let address = |which: u16, address| match address {
+            IpAddr::V4(it) => attribute(which, &it.octets()),
+            IpAddr::V6(it) => attribute(which + 2, &it.octets()),
+        };
+        let ports = [
+            attribute(1, &[self.protocol]),
+            attribute(2, &source.1.to_be_bytes()),
+            attribute(3, &destination.1.to_be_bytes()),
+        ];
+        let addresses = [address(1, source.0), address(2, destination.0)];
+        nest(kind, &[nest(1, &addresses), nest(2, &ports)])
+    }
+
+    /// The attributes that may also be set on an existing entry.
+    fn common(&self) -> Vec<u8> {
+        let mut bytes = self.tuple(ORIGINAL, self.original);
+        bytes.extend(attribute(TIMEOUT, &self.timeout_s.to_be_bytes()));
+        if let Some(state) = self.tcp_state {
+            let tcp = [
+                attribute(1, &[state]),
+                attribute(4, &BE_LIBERAL),
+                attribute(5, &BE_LIBERAL),
+            ];
+            bytes.extend(nest(PROTOINFO, &[nest(1, &tcp)]));
+        }
+        bytes
+    }
+
+    /// The kernel derives the real reply tuple from the translations. Only IPv4 is translated.
+    fn translations(&self) -> Vec<u8> {
+        let [source, destination] = self.original;
+        let mut bytes = self.tuple(REPLY, [destination, source]);
+        let pairs = [
+            (NAT_SOURCE, source, self.reply[1]),
+            (NAT_DESTINATION, destination, self.reply[0]),
+        ];
+        for (kind, before, after) in pairs {
+            if let (IpAddr::V4(address), true) = (after.0, before != after) {
+                let ports = [1, 2].map(|it| attribute(it, &after.1.to_be_bytes()));
+                bytes.extend(nest(
+                    kind,
+                    &[attribute(1, &address.octets()), nest(3, &ports)],
+                ));
+            }
+        }
+        bytes
+    }
+}
+
+struct Socket(OwnedFd);
+
+impl Socket {
+    fn open() -> io::Result<Self> {
+        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::NETFILTER));
+        let socket =
+            rustix::net::socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol);
+        Ok(Self(socket?))
+    }
+
+    /// Calls `each` with the attributes of every message before the final one.
+    fn ask(
+        &self,
+        (kind, flags, family): (u16, i32, i32),
+        body: &[u8],
+        mut each: impl FnMut(&[u8]),
+    ) -> Result<(), Errno> {
+        let (length, flags) = (body.len() as u32 + 20, (flags | libc::NLM_F_REQUEST) as u16);
+        let head = [
+            &length.to_ne_bytes()[..],
+            &kind.to_ne_bytes(),
+            &flags.to_ne_bytes(),
+            &[0; 8],
+        ];
+        let message = [&head.concat()[..], &[family as u8, 0, 0, 0], body].concat();
+        rustix::net::send(&self.0, &message, SendFlags::empty())?;
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            let (count, _) = rustix::net::recv(&self.0, &mut buffer[..], RecvFlags::empty())?;
+            let mut rest = &buffer[..count];
+            while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
+                let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+                let body = rest.get(16..length).ok_or(Errno::PROTO)?;
+                let (code, attributes) = body.split_first_chunk().ok_or(Errno::PROTO)?;
+                match (
+                    i32::from(u16::from_ne_bytes([e, f])),
+                    i32::from_ne_bytes(*code),
+                ) {
+                    (libc::NLMSG_DONE | libc::NLMSG_ERROR, 0) => return Ok(()),
+                    (libc::NLMSG_DONE | libc::NLMSG_ERROR, code) => {
+                        return Err(Errno::from_raw_os_error(-code));
+                    }
+                    _ => each(attributes),
+                }
+                rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            }
+        }
+    }
+}
+
+pub fn read() -> io::Result<Vec<Flow>> {
+    let mut flows = Vec::new();
+    let request = (GET, libc::NLM_F_DUMP, libc::AF_UNSPEC);
+    Socket::open()?.ask(request, &[], |it| flows.extend(Flow::parse(it)))?;
+    Ok(flows)
+}
+
+/// Creates the entries, or updates those that exist. Returns the number that the kernel refused.
+pub fn restore(flows: &[Flow]) -> io::Result<usize> {
+    let socket = Socket::open()?;
+    let put = |flow: &&Flow| {
+        let family = if flow.original[0].0.is_ipv4() {
+            libc::AF_INET
+        } else {
+            libc::AF_INET6
+        };
+        let send =
+            |flags, body: &[u8]| socket.ask((NEW, flags | libc::NLM_F_ACK, family), body, |_| {});
+        match send(0, &flow.common()) {
+            Err(Errno::NOENT) => send(
+                libc::NLM_F_CREATE,
+                &[flow.common(), flow.translations()].concat(),
+            ),
+            updated => updated,
+        }
+    };
+    Ok(flows.iter().filter(|flow| put(flow).is_err()).count())
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn flow(protocol: u8, original: [&str; 2], reply: [&str; 2]) -> Flow {
+        let end = |text: &str| {
+            let end: std::net::SocketAddr = text.parse().expect("an address");
+            (end.ip(), end.port())
+        };
+        Flow {
+            protocol,
+            original: original.map(end),
+            reply: reply.map(end),
+            timeout_s: 0,
+            tcp_state: (protocol == TCP).then_some(3),
+        }
+    }
+
+    #[test]
+    fn the_kernel_returns_the_flows_that_were_restored() {
+        let mut flows = vec![
+            flow(
+                TCP,
+                ["10.0.0.5:4000", "10.0.0.6:22"],
+                ["10.0.0.6:22", "10.0.0.5:4000"],
+            ),
+            flow(
+                TCP,
+                ["192.0.2.1:4001", "198.51.100.7:80"],
+                ["10.0.0.6:8080", "192.0.2.1:4001"],
+            ),
+            flow(
+                UDP,
+                ["10.0.0.6:4002", "192.0.2.1:53"],
+                ["192.0.2.1:53", "198.51.100.7:4002"],
+            ),
+            flow(
+                TCP,
+                ["[fd00::5]:4003", "[fd00::6]:22"],
+                ["[fd00::6]:22", "[fd00::5]:4003"],
+            ),
+        ];
+        let fresh: Vec<Flow> = flows
+            .iter()
+            .map(|it| Flow {
+                timeout_s: 100,
+                ..it.clone()
+            })
+            .collect();
+        let in_namespace = std::thread::spawn(move || {
+            // SAFETY: only the network namespace of this new thread changes.
+            unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?;
+            io::Result::Ok((restore(&fresh)? + restore(&fresh)?, read()?))
+        });
+        let (refused, mut found) = in_namespace.join().expect("no panic").expect("conntrack");
+        found.iter_mut().for_each(|it| it.timeout_s = 0);
+        found.sort_by_key(|it| it.original);
+        flows.sort_by_key(|it| it.original);
+        assert_eq!((refused, found), (0, flows));
+    }
+}

@@ -1,0 +1,131 @@
+//! Turns a sparse file into a stream without its holes, and back.
+//!
+//! The stream is the file's length, then pieces of data, each after its offset and length, and
+//! then a piece of length zero. Numbers are big-endian. Image layers of containers are stored in
+//! this format, so it must not change.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
+
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
+
+const PIECE_BYTES: usize = 256 << 10;
+
+/// Calls `each` with the offset and bytes of every aligned piece that is not all zeros.
+pub fn pieces(
+    file: &File,
+    piece_bytes: usize,
+    mut each: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    is_over: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    let (length, step) = (file.metadata()?.len(), piece_bytes as u64);
+    let (mut buffer, zeros, mut at) = (vec![0; piece_bytes], vec![0; piece_bytes], 0);
+    while at < length {
+        if is_over() {
+            return Err(io::Error::other("the copy was cancelled"));
+        }
+        at = match seek(file, SeekFrom::Data(at)) {
+            Err(Errno::NXIO) => break,
+            data => data? / step * step,
+        };
+        let count = usize::try_from(length.saturating_sub(at))
+            .map_or(piece_bytes, |it| it.min(piece_bytes));
+        file.read_exact_at(&mut buffer[..count], at)?;
+        if buffer[..count] != zeros[..count] {
+            each(at, &buffer[..count])?;
+        }
+        at += step;
+    }
+    Ok(())
+}
+
+/// `sent` gets the size of each piece.
+pub fn pack(
+    file: &File,
+    to: &mut impl Write,
+    sent: impl Fn(u64),
+    is_over: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    to.write_all(&file.metadata()?.len().to_be_bytes())?;
+    let mut write = |at: u64, bytes: &[u8]| {
+        // Small files leave most of their piece empty.
+        let zeros = bytes
+            .rchunks(4096)
+            .take_while(|it| **it == [0; 4096][..it.len()]);
+        let bytes = &bytes[..bytes.len() - zeros.map(<[u8]>::len).sum::<usize>()];
+        to.write_all(&[at.to_be_bytes(), (bytes.len() as u64).to_be_bytes()].concat())?;
+        sent(bytes.len() as u64);
+        to.write_all(bytes)
+    };
+    pieces(file, PIECE_BYTES, &mut write, is_over)?;
+    write(0, &[])?;
+    to.flush()
+}
+
+/// Writes into a file that reads as zeros, and lengthens it if needed.
+pub fn unpack(
+    from: &mut impl Read,
+    file: &File,
+    bytes_max: u64,
+    is_over: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    let number = |from: &mut dyn Read| {
+        let mut bytes = [0; 8];
+        from.read_exact(&mut bytes)
+            .map(|()| u64::from_be_bytes(bytes))
+    };
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the disk's data is malformed");
+    let length = Some(number(from)?)
+        .filter(|it| *it <= bytes_max)
+        .ok_or_else(invalid)?;
+    if file.metadata()?.len() < length {
+        file.set_len(length)?;
+    }
+    let mut buffer = vec![0; PIECE_BYTES];
+    while !is_over() {
+        let (at, count) = (number(from)?, number(from)?);
+        let piece = usize::try_from(count)
+            .ok()
+            .and_then(|count| buffer.get_mut(..count));
+        match piece
+            .filter(|_| at.saturating_add(count) <= length)
+            .ok_or_else(invalid)?
+        {
+            [] => return Ok(()),
+            piece => from
+                .read_exact(piece)
+                .and_then(|()| file.write_all_at(piece, at))?,
+        }
+    }
+    Err(io::Error::other("the copy was cancelled"))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_file_comes_back_equal_and_its_holes_are_not_sent() {
+        let file = tempfile::tempfile().expect("a file");
+        file.set_len((9 << 20) + 5).expect("length");
+        for at in [0, 4095, 3 << 20, 9 << 20] {
+            file.write_all_at(b"data", at).expect("write");
+        }
+        let mut stream = Vec::new();
+        pack(&file, &mut stream, |_| {}, &|| false).expect("pack");
+        assert!(stream.len() < 20_000, "{} bytes", stream.len());
+
+        let copy = tempfile::tempfile().expect("a file");
+        unpack(&mut &stream[..], &copy, u64::MAX, &|| false).expect("unpack");
+        let content = |file: &File| {
+            let mut bytes = vec![0; (9 << 20) + 5];
+            file.read_exact_at(&mut bytes, 0).expect("read");
+            bytes
+        };
+        assert!(content(&copy) == content(&file));
+        assert!(unpack(&mut &stream[..], &copy, 1 << 20, &|| false).is_err());
+        assert!(unpack(&mut &stream[..stream.len() - 1], &copy, u64::MAX, &|| false).is_err());
+    }
+}

@@ -1,0 +1,60 @@
+//! Instances that move to this host. The storage task receives them, and the core takes each over
+//! when it has arrived. Until then the core only keeps its image and its lease.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nube_types::InstanceId;
+
+use super::Core;
+use super::slot::Slot;
+use crate::driver::Recovered;
+use crate::guest::GuestSpec;
+use crate::reconciler::instance::record::Found;
+use crate::reconciler::instance::{Ending, Phase};
+use crate::sandbox::watch::GuestEnded;
+
+#[derive(Debug)]
+pub struct Incoming {
+    spec: Option<Arc<GuestSpec>>,
+    /// An exit may be reported before the arrival is.
+    pub ended: Option<GuestEnded>,
+}
+
+impl Core {
+    pub(super) fn expected(&self) -> impl Iterator<Item = &GuestSpec> {
+        self.incoming.values().filter_map(|it| it.spec.as_deref())
+    }
+
+    pub(super) fn expect(&mut self, list: BTreeMap<InstanceId, Option<Arc<GuestSpec>>>) {
+        let mut before = std::mem::take(&mut self.incoming);
+        for (id, spec) in list {
+            let ended = before.remove(&id).and_then(|it| it.ended);
+            self.incoming.insert(id, Incoming { spec, ended });
+        }
+        self.pin_images();
+        self.prolong();
+    }
+
+    pub(super) fn arrived(&mut self, found: Recovered, was_live: bool) {
+        let (spec, found) = Found::of(found);
+        let id = spec.instance;
+        // The step is repeated until the leader has committed its result.
+        if self
+            .slots
+            .get(&id)
+            .is_some_and(|it| it.machine.touched || it.desired.is_some())
+        {
+            return;
+        }
+        let mut slot = Slot::recovered(id, None, found, Some(spec));
+        if !was_live && matches!(slot.machine.phase, Phase::Stopped(_)) {
+            slot.machine.phase = Phase::Stopped(Ending::Asked);
+        }
+        self.slots.insert(id, slot);
+        match self.incoming.get_mut(&id).and_then(|it| it.ended.take()) {
+            Some(ended) => self.guest_ended(ended),
+            None => self.settle(id),
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! Mounts volumes in containers, at their start and while they run.
+//!
+//! A volume is an ext4 file system that the shim's namespace has at `/tmp/volumes/HEX`, idmapped to
+//! the container's users. The file `HEX.path` beside it is written last, and names the place where
+//! the container has a bind mount of it. crun makes that mount at each start, and the agent makes
+//! it for a container that is running.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::path::Path;
+
+use nube_types::VolumeId;
+use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, ResolveFlags, Uid};
+use rustix::io::Errno;
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
+};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use serde_json::{Value, json};
+
+use super::namespaces::Spaces;
+use super::{Order, disk, freeze, grow, root, speed};
+use crate::host::process::{self, Run};
+use crate::host::unless_absent;
+use crate::sandbox::Host;
+use crate::volume::Disk;
+
+const TOP: &str = "/tmp/volumes";
+
+pub fn mount_point(id: VolumeId) -> String {
+    format!("{TOP}/{}", id.hex())
+}
+
+fn note(id: VolumeId) -> String {
+    mount_point(id) + ".path"
+}
+
+/// The volumes of the shim whose root is `prefix`, with their paths in the container.
+pub fn mounted(prefix: &str) -> io::Result<Vec<(VolumeId, String)>> {
+    let entries = match fs::read_dir(format!("{prefix}{TOP}")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let digits = name.to_str().and_then(|name| name.strip_suffix(".path"));
+        if let Some(id) = digits.and_then(|it| u64::from_str_radix(it, 16).ok()) {
+            found.push((VolumeId(id), fs::read_to_string(entry.path())?));
+        }
+    }
+    Ok(found)
+}
+
+/// In the shim, before the container starts.
+pub fn mount_all(order: &Order, user: BorrowedFd<'_>) -> io::Result<()> {
+    fs::create_dir(TOP)?;
+    root::mount("tmpfs", TOP, "tmpfs", MountFlags::NODEV, "mode=0711")?;
+    // An unmount must reach the copy of this namespace in which crun runs.
+    rustix::mount::mount_change(TOP, MountPropagationFlags::SHARED)?;
+    for (id, number, path) in &order.volumes {
+        // SAFETY: the agent gave this number for this alone.
+        mount(*id, &unsafe { File::from_raw_fd(*number) }, path, user)?;
+    }
+    Ok(())
+}
+
+/// Adds the bind mounts to the OCI configuration.
+pub fn add_binds(config: &mut Value) -> io::Result<()> {
+    let bind = |(id, path): (VolumeId, String)| {
+        let options = ["bind", "rw", "nosuid", "nodev"];
+        json!({ "destination": path, "type": "bind", "source": mount_point(id), "options": options })
+    };
+    if let Some(mounts) = config["mounts"].as_array_mut() {
+        mounts.extend(mounted("")?.into_iter().map(bind));
+    }
+    Ok(())
+}
+
+/// In the shim's namespace.
+fn mount(id: VolumeId, file: &File, path: &str, user: BorrowedFd<'_>) -> io::Result<()> {
+    let at = mount_point(id);
+    fs::create_dir_all(&at)?;
+    let (device, name) = disk::attach(file.as_fd(), false)?;
+    root::mount(
+        &name,
+        &at,
+        "ext4",
+        MountFlags::NODEV | MountFlags::NOSUID,
+        "",
+    )?;
+    drop(device);
+    // Databases refuse a data directory that is not empty. It stays if e2fsck has put files in it.
+    match rustix::fs::rmdir(format!("{at}/lost+found")) {
+        Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::NOTDIR) => {}
+        Err(error) => return Err(error.into()),
+    }
+    root::show_as(&at, user)?;
+    fs::write(format!("{at}.part"), path)?;
+    fs::rename(format!("{at}.part"), note(id))
+}
+
+/// In the shim's namespace.
+fn unmount(id: VolumeId) -> io::Result<()> {
+    unless_absent(fs::remove_file(note(id)))?;
+    match rustix::mount::unmount(mount_point(id), UnmountFlags::empty()) {
+        // Absent, or not a mount point.
+        Ok(()) | Err(Errno::NOENT | Errno::INVAL) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Runs `work` on a new thread in a mount namespace, with that namespace's root.
+fn inside<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            // SAFETY: only the root and working directory of this new thread become its own.
+            unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }?;
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+            rustix::process::umask(Mode::from_raw_mode(0o022));
+            work()
+        });
+        thread
+            .join()
+            .map_err(|_| io::Error::other("the work in a container panicked"))?
+    })
+}
+
+/// The container's own mount namespace, and the text of its `mountinfo`.
+struct Container {
+    namespace: File,
+    mounts: String,
+}
+
+/// The agent's handle on a running container.
+pub struct Shim {
+    run: Run,
+    boot_id: String,
+    namespace: File,
+}
+
+impl Shim {
+    pub fn open(host: &Host, run: &Run) -> io::Result<Self> {
+        let shim = Self {
+            run: run.clone(),
+            boot_id: host.boot_id.clone(),
+            namespace: File::open(format!("/proc/{}/ns/mnt", run.pid))?,
+        };
+        // Also proves that the namespace is not that of a process that has reused the pid.
+        match freeze::mount_of(run, &host.boot_id, TOP) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
+                "an older agent has started the container; reboot it first",
+            )),
+            found => found.map(|_| shim),
+        }
+    }
+
+    /// `None` between two runs of an application.
+    fn container(&self) -> io::Result<Option<Container>> {
+        let first = process::child_of(self.run.pid, |_| true);
+        let Some(init) = first.and_then(|first| process::child_of(first, process::is_first)) else {
+            return Ok(None);
+        };
+        let container = Container {
+            namespace: File::open(format!("/proc/{init}/ns/mnt"))?,
+            mounts: String::from_utf8_lossy(&fs::read(format!("/proc/{init}/mountinfo"))?)
+                .into_owned(),
+        };
+        let is_same =
+            first.and_then(|first| process::child_of(first, process::is_first)) == Some(init);
+        // Until crun has changed its root, it still sees the shim's mounts.
+        let has_root = !container
+            .mounts
+            .lines()
+            .any(|line| line.split(' ').nth(4) == Some(root::DISK));
+        match is_same && has_root {
+            true => Ok(Some(container)),
+            false => Err(io::Error::other("the container is starting")),
+        }
+    }
+
+    /// The mount in the shim's namespace, if it is complete.
+    fn find(&self, id: VolumeId) -> io::Result<Option<File>> {
+        let is_mounted = fs::exists(format!("/proc/{}/root{}", self.run.pid, note(id)))?;
+        let open = || freeze::mount_of(&self.run, &self.boot_id, &mount_point(id));
+        is_mounted.then(open).transpose()
+    }
+
+    /// Mounts the volume unless it is mounted, and applies its size and limits. Blocks.
+    pub fn attach(&self, disk: &Disk, first_uid: u32, cgroup: Option<&Path>) -> io::Result<()> {
+        let (spec, open) = (&disk.spec, || {
+            File::options().read(true).write(true).open(&disk.file)
+        });
+        let mounted = match disk.user.slot {
+            None => freeze::disk_of(&self.run, &self.boot_id)?,
+            Some(_) => self.mount(disk, first_uid)?,
+        };
+        let device = disk::attached(open()?.as_fd())?;
+        let device = device.ok_or_else(|| {
+            io::Error::other("its Ceph daemon was restarted; reboot the container")
+        })?;
+        speed::limit_to(
+            &device.path,
+            cgroup,
+            u64::from(spec.mib_per_s) << 20,
+            spec.iops.into(),
+        )?;
+        if grow::is_smaller(&open()?, spec.size_mib)? {
+            grow::running(&disk.file, &mounted, spec.size_mib).map_err(|error| {
+                io::Error::other(format!(
+                    "it cannot grow while mounted ({error}); it grows when the container stops"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn mount(&self, disk: &Disk, first_uid: u32) -> io::Result<File> {
+        let (id, path) = (disk.spec.id, disk.user.path.as_str());
+        if self.find(id)?.is_none() {
+            let user = Spaces::create(first_uid)?.user;
+            inside(&self.namespace, || unmount(id))?;
+            grow::resting(&disk.file, disk.spec.size_mib)?;
+            let file = File::options().read(true).write(true).open(&disk.file)?;
+            inside(&self.namespace, || mount(id, &file, path, user.as_fd()))?;
+        }
+        let mounted = self.find(id)?.ok_or(io::ErrorKind::NotFound)?;
+        let device = rustix::fs::fstat(&mounted)?.st_dev;
+        if let Some(container) = self
+            .container()?
+            .filter(|it| it.places_of(device).is_empty())
+        {
+            let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+            let tree = inside(&self.namespace, || {
+                Ok(rustix::mount::open_tree(CWD, mount_point(id), flags)?)
+            })?;
+            inside(&container.namespace, || {
+                let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH
+                    | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+                Ok(rustix::mount::move_mount(
+                    &tree,
+                    "",
+                    make_directory(path, first_uid)?,
+                    "",
+                    flags,
+                )?)
+            })?;
+        }
+        Ok(mounted)
+    }
+
+    /// Fails while a process of the container uses the volume. Blocks.
+    pub fn detach(&self, id: VolumeId) -> io::Result<()> {
+        if let Some(mounted) = self.find(id)? {
+            let device = rustix::fs::fstat(&mounted)?.st_dev;
+            drop(mounted);
+            if let Some(container) = self.container()? {
+                for place in container.places_of(device) {
+                    inside(&container.namespace, || {
+                        unmount_in_container(&place, device)
+                    })?;
+                }
+            }
+        }
+        inside(&self.namespace, || unmount(id))
+    }
+}
+
+impl Container {
+    /// The mount points of a device. The container may have renamed the directories above them.
+    fn places_of(&self, device: u64) -> Vec<String> {
+        let number = format!(
+            "{}:{}",
+            rustix::fs::major(device),
+            rustix::fs::minor(device)
+        );
+        let place = |line: &str| {
+            let mut fields = line.split(' ');
+            let place = fields
+                .nth(2)
+                .filter(|it| *it == number)
+                .and(fields.nth(1))?;
+            let escapes = [
+                ("\\040", " "),
+                ("\\011", "\t"),
+                ("\\012", "\n"),
+                ("\\134", "\\"),
+            ];
+            Some(
+                escapes
+                    .iter()
+                    .fold(place.to_owned(), |text, (from, to)| text.replace(from, to)),
+            )
+        };
+        self.mounts.lines().filter_map(place).collect()
+    }
+}
+
+fn open_directory(at: impl AsFd, path: &str, resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    rustix::fs::openat2(at, path, flags, Mode::empty(), resolve)
+}
+
+/// In the container's namespace. Its links are followed, but not out of its root file system.
+fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
+    let top = open_directory(CWD, "/", ResolveFlags::empty())?;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+    let (mut parent, mut so_far) = (top.try_clone()?, String::new());
+    for name in path.split('/').skip(1) {
+        so_far = format!("{so_far}/{name}");
+        match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) => {
+                let (user, group) = (Uid::from_raw(first_uid), Gid::from_raw(first_uid));
+                rustix::fs::chownat(
+                    &parent,
+                    name,
+                    Some(user),
+                    Some(group),
+                    AtFlags::SYMLINK_NOFOLLOW,
+                )?;
+            }
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        parent = open_directory(&top, &so_far, resolve).map_err(|error| {
+            io::Error::other(format!(
+                "`{so_far}` is not a directory of the container's disk: {error}"
+            ))
+        })?;
+    }
+    Ok(parent)
+}
+
+/// In the container's namespace, which could swap a directory for a link to another of its mounts.
+fn unmount_in_container(place: &str, device: u64) -> io::Result<()> {
+    let (parent, name) = place.rsplit_once('/').ok_or(io::ErrorKind::InvalidData)?;
+    rustix::process::fchdir(open_directory(
+        CWD,
+        &format!("{parent}/"),
+        ResolveFlags::NO_SYMLINKS,
+    )?)?;
+    if rustix::fs::lstat(name)?.st_dev != device {
+        return Err(io::Error::other("its mount point has changed"));
+    }
+    rustix::mount::unmount(name, UnmountFlags::NOFOLLOW).map_err(|error| match error {
+        Errno::BUSY => io::Error::other(
+            "a process of the container is using it; end that, or stop the instance",
+        ),
+        error => error.into(),
+    })
+}

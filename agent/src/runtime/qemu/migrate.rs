@@ -1,0 +1,299 @@
+//! Live migration of a VM. QEMU has no network, so the agents relay its sockets (`transfer`).
+//!
+//! ```text
+//!  source                                     target
+//!  offer ───────────────────────────────────► check it, start a QEMU that waits, export its disks
+//!  mirror each local disk ══════ NBD ═══════►
+//!  send memory ═════════════════════════════►
+//!  pause, end the mirrors, send the rest ═══► paused, with the same memory and disks
+//!  conntrack entries ───────────────────────► restore them, and report to the leader
+//! ```
+//!
+//! Both VMs then stay paused until the cluster decides for one: [`Qemu::finish_arrival`] resumes
+//! the target's, and [`Qemu::undo_departure`] the source's.
+
+mod send;
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nube_proto::host::is_older_qemu;
+use nube_types::OperationId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+
+use super::boot_snapshot::StartMode;
+use super::{Qemu, volume};
+use crate::error::DriverError;
+use crate::guest::PortSpec;
+use crate::host::accelerator::Accelerator;
+use crate::host::conntrack::{self, Flow};
+use crate::host::fingerprint;
+use crate::host::process::Run;
+use crate::sandbox::process::Lock;
+use crate::sandbox::qmp::{self, Qmp};
+use crate::sandbox::record::{Directory, Record};
+use crate::sandbox::socket;
+use crate::sandbox::watch::{Context, Live};
+use crate::transfer::{self, Source, Stream};
+use crate::volume::{Disk, read_json};
+
+/// Raise it when `command_line` gives VMs other devices. A VM moves live only between equal ones.
+const LAYOUT: u32 = 1;
+const MEMORY: &str = "move-memory";
+const NBD_SOCKET: &str = "move.sock";
+/// How often the state is read if no event comes.
+const POLL: Duration = Duration::from_millis(200);
+/// From the source's last byte until the target has loaded it.
+const LOAD_MAX: Duration = Duration::from_secs(60);
+
+/// What one run of QEMU was started with. It need not survive the host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Machine {
+    run_id: String,
+    layout: u32,
+    has_kvm: bool,
+    /// It has the additional seed file of a VM that resumed from a boot snapshot.
+    was_resumed: bool,
+    /// The last move that has touched it.
+    moving: Option<OperationId>,
+}
+
+impl Machine {
+    pub(super) fn new(run: &Run, accelerator: Accelerator, mode: StartMode<'_>) -> Self {
+        Self {
+            run_id: run.id(),
+            layout: LAYOUT,
+            has_kvm: accelerator == Accelerator::Kvm,
+            was_resumed: matches!(
+                mode,
+                StartMode::Resume(_) | StartMode::Incoming { was_resumed: true }
+            ),
+            moving: None,
+        }
+    }
+
+    pub(super) fn write(&self, directory: &Directory) -> io::Result<()> {
+        let (path, part) = (
+            directory.path().join("machine.json"),
+            directory.path().join("machine.part"),
+        );
+        std::fs::write(&part, serde_json::to_vec(self)?)?;
+        std::fs::rename(part, path)
+    }
+
+    /// `None` if an older agent has started this run.
+    fn read(directory: &Directory, run: &Run) -> io::Result<Option<Self>> {
+        let found: Option<Self> = read_json(&directory.path().join("machine.json"))?;
+        Ok(found.filter(|it| it.run_id == run.id()))
+    }
+}
+
+/// The source's first message.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Offer {
+    machine: Machine,
+    processor: String,
+    qemu: String,
+    /// The size of the VM's own disk, which may not have grown yet.
+    pub disk_mib: u64,
+    /// The space that its local disks take.
+    pub used_bytes: u64,
+}
+
+fn fault(error: impl std::fmt::Display) -> DriverError {
+    DriverError::host("move", error)
+}
+
+/// The nodes that are copied, in the order of their connections, and how.
+fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
+    let own = record
+        .spec
+        .root_volume
+        .is_none()
+        .then(|| ("root".to_owned(), "top"));
+    let local = disks.iter().filter(|it| !it.spec.is_ceph);
+    let local = local.map(|it| (volume::node_name(it.spec.id, &it.user), "full"));
+    own.into_iter().chain(local).collect()
+}
+
+/// Gives QEMU one end of a socket pair under this name, and returns the other.
+async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, qmp::Error> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    control
+        .tell("getfd", json!({ "fdname": name }), Some(theirs.as_fd()))
+        .await?;
+    ours.set_nonblocking(true)?;
+    Ok(UnixStream::from_std(ours)?)
+}
+
+async fn set_capabilities(control: &Qmp, states: &[(&str, bool)]) -> Result<(), qmp::Error> {
+    let each = |(name, state): &(&str, bool)| json!({ "capability": name, "state": state });
+    let all: Vec<Value> = states.iter().map(each).collect();
+    let told = control.tell(
+        "migrate-set-capabilities",
+        json!({ "capabilities": all }),
+        None,
+    );
+    told.await.map(drop)
+}
+
+fn addresses(port: &PortSpec) -> Vec<IpAddr> {
+    let v6 = port.address_v6.map(IpAddr::from);
+    [IpAddr::from(port.address)].into_iter().chain(v6).collect()
+}
+
+impl Qemu {
+    /// Refuses a VM that could not continue on this host.
+    pub(crate) async fn check_offer(&self, offer: &Offer) -> Result<(), DriverError> {
+        let (config, machine) = (&self.host.config, &offer.machine);
+        let why = if machine.layout != LAYOUT {
+            "the agents give VMs different devices"
+        } else if machine.has_kvm != (config.accelerator() == Accelerator::Kvm) {
+            "it would change between KVM and emulation"
+        } else if machine.has_kvm && offer.processor != fingerprint::processor_digest() {
+            "the processors differ"
+        } else if is_older_qemu(
+            &fingerprint::hypervisor_version(&config.qemu).await,
+            &offer.qemu,
+        ) {
+            "the target's QEMU is older"
+        } else {
+            return Ok(());
+        };
+        Err(fault(format!(
+            "it cannot move live, because {why}; move it with --cold"
+        )))
+    }
+
+    /// Starts a QEMU that waits for the VM.
+    pub(crate) async fn await_arrival(
+        &self,
+        (record, disks): (&Record, &[Disk]),
+        offer: &Offer,
+        context: Context,
+        lock: Lock,
+    ) -> Result<Live, DriverError> {
+        let was_resumed = offer.machine.was_resumed;
+        let spawned = self.spawn(
+            record,
+            disks,
+            StartMode::Incoming { was_resumed },
+            &context,
+            lock,
+        );
+        let live = spawned.await?.watch(context);
+        self.attach_guest_agent(record.spec.instance, &live);
+        Ok(live)
+    }
+
+    /// Returns when the waiting QEMU has the whole VM, paused.
+    pub(crate) async fn receive(
+        &self,
+        (record, disks): (&Record, &[Disk]),
+        live: &Live,
+        source: &mut Source,
+        mut link: Stream,
+    ) -> Result<(), DriverError> {
+        let control = live.control().await.map_err(fault)?;
+        let (directory, nodes) = (
+            self.host.directory(record.spec.instance),
+            mirrored(record, disks),
+        );
+        let memory = listen(&control, &directory, &nodes).await.map_err(fault)?;
+        nube_failpoint::reach("move-listening");
+        transfer::send(&mut link, &()).await.map_err(fault)?;
+        let mut relays = Vec::new();
+        for _ in &nodes {
+            let stream = source.take().await.map_err(fault)?;
+            let socket = socket::connect(directory.path(), NBD_SOCKET)
+                .await
+                .map_err(fault)?;
+            relays.push(transfer::relay(stream, socket));
+        }
+        relays.push(transfer::relay(source.take().await.map_err(fault)?, memory));
+        // Only this message proves that the source will not resume its VM by itself.
+        let flows: Vec<Flow> = transfer::receive(&mut link).await.map_err(fault)?;
+        let restoring = self.restore_flows(&record.spec.port, flows);
+        let (loaded, ()) = tokio::join!(tokio::time::timeout(LOAD_MAX, load(&control)), restoring);
+        loaded
+            .map_err(fault)?
+            .map_err(|error| fault(format!("the new host's QEMU did not take the VM: {error}")))?;
+        nube_failpoint::reach("move-received");
+        // The source only waits for this before it closes, so a lost message does no harm.
+        drop(transfer::send(&mut link, &()).await);
+        Ok(())
+    }
+
+    /// A failure costs some connections, which is better than a failed move.
+    async fn restore_flows(&self, port: &PortSpec, mut flows: Vec<Flow>) {
+        let own = addresses(port);
+        flows.retain(|flow| flow.follows(&own));
+        let namespace = self.host.networks.namespace(port.network_number);
+        match namespace.run(move || conntrack::restore(&flows)).await {
+            Ok(0) => {}
+            result => tracing::warn!(?result, "some conntrack entries of a moved VM are missing"),
+        }
+    }
+
+    /// Resumes a VM that has arrived.
+    pub(crate) async fn finish_arrival(&self, live: &Live) -> Result<(), DriverError> {
+        live.control()
+            .await
+            .map_err(fault)?
+            .ask("cont")
+            .await
+            .map_err(fault)?;
+        live.resumed.notify_one();
+        Ok(())
+    }
+}
+
+/// Exports the disks, and returns the socket for the memory.
+async fn listen(
+    control: &Qmp,
+    directory: &Directory,
+    nodes: &[(String, &str)],
+) -> Result<UnixStream, qmp::Error> {
+    // The disks are still exported when the VM is loaded, so its devices take them only at `cont`.
+    set_capabilities(control, &[("events", true), ("late-block-activate", true)]).await?;
+    let listener = socket::listen(directory.path(), NBD_SOCKET)?;
+    control
+        .tell(
+            "getfd",
+            json!({ "fdname": "move-nbd" }),
+            Some(listener.as_fd()),
+        )
+        .await?;
+    let address = json!({ "addr": { "type": "fd", "data": { "str": "move-nbd" } } });
+    control.tell("nbd-server-start", address, None).await?;
+    for (name, _) in nodes {
+        let export = json!({ "type": "nbd", "id": name, "node-name": name, "writable": true });
+        control.tell("block-export-add", export, None).await?;
+    }
+    let memory = socket_for(control, MEMORY).await?;
+    control
+        .tell(
+            "migrate-incoming",
+            json!({ "uri": format!("fd:{MEMORY}") }),
+            None,
+        )
+        .await?;
+    Ok(memory)
+}
+
+/// QEMU exits if it cannot load the VM.
+async fn load(control: &Qmp) -> Result<(), qmp::Error> {
+    while control.ask("query-migrate").await?["status"] != "completed" {
+        control.await_event(POLL).await;
+    }
+    // The run state migrates too, and an agent resumes a VM in `io-error` without a decision.
+    if control.ask("query-status").await?["status"] != "paused" {
+        let cause = "it is paused because the old host's disk is full; move it with --cold";
+        return Err(io::Error::other(cause).into());
+    }
+    control.ask("nbd-server-stop").await.map(drop)
+}

@@ -1,0 +1,368 @@
+//! The source's side of a live migration, and its undoing.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use nube_proto::host::is_older_qemu;
+use nube_types::OperationId;
+use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    MEMORY, Machine, Offer, POLL, addresses, fault, mirrored, set_capabilities, socket_for,
+};
+use crate::error::DriverError;
+use crate::host::{conntrack, fingerprint};
+use crate::runtime::Runtime;
+use crate::runtime::qemu::{Qemu, volume};
+use crate::sandbox::qmp::{self, Qmp};
+use crate::sandbox::record::Record;
+use crate::sandbox::watch::Live;
+use crate::transfer::{self, Progress, Target};
+use crate::volume::Disk;
+
+/// The names of the mirrors' jobs, targets and sockets start with this.
+const MIRROR: &str = "move-disk";
+/// Passes over the memory. QEMU slows the guest down more with each, so few are needed.
+const PASSES_MAX: u64 = 100;
+/// QEMU's default of 128 MiB/s would leave most links idle.
+const BYTES_PER_S_MAX: u64 = 10 << 30;
+const UNDO_MAX: Duration = Duration::from_secs(60);
+
+/// The pause that QEMU aims for. Before 9.0, an emulated guest loses writes to its memory from the
+/// second pass on, so it gets at most one pass before the pause.
+fn downtime_ms(offer: &Offer) -> u64 {
+    if offer.machine.has_kvm || !is_older_qemu(&offer.qemu, "QEMU 9.0") {
+        300
+    } else if is_older_qemu(&offer.qemu, "QEMU 8.0") {
+        0
+    } else {
+        // With 0, these versions never finish. This is their maximum, which pauses at once.
+        2_000_000
+    }
+}
+
+fn failed(text: impl Into<String>) -> qmp::Error {
+    io::Error::other(text.into()).into()
+}
+
+/// QEMU's errors as they are, and this module's without the prefix of a control channel.
+fn explain(error: qmp::Error) -> DriverError {
+    match error {
+        qmp::Error::Io(error) => fault(error),
+        error => fault(error),
+    }
+}
+
+impl Qemu {
+    /// Returns when the target has the whole VM. This one is then paused.
+    pub(crate) async fn send(
+        &self,
+        (record, disks): (&Record, &[Disk]),
+        live: &Live,
+        (id, target): (OperationId, &Target),
+        progress: &Progress,
+    ) -> Result<(), DriverError> {
+        let offer = self.offer((record, disks), live, id).await?;
+        if offer.machine.was_resumed {
+            // Reading the holes of the boot snapshot's memory file allocates them, in this cgroup.
+            let mut limits = self.limits(&record.spec);
+            limits.memory_bytes += record.spec.memory_mib << 20;
+            self.host
+                .cgroups
+                .ensure(&record.spec.instance.hex(), &limits)
+                .map_err(fault)?;
+        }
+        let control = live.control().await.map_err(fault)?;
+        let mut link = target.meet().await.map_err(fault)?;
+        transfer::send(&mut link, &offer).await.map_err(fault)?;
+        nube_failpoint::reach("move-offered");
+        transfer::receive::<()>(&mut link).await.map_err(fault)?;
+        let mut sender = Sender {
+            control: &control,
+            progress,
+            memory_bytes: record.spec.memory_mib << 20,
+            downtime_ms: downtime_ms(&offer),
+            relays: Vec::new(),
+        };
+        let sent = tokio::select! {
+            sent = sender.run(target, mirrored(record, disks)) => sent,
+            // The target sends nothing now, so this means that it has left.
+            left = transfer::receive::<()>(&mut link) => {
+                Err(left.err().map_or_else(|| failed("the new host is out of step"), Into::into))
+            }
+        };
+        if let Err(error) = sent {
+            // The target never got the last message, so the guest need not wait for the leader.
+            drop((sender, link));
+            self.undo_departure(record, live, id).await?;
+            return Err(explain(error));
+        }
+        nube_failpoint::reach("move-sent");
+        let (port, own) = (&record.spec.port, addresses(&record.spec.port));
+        let flows = self
+            .host
+            .networks
+            .namespace(port.network_number)
+            .run(conntrack::read)
+            .await;
+        let flows = flows.inspect_err(
+            |error| tracing::warn!(%error, "a VM moves without its conntrack entries"),
+        );
+        let mut flows = flows.unwrap_or_default();
+        flows.retain(|flow| flow.follows(&own));
+        transfer::send(&mut link, &flows).await.map_err(fault)?;
+        transfer::receive(&mut link).await.map_err(fault)
+    }
+
+    /// Describes the VM, and notes the move before anything is changed.
+    async fn offer(
+        &self,
+        (record, disks): (&Record, &[Disk]),
+        live: &Live,
+        id: OperationId,
+    ) -> Result<Offer, DriverError> {
+        let directory = self.host.directory(record.spec.instance);
+        let machine = Machine::read(&directory, &live.run).map_err(fault)?;
+        let older = "an older agent has started it; reboot it first, or move it with --cold";
+        let mut machine = machine.ok_or_else(|| fault(older))?;
+        if machine.moving.replace(id) == Some(id) {
+            return Err(fault("the old host's agent was restarted"));
+        }
+        machine.write(&directory).map_err(fault)?;
+        let own = record
+            .spec
+            .root_volume
+            .is_none()
+            .then(|| directory.overlay(record.spec.epoch));
+        let local = disks
+            .iter()
+            .filter(|it| !it.spec.is_ceph)
+            .map(|it| it.file.clone());
+        let sizes = own
+            .into_iter()
+            .chain(local)
+            .map(|path| Ok(path.metadata()?.blocks() * 512));
+        Ok(Offer {
+            machine,
+            processor: fingerprint::processor_digest(),
+            disk_mib: record.spec.disk_mib,
+            used_bytes: sizes.sum::<io::Result<u64>>().map_err(fault)?,
+            qemu: fingerprint::hypervisor_version(&self.host.config.qemu).await,
+        })
+    }
+
+    /// Cancels what this move has begun in QEMU, and resumes the VM. Its connections must be closed.
+    pub(crate) async fn undo_departure(
+        &self,
+        record: &Record,
+        live: &Live,
+        id: OperationId,
+    ) -> Result<(), DriverError> {
+        let machine = Machine::read(&self.host.directory(record.spec.instance), &live.run);
+        if machine
+            .map_err(fault)?
+            .is_none_or(|it| it.moving != Some(id))
+        {
+            return Ok(());
+        }
+        let control = live.control().await.map_err(fault)?;
+        timeout(UNDO_MAX, undo(&control))
+            .await
+            .map_err(fault)?
+            .map_err(explain)?;
+        live.resumed.notify_one();
+        Ok(())
+    }
+}
+
+async fn mirrors(control: &Qmp) -> Result<Vec<Value>, qmp::Error> {
+    let jobs = control.ask("query-jobs").await?;
+    let is_mirror = |job: &&Value| job["id"].as_str().is_some_and(|id| id.starts_with(MIRROR));
+    Ok(jobs
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(is_mirror)
+        .cloned()
+        .collect())
+}
+
+async fn undo(control: &Qmp) -> Result<(), qmp::Error> {
+    control.ask("migrate_cancel").await?;
+    loop {
+        let jobs = mirrors(control).await?;
+        for job in &jobs {
+            let command = if job["status"] == "concluded" {
+                "job-dismiss"
+            } else {
+                "job-cancel"
+            };
+            match control
+                .tell(command, json!({ "id": job["id"] }), None)
+                .await
+            {
+                // It has changed its state meanwhile, and the next round sees that.
+                Ok(_) | Err(qmp::Error::Refused { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let status = control.ask("query-migrate").await?;
+        let has_ended = matches!(
+            status["status"].as_str(),
+            None | Some("completed" | "cancelled" | "failed")
+        );
+        // The migration's thread sets the run state last.
+        if jobs.is_empty()
+            && has_ended
+            && control.ask("query-status").await?["status"] != "finish-migrate"
+        {
+            break;
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    for number in 0..=VOLUMES_PER_INSTANCE_MAX {
+        let name = format!("{MIRROR}{number}");
+        volume::remove(control, "blockdev-del", json!({ "node-name": name })).await?;
+        volume::remove(control, "closefd", json!({ "fdname": name })).await?;
+    }
+    volume::remove(control, "closefd", json!({ "fdname": MEMORY })).await?;
+    control.ask("cont").await.map(drop)
+}
+
+struct Sender<'a> {
+    control: &'a Qmp,
+    progress: &'a Progress,
+    memory_bytes: u64,
+    downtime_ms: u64,
+    relays: Vec<AbortOnDropHandle<()>>,
+}
+
+impl Sender<'_> {
+    async fn run(&mut self, target: &Target, nodes: Vec<(String, &str)>) -> Result<(), qmp::Error> {
+        let control = self.control;
+        for (number, (node, sync)) in nodes.iter().enumerate() {
+            let name = format!("{MIRROR}{number}");
+            self.connect(target, &name).await?;
+            let nbd = json!({
+                "driver": "nbd", "node-name": name, "export": node, "discard": "unmap",
+                "server": { "type": "fd", "str": name },
+            });
+            control.tell("blockdev-add", nbd, None).await?;
+            // Each write goes to both hosts, so the mirror catches up with any guest.
+            let job = json!({
+                "job-id": name, "device": node, "target": name, "sync": sync,
+                "copy-mode": "write-blocking", "auto-dismiss": false,
+            });
+            control.tell("blockdev-mirror", job, None).await?;
+        }
+        self.connect(target, MEMORY).await?;
+        self.await_mirrors("ready").await?;
+        nube_failpoint::reach("move-mirrored");
+        let capabilities = [
+            ("events", true),
+            ("auto-converge", true),
+            ("pause-before-switchover", true),
+            // It is on in a VM that resumed from a boot snapshot.
+            ("x-ignore-shared", false),
+        ];
+        set_capabilities(control, &capabilities).await?;
+        control
+            .tell(
+                "migrate-set-parameters",
+                json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": self.downtime_ms }),
+                None,
+            )
+            .await?;
+        control
+            .tell("migrate", json!({ "uri": format!("fd:{MEMORY}") }), None)
+            .await?;
+        self.await_migration("pre-switchover").await?;
+        nube_failpoint::reach("move-paused");
+        for job in mirrors(control).await? {
+            // On a mirror that is ready, this flushes the target and succeeds.
+            control
+                .tell("block-job-cancel", json!({ "device": job["id"] }), None)
+                .await?;
+        }
+        self.await_mirrors("concluded").await?;
+        control
+            .tell(
+                "migrate-continue",
+                json!({ "state": "pre-switchover" }),
+                None,
+            )
+            .await?;
+        self.await_migration("completed").await
+    }
+
+    async fn connect(&mut self, target: &Target, name: &str) -> Result<(), qmp::Error> {
+        let stream = target.connect().await.map_err(transfer::broken)?;
+        self.relays.push(transfer::relay(
+            stream,
+            socket_for(self.control, name).await?,
+        ));
+        Ok(())
+    }
+
+    /// Fails if a mirror has. Also returns the bytes that they have copied, and have to copy.
+    async fn check_mirrors(&self) -> Result<(Vec<Value>, [u64; 2]), qmp::Error> {
+        let jobs = mirrors(self.control).await?;
+        if let Some(error) = jobs.iter().find_map(|job| job["error"].as_str()) {
+            return Err(failed(format!("copying a disk failed: {error}")));
+        }
+        let sum = |key| {
+            jobs.iter()
+                .filter_map(|job| job[key].as_u64())
+                .fold(0, u64::saturating_add)
+        };
+        let bytes = ["current-progress", "total-progress"].map(sum);
+        Ok((jobs, bytes))
+    }
+
+    async fn await_mirrors(&self, status: &str) -> Result<(), qmp::Error> {
+        loop {
+            let (jobs, [done, total]) = self.check_mirrors().await?;
+            if jobs.iter().all(|job| job["status"] == status) {
+                return Ok(());
+            }
+            if status == "ready" {
+                self.progress
+                    .set(done, total.saturating_add(self.memory_bytes));
+            }
+            self.control.await_event(POLL).await;
+        }
+    }
+
+    async fn await_migration(&self, wanted: &str) -> Result<(), qmp::Error> {
+        loop {
+            let state = self.control.ask("query-migrate").await?;
+            let number = |key: &str| state["ram"][key].as_u64().unwrap_or(0);
+            match state["status"].as_str() {
+                Some(status) if status == wanted => return Ok(()),
+                Some("failed" | "cancelled") => {
+                    let cause = state["error-desc"].as_str().unwrap_or("it was cancelled");
+                    return Err(failed(format!("sending its memory failed: {cause}")));
+                }
+                _ if number("dirty-sync-count") > PASSES_MAX => {
+                    return Err(failed(
+                        "it changes its memory faster than the link carries; move it with --cold",
+                    ));
+                }
+                Some("active") => {
+                    let (_, [done, total]) = self.check_mirrors().await?;
+                    let sent = self.memory_bytes.saturating_sub(number("remaining"));
+                    self.progress.set(
+                        done.saturating_add(sent),
+                        total.saturating_add(self.memory_bytes),
+                    );
+                }
+                _ => {}
+            }
+            self.control.await_event(POLL).await;
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Volumes as virtio disks of a VM, and their hot plug. Each step can be repeated.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nube_types::VolumeId;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::error::DriverError;
+use crate::sandbox::jail::SOCKETS;
+use crate::sandbox::qmp::{self, Qmp};
+use crate::sandbox::watch::Live;
+use crate::volume::{Disk, User, ceph};
+
+/// While a Ceph volume's daemon is away, the guest's requests wait for this long before they fail.
+const RECONNECT_S: u32 = 24 * 3600;
+/// Then the guest is asked again. QEMU refuses an earlier second request.
+const RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// The command line uses lower numbers.
+pub fn fd_set(user: &User) -> u32 {
+    user.slot.map_or(15, |slot| 16 + u32::from(slot))
+}
+
+pub fn node_name(id: VolumeId, user: &User) -> String {
+    user.slot
+        .map_or_else(|| "root".to_owned(), |_| id.to_string())
+}
+
+pub fn node(disk: &Disk) -> Value {
+    let file = if disk.spec.is_served() {
+        let path = format!("{SOCKETS}/{}", disk.spec.id.hex());
+        json!({
+            "driver": "nbd", "export": ceph::EXPORT, "reconnect-delay": RECONNECT_S,
+            "server": { "type": "unix", "path": path }, "discard": "unmap",
+        })
+    } else {
+        let filename = format!("/dev/fdset/{}", fd_set(&disk.user));
+        json!({ "driver": "file", "filename": filename, "discard": "unmap" })
+    };
+    let name = node_name(disk.spec.id, &disk.user);
+    json!({ "driver": "raw", "node-name": name, "file": file, "discard": "unmap" })
+}
+
+/// The serial number has exactly the 20 bytes that virtio allows.
+pub fn device(disk: &Disk) -> Value {
+    let (id, slot) = (disk.spec.id, disk.user.slot.unwrap_or_default());
+    json!({
+        "driver": "virtio-blk-pci", "id": id, "drive": id, "serial": id,
+        "bus": format!("spare{slot}"), "disable-legacy": "on",
+    })
+}
+
+/// The file that QEMU needs a descriptor of.
+pub fn open(disk: &Disk) -> std::io::Result<Option<File>> {
+    let open = || File::options().read(true).write(true).open(&disk.file);
+    (!disk.spec.is_served()).then(open).transpose()
+}
+
+/// The entry of `query-block` for the device that has this node.
+async fn plugged(control: &Qmp, id: VolumeId, user: &User) -> Result<Option<Value>, qmp::Error> {
+    let device = user
+        .slot
+        .map_or_else(|| "disk0".to_owned(), |_| id.to_string());
+    let is_meant = |it: &&Value| {
+        it["qdev"]
+            .as_str()
+            .is_some_and(|path| path.contains(&device))
+    };
+    let all = control.ask("query-block").await?;
+    Ok(all.as_array().into_iter().flatten().find(is_meant).cloned())
+}
+
+/// Runs a command that removes something, if that exists.
+pub async fn remove(control: &Qmp, command: &str, arguments: Value) -> Result<(), qmp::Error> {
+    match control.tell(command, arguments, None).await {
+        Err(error) if !error.is_absent() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+async fn remove_node(control: &Qmp, id: VolumeId, user: &User) -> Result<(), qmp::Error> {
+    remove(control, "blockdev-del", json!({ "node-name": id })).await?;
+    remove(control, "remove-fd", json!({ "fdset-id": fd_set(user) })).await
+}
+
+pub async fn attach(live: &Live, disk: &Disk) -> Result<(), DriverError> {
+    let attached = async { adjust(&*live.control().await?, disk).await };
+    attached
+        .await
+        .map_err(|error| DriverError::host("attach volume", error))
+}
+
+async fn adjust(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
+    let (spec, user) = (&disk.spec, &disk.user);
+    let found = match plugged(control, spec.id, user).await? {
+        Some(found) => found,
+        None => plug(control, disk).await?,
+    };
+    let (name, size) = (node_name(spec.id, user), spec.size_mib << 20);
+    if found["inserted"]["image"]["virtual-size"].as_u64() < Some(size) {
+        if spec.is_served() {
+            // QEMU learns the size of an export when it connects, which it does for a request.
+            let read = json!({ "command-line": format!("qemu-io {name} \"read -q 0 512\"") });
+            control.tell("human-monitor-command", read, None).await?;
+        }
+        control
+            .tell(
+                "block_resize",
+                json!({ "node-name": name, "size": size }),
+                None,
+            )
+            .await?;
+    }
+    let limits = json!({
+        "id": found["qdev"], "iops": spec.iops, "iops_rd": 0, "iops_wr": 0,
+        "bps": u64::from(spec.mib_per_s) << 20, "bps_rd": 0, "bps_wr": 0,
+    });
+    control
+        .tell("block_set_io_throttle", limits, None)
+        .await
+        .map(drop)
+}
+
+async fn plug(control: &Qmp, disk: &Disk) -> Result<Value, qmp::Error> {
+    let (id, user) = (disk.spec.id, &disk.user);
+    remove_node(control, id, user).await?;
+    if let Some(file) = open(disk)? {
+        let set = json!({ "fdset-id": fd_set(user) });
+        control.tell("add-fd", set, Some(file.as_fd())).await?;
+    }
+    control.tell("blockdev-add", node(disk), None).await?;
+    control.tell("device_add", device(disk), None).await?;
+    let found = plugged(control, id, user).await?;
+    Ok(found.ok_or_else(|| std::io::Error::other("the device did not appear"))?)
+}
+
+pub async fn detach(live: &Live, id: VolumeId, user: &User) -> Result<(), DriverError> {
+    let fault = |error: qmp::Error| DriverError::host("detach volume", error);
+    let control = live.control().await.map_err(fault)?;
+    match remove(&control, "device_del", json!({ "id": id })).await {
+        Err(qmp::Error::Refused { cause, .. }) if cause.contains("in the process of unplug") => {}
+        asked => asked.map_err(fault)?,
+    }
+    let deadline = Instant::now() + RELEASE_MAX;
+    loop {
+        match remove_node(&control, id, user).await {
+            // The node is in use until the guest has let go of the device.
+            Err(qmp::Error::Refused { .. }) if Instant::now() < deadline => {
+                sleep(Duration::from_millis(50)).await
+            }
+            Err(qmp::Error::Refused { .. }) => {
+                let cause = "the guest does not release it; unmount it, or stop the instance";
+                return Err(DriverError::host("detach volume", cause));
+            }
+            removed => return removed.map_err(fault),
+        }
+    }
+}

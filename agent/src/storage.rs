@@ -1,0 +1,156 @@
+//! The task that carries out the leader's volumes and moves: the I/O shell around [`core::Core`].
+//! Nothing is stored here. After a restart every job runs again, and the driver finds what it did.
+
+pub mod convert;
+pub mod core;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nube_proto::agent::v1::{MoveStep, agent_message};
+use nube_types::InstanceId;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+
+use self::core::{Core, Input, Job, Key, Output, TICK_MS};
+use crate::driver::storage::{MoveSpec, Storage};
+use crate::error::DriverError;
+use crate::guest::GuestSpec;
+use crate::host::clock::Clock;
+use crate::reconciler::Event;
+use crate::transfer::Progress;
+use crate::volume::{Sources, VolumeSpec};
+
+/// This node's volumes, and its parts in moves.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Desired {
+    pub volumes: Vec<Arc<VolumeSpec>>,
+    pub moves: Vec<Arc<MoveSpec>>,
+}
+
+impl Desired {
+    /// For the reconciler's `Input::Incoming`.
+    #[must_use]
+    pub fn incoming(&self) -> BTreeMap<InstanceId, Option<Arc<GuestSpec>>> {
+        let incoming = self
+            .moves
+            .iter()
+            .filter(|it| matches!(it.step, MoveStep::Receive | MoveStep::Finish));
+        incoming
+            .filter_map(|it| Some((it.instance?, it.guest.clone())))
+            .collect()
+    }
+}
+
+/// What the jobs work with.
+#[derive(Clone)]
+pub struct Parts {
+    pub driver: Arc<dyn Storage>,
+    pub sources: Arc<dyn Sources>,
+    pub reconciler: mpsc::Sender<Event>,
+    pub leader: mpsc::Sender<agent_message::Message>,
+}
+
+impl Parts {
+    async fn perform(&self, job: &Job, progress: &Arc<Progress>) -> Result<(), DriverError> {
+        let it = match job {
+            Job::Volume(volume) => return self.driver.sync_volume(volume, &*self.sources).await,
+            Job::Move(it) => it,
+        };
+        match it.step {
+            MoveStep::Send => self.driver.send(it, progress).await,
+            MoveStep::Receive => self.driver.receive(it, &*self.sources).await,
+            MoveStep::Resume => self.driver.resume(it).await,
+            MoveStep::Discard => self.driver.discard(it).await,
+            MoveStep::Finish => {
+                if let Some(found) = self.driver.finish(it).await? {
+                    let arrived = Event::Arrived {
+                        found,
+                        was_live: it.is_live,
+                    };
+                    let told = self.reconciler.send(arrived).await;
+                    told.map_err(|_| DriverError::host("move", "the agent is exiting"))?;
+                }
+                Ok(())
+            }
+            MoveStep::Unspecified => Err(DriverError::host(
+                "move",
+                "this agent does not know the step",
+            )),
+        }
+    }
+}
+
+type Running = BTreeMap<Key, (JoinHandle<()>, Arc<Progress>)>;
+
+pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock: Clock) {
+    let (mut core, mut running) = (Core::default(), Running::new());
+    let (finish, mut finished) = mpsc::unbounded_channel();
+    let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let input = tokio::select! {
+            changed = desired.changed() => match changed {
+                Ok(()) => Input::Desired(Arc::clone(&desired.borrow_and_update())),
+                Err(_) => return,
+            },
+            Some(input) = finished.recv() => input,
+            _ = ticks.tick() => {
+                running.retain(|_, (task, _)| !task.is_finished());
+                let broken = core.synced().filter(|it| parts.driver.is_broken(it));
+                Input::Tick {
+                    broken: broken.map(|it| it.id).collect(),
+                    progress: running.iter().map(|(key, (_, it))| (*key, it.get())).collect(),
+                }
+            }
+        };
+        for output in core.handle(clock.now_ms(), input) {
+            match output {
+                Output::Begin { token, job } => {
+                    begin(&parts, &mut running, (token, job), finish.clone())
+                }
+                Output::Abort(key) => running.get(&key).iter().for_each(|(task, _)| task.abort()),
+                Output::Report(report) => {
+                    if parts
+                        .leader
+                        .send(agent_message::Message::Storage(report))
+                        .await
+                        .is_err()
+                    {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn begin(
+    parts: &Parts,
+    running: &mut Running,
+    (token, job): (u64, Job),
+    finish: mpsc::UnboundedSender<Input>,
+) {
+    let (key, parts, progress) = (job.key(), parts.clone(), Arc::<Progress>::default());
+    let (earlier, shared) = (running.remove(&key), Arc::clone(&progress));
+    let task = tokio::spawn(async move {
+        if let Some((earlier, _)) = earlier {
+            // It has finished or was aborted, and its connections must be closed first.
+            drop(earlier.await);
+        }
+        let result = parts
+            .perform(&job, &shared)
+            .await
+            .map_err(|error| error.to_string());
+        match &result {
+            Ok(()) => tracing::info!(?key, step = job.step(), "storage step done"),
+            Err(cause) => {
+                tracing::warn!(?key, step = job.step(), cause = %cause.escape_debug(), "storage step failed")
+            }
+        }
+        // The receiver is gone if the agent is exiting.
+        drop(finish.send(Input::Finished { key, token, result }));
+    });
+    running.insert(key, (task, progress));
+}

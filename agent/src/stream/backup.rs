@@ -1,0 +1,103 @@
+//! Copies a disk and sends a controller what its last backup lacks. The copy is an unnamed file, so
+//! nothing is left if either side goes away.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use nube_proto::agent::v1::{
+    BackupMade, BackupPack, BackupTarget, StreamDown, StreamUp, stream_up,
+};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::Stream;
+use tonic::Status;
+
+use super::disk::{Copies, say};
+use super::serial::{last, left};
+use super::{CHUNK_BYTES, send};
+use crate::driver::{DiskId, Driver};
+use crate::host;
+use crate::reconciler::report::shorten;
+use crate::volume::packs;
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+impl Copies {
+    pub async fn back_up<D: Driver>(
+        &self,
+        driver: &D,
+        (disk, asked): (DiskId, BackupTarget),
+        up: mpsc::Sender<StreamUp>,
+        mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
+    ) -> Result<(), String> {
+        let sent = tokio::select! {
+            sent = self.send_backup(driver, disk, &asked, &up) => sent,
+            () = left(&mut down) => return Err("the controller left".to_owned()),
+        };
+        if let Err(error) = sent {
+            tracing::warn!(?disk, error = %error.escape_debug(), "a backup failed");
+            say(&up, stream_up::Message::Failed(shorten(&error))).await?;
+        }
+        last(up, down).await
+    }
+
+    async fn reusable(&self, asked: &BackupTarget) -> io::Result<Vec<BackupPack>> {
+        let Some(index) = &asked.previous_index else {
+            return Ok(Vec::new());
+        };
+        let mut all = packs::read_index(&*self.copies, index).await?.packs;
+        all.retain(|pack| {
+            pack.file
+                .as_ref()
+                .is_some_and(|it| asked.sound_packs.contains(it))
+        });
+        Ok(all)
+    }
+
+    async fn send_backup<D: Driver>(
+        &self,
+        driver: &D,
+        disk: DiskId,
+        asked: &BackupTarget,
+        up: &mpsc::Sender<StreamUp>,
+    ) -> Result<(), String> {
+        let reusable = self.reusable(asked).await.map_err(text)?;
+        let turn = self.turns.acquire().await.map_err(text)?;
+        let (file, disk_use) = driver.copy_raw(disk).await.map_err(text)?;
+        drop(turn);
+        let file: Arc<File> = Arc::new(file);
+        let reader = Arc::clone(&file);
+        let planning = host::cancellable(move |is_over| packs::plan(&reader, reusable, is_over));
+        let mut plan = planning.await.map_err(text)?;
+        let index = Bytes::from(plan.index.encode_to_vec());
+        let new = plan.index.packs.split_off(plan.first_new);
+        let files = |packs: &[BackupPack]| packs.iter().filter_map(|it| it.file.clone()).collect();
+        let made = BackupMade {
+            index: Some(packs::describe(&index)),
+            new_packs: files(&new),
+            reused_packs: files(&plan.index.packs),
+            size_bytes: plan.index.size_bytes,
+            disk_use: disk_use.into(),
+        };
+        say(up, stream_up::Message::Backup(Box::new(made))).await?;
+        send_all(up, index).await?;
+        nube_failpoint::reach("backup-sending");
+        for chunk in new.into_iter().flat_map(|pack| pack.chunks) {
+            let file = Arc::clone(&file);
+            let stored = host::blocking(move || packs::compress(&file, &chunk)).await;
+            send_all(up, stored.map_err(text)?.into()).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn send_all(up: &mpsc::Sender<StreamUp>, mut bytes: Bytes) -> Result<(), String> {
+    while !bytes.is_empty() {
+        send(up, bytes.split_to(bytes.len().min(CHUNK_BYTES))).await?;
+    }
+    Ok(())
+}

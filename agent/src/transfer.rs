@@ -1,0 +1,224 @@
+//! The connections between the two hosts of a move: TLS with the move's own key. The source opens
+//! them one after the other, and the target takes them in the same order. The first one carries
+//! JSON messages.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nube_os::firewall::MOVE_PORT;
+use nube_tls::shared_key::SharedKey;
+pub use nube_tls::shared_key::Stream;
+use nube_types::OperationId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::{OnceCell, Semaphore, mpsc};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::host::lock;
+
+/// After this long without an acknowledgement, the link counts as cut. A guest's writes wait for
+/// the target while its disks are mirrored, so it must be short.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The target learns of the move at about the same time as the source.
+const MEET_MAX: Duration = Duration::from_secs(30);
+const HANDSHAKES_MAX: usize = 32;
+/// Enough for the conntrack entries of a guest.
+const MESSAGE_BYTES_MAX: u32 = 16 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Bytes sent, and bytes in all.
+#[derive(Debug, Default)]
+pub struct Progress(pub AtomicU64, pub AtomicU64);
+
+impl Progress {
+    pub fn set(&self, done: u64, total: u64) {
+        self.0.store(done, Ordering::Relaxed);
+        self.1.store(total, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn get(&self) -> (u64, u64) {
+        let done = self.0.load(Ordering::Relaxed);
+        (done, self.1.load(Ordering::Relaxed).max(done))
+    }
+}
+
+fn tune(tcp: &TcpStream) -> io::Result<()> {
+    let (socket, second) = (SockRef::from(tcp), Duration::from_secs(1));
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second))?;
+    socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
+    tcp.set_nodelay(true)
+}
+
+/// The source's end of a move.
+pub struct Target {
+    name: String,
+    address: SocketAddr,
+    key: SharedKey,
+}
+
+impl Target {
+    pub fn new(id: OperationId, address: Option<Ipv4Addr>, key: &[u8; 32]) -> io::Result<Self> {
+        let address =
+            address.ok_or_else(|| io::Error::other("the new host has no overlay address"))?;
+        Ok(Self {
+            name: id.to_string(),
+            address: (address, MOVE_PORT).into(),
+            key: SharedKey::new(key)?,
+        })
+    }
+
+    pub async fn connect(&self) -> io::Result<Stream> {
+        let connecting = async {
+            let tcp = TcpStream::connect(self.address).await?;
+            tune(&tcp)?;
+            let mut stream = self.key.connect(&self.name, tcp).await?;
+            // The target sends it when it takes the connection.
+            stream.read_u8().await.map(|_| stream)
+        };
+        timeout(SILENCE_MAX, connecting).await?
+    }
+
+    /// The first connection, once the target expects it.
+    pub async fn meet(&self) -> io::Result<Stream> {
+        let deadline = Instant::now() + MEET_MAX;
+        loop {
+            match self.connect().await {
+                Ok(stream) => return Ok(stream),
+                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+                Err(error) => {
+                    let text =
+                        format!("cannot reach the new host on TCP port {MOVE_PORT}: {error}");
+                    return Err(io::Error::other(text));
+                }
+            }
+        }
+    }
+}
+
+type Expected = Arc<Mutex<BTreeMap<String, (SharedKey, mpsc::Sender<Stream>)>>>;
+
+/// Opens the port when the first move arrives.
+#[derive(Debug, Default)]
+pub struct Listener {
+    expected: Expected,
+    accepting: OnceCell<AbortOnDropHandle<()>>,
+}
+
+/// The target's end of a move. Dropping it refuses further connections.
+pub struct Source {
+    name: String,
+    expected: Expected,
+    streams: mpsc::Receiver<Stream>,
+}
+
+impl Listener {
+    pub async fn expect(&self, id: OperationId, key: &[u8; 32]) -> io::Result<Source> {
+        let listen = async || {
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, MOVE_PORT)).await?;
+            let task = tokio::spawn(accept(listener, Arc::clone(&self.expected)));
+            io::Result::Ok(AbortOnDropHandle::new(task))
+        };
+        self.accepting.get_or_try_init(listen).await?;
+        let (sender, streams) = mpsc::channel(1);
+        lock(&self.expected).insert(id.to_string(), (SharedKey::new(key)?, sender));
+        Ok(Source {
+            name: id.to_string(),
+            expected: Arc::clone(&self.expected),
+            streams,
+        })
+    }
+}
+
+async fn accept(listener: TcpListener, expected: Expected) {
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    while let Ok(turn) = Arc::clone(&handshakes).acquire_owned().await {
+        let tcp = match listener.accept().await {
+            Ok((tcp, _)) => tcp,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection for a move");
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+        };
+        let expected = Arc::clone(&expected);
+        tokio::spawn(async move {
+            let find = |name: &str| lock(&expected).get(name).cloned();
+            let accepting = async {
+                tune(&tcp)?;
+                timeout(SILENCE_MAX, SharedKey::accept(tcp, find)).await?
+            };
+            match accepting.await {
+                // The move may have ended meanwhile.
+                Ok((stream, taker)) => drop(taker.try_send(stream)),
+                Err(error) => tracing::debug!(%error, "refused a connection for a move"),
+            }
+            drop(turn);
+        });
+    }
+}
+
+impl Source {
+    pub async fn take(&mut self) -> io::Result<Stream> {
+        let stream = timeout(MEET_MAX + SILENCE_MAX, self.streams.recv())
+            .await
+            .ok()
+            .flatten();
+        let mut stream = stream.ok_or_else(|| io::Error::other("the old host did not connect"))?;
+        stream.write_u8(1).await?;
+        stream.flush().await.map(|()| stream)
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        lock(&self.expected).remove(&self.name);
+    }
+}
+
+/// The error of a link that broke, whichever way the break shows.
+pub fn broken(error: io::Error) -> io::Error {
+    let text = format!("the connection between the hosts broke ({})", error.kind());
+    io::Error::new(io::ErrorKind::ConnectionAborted, text)
+}
+
+pub async fn send(stream: &mut Stream, message: &(impl Serialize + Sync)) -> io::Result<()> {
+    let text = serde_json::to_vec(message)?;
+    let length = u32::try_from(text.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &text].concat())
+        .await
+        .map_err(broken)?;
+    stream.flush().await.map_err(broken)
+}
+
+pub async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    let length = stream.read_u32().await.map_err(broken)?;
+    let mut text = vec![0; length.min(MESSAGE_BYTES_MAX) as usize];
+    stream.read_exact(&mut text).await.map_err(broken)?;
+    Ok(serde_json::from_slice(&text)?)
+}
+
+/// Relays between a connection and one of QEMU's sockets until the handle is dropped. QEMU notices
+/// a failure, because its socket closes.
+pub fn relay(mut stream: Stream, mut socket: UnixStream) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let copying = tokio::io::copy_bidirectional_with_sizes(
+            &mut stream,
+            &mut socket,
+            BUFFER_BYTES,
+            BUFFER_BYTES,
+        );
+        if let Err(error) = copying.await {
+            tracing::debug!(%error, "a connection of a move ended");
+        }
+    }))
+}

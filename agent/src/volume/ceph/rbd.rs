@@ -1,0 +1,203 @@
+//! Manages RBD images with Ceph's own command line tools. Their arguments are ids and numbers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::Stdio;
+
+use nube_types::VolumeId;
+use serde_json::Value;
+use tokio::process::Command;
+
+use crate::config;
+
+pub const RBD: &str = "/usr/bin/rbd";
+pub const CEPH: &str = "/usr/bin/ceph";
+/// Metadata keys. A daemon's address follows the first.
+const CLIENT: &str = "nube.client.";
+const FILLED: &str = "nube.filled";
+/// A fenced daemon must never write again, and the default is one hour.
+const BLOCKED_S: &str = "157680000";
+/// Without these, every call waits for minutes while Ceph is down.
+const TIMEOUTS: [&str; 3] = [
+    "--client_mount_timeout=10",
+    "--rados_mon_op_timeout=20",
+    "--rados_osd_op_timeout=30",
+];
+
+pub fn name(id: VolumeId, writer: u64) -> String {
+    format!("{id}.{writer}")
+}
+
+fn taken_over() -> io::Error {
+    io::Error::other("another host has taken the volume over")
+}
+
+#[derive(Clone, Copy)]
+pub struct Rbd<'a>(pub &'a config::Ceph);
+
+impl Rbd<'_> {
+    async fn call(self, program: &str, arguments: &[&str]) -> io::Result<Vec<u8>> {
+        let mut command = Command::new(program);
+        command
+            .arg("--conf")
+            .arg(&self.0.conf)
+            .args(["--id", &self.0.user]);
+        command
+            .args(TIMEOUTS)
+            .args(arguments)
+            .env_clear()
+            .current_dir("/");
+        let output = command
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output()
+            .await?;
+        if output.status.success() {
+            return Ok(output.stdout);
+        }
+        // The earlier lines are log messages with the addresses of the operator's hosts.
+        let said = String::from_utf8_lossy(&output.stderr);
+        tracing::warn!(?arguments, said = %said.trim().escape_debug(), "a Ceph command failed");
+        let last = said.lines().next_back().unwrap_or_default();
+        Err(io::Error::other(format!(
+            "Ceph failed or does not answer: {last}"
+        )))
+    }
+
+    async fn run(self, arguments: &[&str]) -> io::Result<()> {
+        self.call(RBD, &[arguments, &["--pool", &self.0.pool]].concat())
+            .await
+            .map(drop)
+    }
+
+    /// The tool prints nothing for an empty map.
+    async fn read<T: serde::de::DeserializeOwned + Default>(
+        self,
+        arguments: &[&str],
+    ) -> io::Result<T> {
+        let arguments = [arguments, &["--pool", &self.0.pool, "--format", "json"]].concat();
+        match self.call(RBD, &arguments).await?.trim_ascii() {
+            [] => Ok(T::default()),
+            text => Ok(serde_json::from_slice(text)?),
+        }
+    }
+
+    /// The highest writer number among the volume's images.
+    async fn writer(self, id: VolumeId) -> io::Result<Option<u64>> {
+        let (names, prefix): (Vec<String>, _) = (self.read(&["ls"]).await?, format!("{id}."));
+        Ok(names
+            .iter()
+            .filter_map(|it| it.strip_prefix(&prefix)?.parse().ok())
+            .max())
+    }
+
+    /// Renames the image for this writer, and blocklists its daemons other than `own`. Returns the
+    /// name and whether it has contents, or `None` if there is no image.
+    pub async fn claim(
+        self,
+        id: VolumeId,
+        writer: u64,
+        own: Option<&str>,
+    ) -> io::Result<Option<(String, bool)>> {
+        let image = name(id, writer);
+        match self.writer(id).await? {
+            None => return Ok(None),
+            Some(found) if found > writer => return Err(taken_over()),
+            Some(found) if found == writer => {}
+            Some(found) => {
+                let pool = &self.0.pool;
+                let (from, to) = (
+                    format!("{pool}/{}", name(id, found)),
+                    format!("{pool}/{image}"),
+                );
+                self.call(RBD, &["rename", &from, &to]).await?;
+            }
+        }
+        let metadata: BTreeMap<String, String> = self.read(&["image-meta", "list", &image]).await?;
+        if own.is_some_and(|it| !metadata.contains_key(&format!("{CLIENT}{it}"))) {
+            let cause = "another host has blocklisted this host's daemon";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, cause));
+        }
+        for key in metadata.keys() {
+            if let Some(client) = key.strip_prefix(CLIENT).filter(|it| Some(*it) != own) {
+                self.call(CEPH, &["osd", "blocklist", "add", client, BLOCKED_S])
+                    .await?;
+                self.run(&["image-meta", "remove", &image, key]).await?;
+            }
+        }
+        Ok(Some((image, metadata.contains_key(FILLED))))
+    }
+
+    pub async fn create(self, id: VolumeId, writer: u64, size_mib: u64) -> io::Result<String> {
+        let (image, size) = (name(id, writer), format!("{size_mib}M"));
+        self.run(&[
+            "create",
+            "--image-feature",
+            "layering",
+            "--size",
+            &size,
+            &image,
+        ])
+        .await?;
+        Ok(image)
+    }
+
+    pub async fn set_filled(self, id: VolumeId, writer: u64) -> io::Result<()> {
+        self.run(&["image-meta", "set", &name(id, writer), FILLED, "true"])
+            .await
+    }
+
+    pub async fn grow(self, image: &str, size_mib: u64) -> io::Result<()> {
+        let info: Value = self.read(&["info", image]).await?;
+        if info["size"]
+            .as_u64()
+            .is_some_and(|bytes| bytes < size_mib << 20)
+        {
+            self.run(&[
+                "resize",
+                "--no-progress",
+                "--size",
+                &format!("{size_mib}M"),
+                image,
+            ])
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub async fn remove(self, image: &str) -> io::Result<()> {
+        self.run(&["rm", "--no-progress", image]).await
+    }
+
+    /// The addresses of the clients that have the image open.
+    pub async fn watchers(self, image: &str) -> io::Result<Vec<String>> {
+        let status: Value = self.read(&["status", image]).await?;
+        let all = status["watchers"].as_array().into_iter().flatten();
+        Ok(all
+            .filter_map(|it| Some(it["address"].as_str()?.to_owned()))
+            .collect())
+    }
+
+    /// If the image still has its name afterwards, every later writer sees the entry.
+    pub async fn add_client(self, id: VolumeId, image: &str, client: &str) -> io::Result<()> {
+        self.run(&[
+            "image-meta",
+            "set",
+            image,
+            &format!("{CLIENT}{client}"),
+            "open",
+        ])
+        .await?;
+        let is_current = self
+            .writer(id)
+            .await?
+            .is_some_and(|found| name(id, found) == image);
+        is_current.then_some(()).ok_or_else(taken_over)
+    }
+
+    pub async fn remove_client(self, id: VolumeId, client: &str) -> io::Result<()> {
+        let image = name(id, self.writer(id).await?.ok_or(io::ErrorKind::NotFound)?);
+        self.run(&["image-meta", "remove", &image, &format!("{CLIENT}{client}")])
+            .await
+    }
+}

@@ -1,0 +1,301 @@
+//! The `backup` commands, for disks. `cluster::backup` is for the cluster's state.
+
+pub mod args;
+#[cfg(test)]
+mod test;
+
+use std::time::Duration;
+
+use nube_client::Client;
+use nube_client::error::{Exit, Result};
+use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
+use nube_proto::v1::backup_service_client::BackupServiceClient;
+use nube_proto::v1::{
+    Backup, BackupSchedule, BackupSource, CreateBackupRequest, DeleteBackupRequest,
+    DeleteBackupScheduleRequest, GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest,
+    SetBackupScheduleRequest,
+};
+use nube_types::{Labels, VolumeId};
+
+use self::args::{Backup as Verb, Take};
+use super::volume::args::{Create, Limits};
+use super::{App, instance, label, operation, snapshot, volume};
+use crate::output::progress::Progress;
+use crate::output::table::{Fields, Style, Table};
+
+/// The controller answers when it has read the whole backup.
+const VERIFY_MAX: Duration = Duration::from_secs(3600);
+
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    match verb {
+        Verb::Create { source, take } => create(app, &client, source.into(), take).await,
+        Verb::List { source, filter } => list(app, &client, source.into(), filter.labels()).await,
+        Verb::Show(backup) => {
+            let backup = get(&client, backup.name).await?;
+            app.output.message(&backup, |_| details(&backup))
+        }
+        Verb::Verify(backup) => verify(app, &client, backup.name).await,
+        Verb::Restore {
+            backup,
+            new_volume,
+            size,
+            settings,
+        } => {
+            let args = Create {
+                name: new_volume,
+                size,
+                image: None,
+                backup: Some(backup.name),
+                settings,
+                limits: Limits::default(),
+            };
+            volume::create(app, &client, args).await
+        }
+        Verb::Delete(backup) => {
+            let say = format!("deleted {}\n", escape(&backup.name));
+            let request = DeleteBackupRequest {
+                request_id: client.request_id(),
+                backup: backup.name,
+            };
+            let done = call!(
+                client,
+                "delete backup",
+                BackupServiceClient.delete_backup(request)
+            )?;
+            app.output.message(&done, |_| say)
+        }
+        Verb::Schedule {
+            source,
+            every,
+            keep,
+        } => schedule(app, &client, source.into(), every, keep).await,
+        Verb::Unschedule(source) => unschedule(app, &client, source.into()).await,
+        Verb::Schedules => {
+            let request = ListBackupSchedulesRequest::default();
+            let all = pages!(client, "list backup schedules", BackupServiceClient.list_backup_schedules(request) -> schedules);
+            app.output
+                .message(&all, |style| schedules(style, &all.schedules))
+        }
+    }
+}
+
+/// Prints the backup, or its operation with `--no-wait`.
+pub async fn create(app: &App, client: &Client, source: BackupSource, take: Take) -> Result<()> {
+    let request = CreateBackupRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+        name: take.name.unwrap_or_default(),
+    };
+    let mut one = [call!(
+        client,
+        "back up",
+        BackupServiceClient.create_backup(request)
+    )?];
+    if take.wait.no_wait {
+        return app
+            .output
+            .message(&one[0], |style| operation::table(style, &one));
+    }
+    operation::follow_all(client, &mut one, take.wait).await?;
+    let [ended] = one;
+    let backup = get(client, ended.backup_id).await?;
+    snapshot::warn_if_crash_consistent(backup.disk_use());
+    app.output.message(&backup, |_| details(&backup))
+}
+
+async fn get(client: &Client, backup: String) -> Result<Backup> {
+    let request = GetBackupRequest { backup };
+    call!(
+        client,
+        "show backup",
+        BackupServiceClient.get_backup(request)
+    )
+}
+
+async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) -> Result<()> {
+    let request = ListBackupsRequest {
+        labels,
+        ..Default::default()
+    };
+    let mut all =
+        pages!(client, "list backups", BackupServiceClient.list_backups(request) -> backups);
+    if source != BackupSource::default() {
+        let was_its = |backup: &Backup| was_named(backup, &source);
+        let ids = match disk_ids(client, &source).await {
+            // Backups outlive their disk.
+            Err(error) if error.exit() == Exit::NotFound && all.backups.iter().any(was_its) => {
+                Vec::new()
+            }
+            other => other?,
+        };
+        all.backups
+            .retain(|backup| was_its(backup) || ids.contains(&backup.source_id));
+    }
+    all.backups.sort_by_key(|backup| backup.created_at_ms);
+    app.output.message(&all, |style| table(style, &all.backups))
+}
+
+/// Whether `source` meant the backup's disk when the backup was made.
+fn was_named(backup: &Backup, source: &BackupSource) -> bool {
+    let named = match backup.source_id.parse::<VolumeId>() {
+        Ok(_) => &source.volume,
+        Err(_) => &source.instance,
+    };
+    *named == backup.source_id || *named == backup.source_name
+}
+
+/// The ids that `source` means now. An instance also stands for its root volume.
+async fn disk_ids(client: &Client, source: &BackupSource) -> Result<Vec<String>> {
+    if source.instance.is_empty() {
+        return Ok(vec![volume::get(client, &source.volume).await?.id]);
+    }
+    let id = instance::get(client, &source.instance).await?.id;
+    let attached = volume::list(client, id.clone(), Labels::new()).await?;
+    let root = attached.volumes.into_iter().filter(|volume| volume.is_root);
+    Ok(root.map(|volume| volume.id).chain([id]).collect())
+}
+
+async fn verify(app: &App, client: &Client, backup: String) -> Result<()> {
+    let progress = Progress::new();
+    let track = progress.track(&backup);
+    track.doing("verifying");
+    let request = GetBackupRequest { backup };
+    let attempt = |link| {
+        let request = request.clone();
+        async move { BackupServiceClient::new(link).verify_backup(request).await }
+    };
+    let backup = client
+        .call_slow("verify backup", VERIFY_MAX, attempt)
+        .await?;
+    drop(track);
+    let say = format!("backup {} is intact\n", escape(&backup.name));
+    app.output.message(&backup, |_| say)
+}
+
+async fn schedule(
+    app: &App,
+    client: &Client,
+    source: BackupSource,
+    every_seconds: u64,
+    keep: u32,
+) -> Result<()> {
+    let request = SetBackupScheduleRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+        every_seconds,
+        keep,
+    };
+    let set = call!(
+        client,
+        "schedule backups",
+        BackupServiceClient.set_backup_schedule(request)
+    )?;
+    app.output
+        .message(&set, |style| schedules(style, std::slice::from_ref(&set)))
+}
+
+async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<()> {
+    let disk = escape(&format!("{}{}", source.instance, source.volume));
+    let request = DeleteBackupScheduleRequest {
+        request_id: client.request_id(),
+        source: Some(source),
+    };
+    let done = call!(
+        client,
+        "end backup schedule",
+        BackupServiceClient.delete_backup_schedule(request)
+    )?;
+    let say = format!("{disk} has no backup schedule now; its backups stay\n");
+    app.output.message(&done, |_| say)
+}
+
+/// As `--every` takes it.
+fn interval(seconds: u64) -> String {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let exact = units
+        .into_iter()
+        .find(|(unit, _)| seconds.is_multiple_of(*unit));
+    let (unit, letter) = exact.unwrap_or((1, 's'));
+    format!("{}{letter}", seconds / unit)
+}
+
+fn made_by(backup: &Backup) -> &'static str {
+    if backup.scheduled {
+        "schedule"
+    } else {
+        "request"
+    }
+}
+
+fn table(style: Style, backups: &[Backup]) -> String {
+    let header = [
+        "NAME", "OF", ">SIZE", ">STORED", "CREATED", "+BY", "+>MONTH", "+ID",
+    ];
+    let mut table = Table::new(style, &header);
+    for backup in backups {
+        table.row([
+            backup.name.as_str().into(),
+            backup.source_name.as_str().into(),
+            mib(backup.size_mib).into(),
+            amount_mib(backup.stored_mib).into(),
+            time(backup.created_at_ms).into(),
+            made_by(backup).into(),
+            style.money(backup.price_nanos_per_month).into(),
+            backup.id.as_str().into(),
+        ]);
+    }
+    table.render_or("no backups; `cloudctl backup create INSTANCE` makes one")
+}
+
+fn schedules(style: Style, schedules: &[BackupSchedule]) -> String {
+    let header = ["OF", ">EVERY", ">KEEP", "NEXT", "PROBLEM", "+ID"];
+    let mut table = Table::new(style, &header);
+    for schedule in schedules {
+        table.row([
+            or_dash(&schedule.source_name).into(),
+            interval(schedule.every_seconds).into(),
+            schedule.keep.to_string().into(),
+            time(schedule.next_at_ms).into(),
+            or_dash(&schedule.problem).into(),
+            schedule.source_id.as_str().into(),
+        ]);
+    }
+    table.render_or(
+        "no schedules; `cloudctl backup schedule INSTANCE --every 1d --keep 7` makes one",
+    )
+}
+
+fn details(backup: &Backup) -> String {
+    let mut fields = Fields::default();
+    fields.add("name", &backup.name);
+    fields.add("id", &backup.id);
+    fields.add(
+        "of",
+        format!("{} ({})", backup.source_name, backup.source_id),
+    );
+    fields.add("size", mib(backup.size_mib));
+    let (stored, price) = (
+        amount_mib(backup.stored_mib),
+        money(backup.price_nanos_per_month, 4),
+    );
+    fields.add(
+        "stored",
+        format!("{stored}, {price} {} a month", backup.currency),
+    );
+    fields.add("copy", snapshot::explained(backup.disk_use()));
+    fields.add(
+        "bootable",
+        if backup.image_id.is_empty() {
+            ""
+        } else {
+            "yes"
+        },
+    );
+    fields.add("image", &backup.image_id);
+    fields.add("made by", made_by(backup));
+    fields.add("labels", label::text(&backup.labels));
+    fields.add("created", time(backup.created_at_ms));
+    fields.render()
+}

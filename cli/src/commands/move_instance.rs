@@ -1,0 +1,93 @@
+//! `move`, and the evacuation of a host.
+
+use clap::Args;
+use nube_client::error::Result;
+use nube_client::{Client, wait};
+use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::v1::{DesiredState, EvacuateNodeRequest, InstanceState, MoveInstanceRequest};
+
+use super::operation::{self, Wait};
+use super::{App, instance};
+use crate::complete;
+
+/// Move an instance and its local volumes to another host.
+///
+/// A running VM keeps running. A running container is stopped, and started on the new host. The
+/// instance keeps its addresses. Sessions of `cloudctl ssh` and connections to the internet that
+/// the old host translated end.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl move web
+  cloudctl move web --to node-2 --cold")]
+pub struct MoveArgs {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    pub instance: String,
+
+    /// The new host. Requires a role in the cluster. Default: the scheduler chooses.
+    #[arg(long, value_name = "NODE", add = complete::names("node"))]
+    pub to: Option<String>,
+
+    /// Stop a running VM for the move. This also works between different processors.
+    #[arg(long)]
+    pub cold: bool,
+
+    #[command(flatten)]
+    pub wait: Wait,
+}
+
+pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let request = MoveInstanceRequest {
+        request_id: client.request_id(),
+        instance: args.instance,
+        node: args.to.unwrap_or_default(),
+        cold: args.cold,
+    };
+    let mut begun = [call!(
+        client,
+        "move",
+        OperationServiceClient.move_instance(request)
+    )?];
+    operation::follow_all(&client, &mut begun, args.wait).await?;
+    if !args.wait.no_wait && !begun[0].live {
+        await_restart(&client, &begun[0].resource_id).await?;
+    }
+    app.output
+        .message(&begun[0], |style| operation::table(style, &begun))
+}
+
+/// A cold move has succeeded before its instance runs again. The start has a deadline.
+async fn await_restart(client: &Client, id: &str) -> Result<()> {
+    let now = instance::get(client, id).await?;
+    if now.desired_state() == DesiredState::Running {
+        wait::until(client, &now, InstanceState::Running, |_| {}).await?;
+    }
+    Ok(())
+}
+
+pub async fn evacuate(
+    app: &App,
+    client: &Client,
+    node: String,
+    cold: bool,
+    wait: Wait,
+) -> Result<()> {
+    let request = EvacuateNodeRequest {
+        request_id: client.request_id(),
+        node,
+        cold,
+    };
+    let mut answer = call!(
+        client,
+        "evacuate",
+        OperationServiceClient.evacuate_node(request)
+    )?;
+    operation::follow_all(client, &mut answer.operations, wait).await?;
+    app.output
+        .message(&answer, |style| match answer.operations.as_slice() {
+            [] => "the host is drained, and has nothing to move".to_owned(),
+            all => operation::table(style, all),
+        })
+}

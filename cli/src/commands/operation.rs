@@ -1,0 +1,345 @@
+//! The `operation` commands, and the wait for operations that other commands start.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+use nube_present::text::{age, amount_mib, enum_word, or_dash, time};
+use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::v1::{
+    CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationState,
+    OperationStep,
+};
+
+use super::App;
+use crate::args::parse_seconds;
+use crate::output::now_ms;
+use crate::output::progress::{Progress, Track};
+use crate::output::table::{Fields, Style, Table, Tone, Value};
+
+const POLL: Duration = Duration::from_millis(250);
+/// A step that lasts prints a line this often.
+const LINE_EVERY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Subcommand)]
+pub enum OperationCommand {
+    /// List running operations, and those that ended within the last day.
+    #[command(visible_alias = "ls")]
+    List {
+        /// Include all projects. Requires a role in the cluster.
+        #[arg(long)]
+        all_projects: bool,
+    },
+    /// Show one operation.
+    Show {
+        /// The operation's id.
+        id: String,
+    },
+    /// Wait until an operation ends. Fails unless it succeeds.
+    Wait {
+        /// The operation's id.
+        id: String,
+        /// Stop waiting after this long, 1 to 86400. The operation continues.
+        #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+        wait_timeout: Option<Duration>,
+    },
+    /// Cancel an operation. The instance of a cancelled move stays on its host.
+    Cancel {
+        /// The operation's id.
+        id: String,
+    },
+}
+
+// No doc comment: clap would show it instead of the command's help.
+#[derive(Debug, Clone, Copy, Default, Args)]
+#[group(skip)]
+pub struct Wait {
+    /// Return as soon as the request is accepted.
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Stop waiting after this long, 1 to 86400. The operation continues.
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub wait_timeout: Option<Duration>,
+}
+
+pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let operation = match verb {
+        OperationCommand::List { all_projects } => {
+            let request = ListOperationsRequest {
+                all_projects,
+                ..Default::default()
+            };
+            let mut all = pages!(client, "list operations", OperationServiceClient.list_operations(request) -> operations);
+            all.operations.sort_by_key(|one| one.created_at_ms);
+            return app
+                .output
+                .message(&all, |style| table(style, &all.operations));
+        }
+        OperationCommand::Show { id } => get(&client, &id).await?,
+        OperationCommand::Wait { id, wait_timeout } => {
+            let mut one = [get(&client, &id).await?];
+            let wait = Wait {
+                no_wait: false,
+                wait_timeout,
+            };
+            follow_all(&client, &mut one, wait).await?;
+            let [ended] = one;
+            ended
+        }
+        OperationCommand::Cancel { id } => {
+            let request = CancelOperationRequest {
+                request_id: client.request_id(),
+                operation: id,
+            };
+            call!(
+                client,
+                "cancel operation",
+                OperationServiceClient.cancel_operation(request)
+            )?
+        }
+    };
+    app.output.message(&operation, |_| details(&operation))
+}
+
+pub async fn get(client: &Client, id: &str) -> Result<Operation> {
+    let operation = id.to_owned();
+    let request = GetOperationRequest { operation };
+    call!(
+        client,
+        "show operation",
+        OperationServiceClient.get_operation(request)
+    )
+}
+
+/// Updates the operations until all have ended, so that one failure does not hide another.
+/// Each has a deadline in the cluster, so the wait ends without a timeout too.
+pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> Result<()> {
+    if wait.no_wait {
+        return Ok(());
+    }
+    let (progress, begun) = (Progress::new(), Instant::now());
+    let mut reports: Vec<_> = all.iter().map(|one| Report::new(&progress, one)).collect();
+    loop {
+        for (report, one) in reports.iter_mut().zip(&*all) {
+            report.see(one);
+        }
+        let Some(first) = all.iter().find(|one| is_running(one)) else {
+            return outcome(all);
+        };
+        if let Some(limit) = wait.wait_timeout.filter(|limit| begun.elapsed() >= *limit) {
+            let text = format!(
+                "{} has not ended after {} s",
+                subject(first),
+                limit.as_secs()
+            );
+            let hint = format!("it continues: `cloudctl operation wait {}`", first.id);
+            return Err(Error::new(Exit::Unavailable, text).hint(hint));
+        }
+        tokio::time::sleep(POLL).await;
+        for one in all.iter_mut().filter(|one| is_running(one)) {
+            *one = get(client, &one.id).await?;
+        }
+    }
+}
+
+struct Report<'a> {
+    progress: &'a Progress,
+    /// Absent while the operation is queued and after its end, so that spinners fit the screen.
+    track: Option<Track<'a>>,
+    name: String,
+    shown: Option<(OperationState, OperationStep)>,
+    shown_at: Instant,
+}
+
+impl<'a> Report<'a> {
+    fn new(progress: &'a Progress, one: &Operation) -> Self {
+        Self {
+            progress,
+            track: None,
+            name: name(one).to_owned(),
+            shown: None,
+            shown_at: Instant::now(),
+        }
+    }
+
+    fn see(&mut self, now: &Operation) {
+        let (stage, line) = (Some((now.state(), now.step())), summary(now));
+        let is_active = is_running(now) && now.step() != OperationStep::Queued;
+        if is_active {
+            let track = self
+                .track
+                .get_or_insert_with(|| self.progress.track(&self.name));
+            track.doing(&line);
+        } else {
+            self.track = None;
+        }
+        if stage != self.shown || (is_active && self.shown_at.elapsed() >= LINE_EVERY) {
+            self.progress.say(&format!("{}: {line}", self.name));
+            (self.shown, self.shown_at) = (stage, Instant::now());
+        }
+    }
+}
+
+fn outcome(ended: &[Operation]) -> Result<()> {
+    let mut failures = ended.iter().filter_map(|one| match one.state() {
+        OperationState::Succeeded => None,
+        OperationState::Cancelled => Some(format!("{} was cancelled", subject(one))),
+        _ => Some(format!("{} failed: {}", subject(one), one.problem)),
+    });
+    match failures.next() {
+        Some(first) => Err(failures.fold(Error::failed(first), Error::detail)),
+        None => Ok(()),
+    }
+}
+
+fn is_running(one: &Operation) -> bool {
+    one.state() == OperationState::Running
+}
+
+fn name(one: &Operation) -> &str {
+    match one.resource_name.as_str() {
+        "" => &one.resource_id,
+        name => name,
+    }
+}
+
+fn kind(one: &Operation) -> String {
+    enum_word(one.kind().as_str_name(), "OPERATION_KIND")
+}
+
+fn subject(one: &Operation) -> String {
+    format!("the {} of `{}`", kind(one), name(one))
+}
+
+/// The step of a running operation, or else how it ended.
+fn stage(one: &Operation) -> String {
+    match one.step() {
+        step if is_running(one) && step != OperationStep::Unspecified => {
+            enum_word(step.as_str_name(), "OPERATION_STEP")
+        }
+        _ => enum_word(one.state().as_str_name(), "OPERATION_STATE"),
+    }
+}
+
+fn copied(one: &Operation) -> String {
+    if !is_running(one) || one.total_bytes == 0 {
+        return String::new();
+    }
+    let (done, total) = (one.done_bytes >> 20, one.total_bytes >> 20);
+    format!("{} of {}", amount_mib(done), amount_mib(total))
+}
+
+fn hosts(one: &Operation) -> String {
+    match (one.source_node_name.as_str(), one.target_node_name.as_str()) {
+        ("", "") => String::new(),
+        (from, "") => format!("from {from}"),
+        (from, to) => format!("{} to {to}", or_dash(from)),
+    }
+}
+
+/// For example `copying, 64 MiB of 256 MiB, node-1 to node-2`.
+pub fn summary(one: &Operation) -> String {
+    let mut parts = vec![stage(one), copied(one), hosts(one)];
+    parts.retain(|part| !part.is_empty());
+    parts.join(", ")
+}
+
+pub fn tone(one: &Operation) -> Tone {
+    match one.state() {
+        OperationState::Running => Tone::Busy,
+        OperationState::Succeeded => Tone::Good,
+        OperationState::Failed => Tone::Bad,
+        _ => Tone::Plain,
+    }
+}
+
+pub fn table(style: Style, all: &[Operation]) -> String {
+    let header = [
+        "ID", "KIND", "RESOURCE", "STATE", "COPIED", "HOSTS", ">AGE", "+PROBLEM",
+    ];
+    let mut table = Table::new(style, &header);
+    for one in all {
+        table.row([
+            one.id.as_str().into(),
+            kind(one).into(),
+            name(one).into(),
+            Value::new(stage(one), tone(one)),
+            or_dash(&copied(one)).into(),
+            or_dash(&hosts(one)).into(),
+            age(one.created_at_ms, now_ms()).into(),
+            or_dash(&one.problem).into(),
+        ]);
+    }
+    table.render_or("no operations; moves and backups are listed for a day")
+}
+
+fn details(one: &Operation) -> String {
+    let mut fields = Fields::default();
+    fields.add("id", &one.id);
+    fields.add("kind", kind(one) + if one.live { ", live" } else { "" });
+    fields.add(
+        "resource",
+        format!("{} ({})", or_dash(&one.resource_name), one.resource_id),
+    );
+    fields.add("state", stage(one));
+    fields.add("problem", &one.problem);
+    fields.add("copied", copied(one));
+    fields.add("hosts", hosts(one));
+    fields.add("backup", &one.backup_id);
+    fields.add("created", time(one.created_at_ms));
+    match is_running(one) {
+        true => fields.add("deadline", time(one.deadline_ms)),
+        false => fields.add("ended", time(one.ended_at_ms)),
+    }
+    fields.render()
+}
+
+#[cfg(test)]
+mod test {
+    use nube_proto::v1::OperationKind;
+
+    use super::*;
+
+    fn sample(name: &str, state: OperationState) -> Operation {
+        Operation {
+            kind: OperationKind::Move.into(),
+            resource_name: name.into(),
+            state: state.into(),
+            problem: "no host has room".into(),
+            ..Operation::default()
+        }
+    }
+
+    #[test]
+    fn every_operation_that_did_not_succeed_is_reported() {
+        let all = [
+            sample("web", OperationState::Succeeded),
+            sample("db", OperationState::Failed),
+            sample("mail", OperationState::Cancelled),
+        ];
+        assert!(outcome(&all[..1]).is_ok());
+        let text = outcome(&all).expect_err("two did not succeed").render();
+        assert!(
+            text.contains("the move of `db` failed: no host has room"),
+            "{text}"
+        );
+        assert!(text.contains("the move of `mail` was cancelled"), "{text}");
+        assert!(!text.contains("web"), "{text}");
+    }
+
+    #[test]
+    fn a_summary_has_only_what_is_known() {
+        let mut one = sample("web", OperationState::Running);
+        one.set_step(OperationStep::Queued);
+        assert_eq!(summary(&one), "queued");
+        one.set_step(OperationStep::Copying);
+        (one.done_bytes, one.total_bytes) = (64 << 20, 256 << 20);
+        (one.source_node_name, one.target_node_name) = ("a".into(), "b".into());
+        assert_eq!(summary(&one), "copying, 64 MiB of 256 MiB, a to b");
+        one.set_state(OperationState::Succeeded);
+        assert_eq!(summary(&one), "succeeded, a to b");
+    }
+}

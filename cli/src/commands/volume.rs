@@ -1,0 +1,368 @@
+//! The `volume` commands.
+
+pub mod args;
+#[cfg(test)]
+mod test;
+
+use std::time::{Duration, Instant};
+
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+use nube_present::text::{enum_word, escape, mib, money, or_dash, time};
+use nube_proto::v1::label_service_client::LabelServiceClient;
+use nube_proto::v1::volume_service_client::VolumeServiceClient;
+use nube_proto::v1::{
+    AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
+    DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
+    SetLabelsRequest, UpdateVolumeRequest, Volume, VolumeBackend, VolumeContent, VolumeState,
+};
+use nube_types::Labels;
+
+use self::args::{Backend, Create, Limits, Volume as Verb, Wait};
+use super::{App, backup, label};
+use crate::args::Confirm;
+use crate::output::progress::Progress;
+use crate::output::table::{Fields, Style, Table, Tone, Value};
+
+const POLL: Duration = Duration::from_millis(250);
+/// A host repeats a failed update without end, so the command gives up for it.
+const PROBLEM_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Attached,
+    Detached,
+    Updated,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Reached,
+    Pending,
+    Failed,
+}
+
+pub async fn run(app: &App, verb: Verb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let (volume, goal, wait) = match verb {
+        Verb::Create(args) => return create(app, &client, args).await,
+        Verb::List { instance, filter } => {
+            let all = list(&client, instance.unwrap_or_default(), filter.labels()).await?;
+            return app.output.message(&all, |style| table(style, &all.volumes));
+        }
+        Verb::Show(volume) => {
+            let volume = get(&client, &volume.name).await?;
+            return app.output.message(&volume, |_| details(&volume));
+        }
+        Verb::Delete { volume, confirm } => {
+            return delete(app, &client, &volume.name, confirm).await;
+        }
+        Verb::Snapshot { volume, take } => {
+            let source = BackupSource {
+                volume: volume.name,
+                ..Default::default()
+            };
+            return backup::create(app, &client, source, take).await;
+        }
+        Verb::Attach {
+            volume,
+            instance,
+            path,
+            wait,
+        } => {
+            let volume = attach(&client, volume.name, instance, path).await?;
+            (volume, Goal::Attached, wait)
+        }
+        Verb::Detach { volume, wait } => {
+            (detach(&client, volume.name).await?, Goal::Detached, wait)
+        }
+        Verb::Resize { volume, size, wait } => {
+            let volume = update(&client, volume.name, size, Limits::default()).await?;
+            (volume, Goal::Updated, wait)
+        }
+        Verb::Set {
+            volume,
+            limits,
+            wait,
+        } => {
+            let volume = update(&client, volume.name, 0, limits).await?;
+            (volume, Goal::Updated, wait)
+        }
+    };
+    let volume = settle(&client, volume, goal, wait).await?;
+    app.output.message(&volume, |_| details(&volume))
+}
+
+pub async fn get(client: &Client, name: &str) -> Result<Volume> {
+    let volume = name.to_owned();
+    let request = GetVolumeRequest { volume };
+    call!(
+        client,
+        "show volume",
+        VolumeServiceClient.get_volume(request)
+    )
+}
+
+/// `instance` is empty for all volumes.
+pub async fn list(
+    client: &Client,
+    instance: String,
+    labels: Labels,
+) -> Result<ListVolumesResponse> {
+    let request = ListVolumesRequest {
+        instance,
+        labels,
+        ..Default::default()
+    };
+    let mut all =
+        pages!(client, "list volumes", VolumeServiceClient.list_volumes(request) -> volumes);
+    all.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(all)
+}
+
+pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
+    let labels: Labels = args.settings.labels.into_iter().flatten().collect();
+    client.allow_mutations(1 + usize::from(!labels.is_empty()))?;
+    let backend = match args.settings.backend {
+        Backend::Local => VolumeBackend::Local,
+        Backend::Ceph => VolumeBackend::Ceph,
+    };
+    let request = CreateVolumeRequest {
+        request_id: client.request_id(),
+        name: args.name,
+        size_mib: args.size.unwrap_or_default(),
+        backend: backend.into(),
+        image: args.image.unwrap_or_default(),
+        backup: args.backup.unwrap_or_default(),
+        data_only: args.settings.data_only,
+        iops: args.limits.iops.unwrap_or_default(),
+        mib_per_second: args.limits.throughput.unwrap_or_default(),
+    };
+    let mut volume = call!(
+        client,
+        "create volume",
+        VolumeServiceClient.create_volume(request)
+    )?;
+    if !labels.is_empty() {
+        let request = SetLabelsRequest {
+            request_id: client.request_id(),
+            kind: "volume".to_owned(),
+            resource: volume.id.clone(),
+            labels,
+            ..Default::default()
+        };
+        let name = &volume.name;
+        let hint = format!("the volume exists; `cloudctl label volume {name}` sets its labels");
+        call!(client, "label", LabelServiceClient.set_labels(request))
+            .map_err(|error| error.hint(hint))?;
+        volume = get(client, &volume.id).await?;
+    }
+    app.output.message(&volume, |_| details(&volume))
+}
+
+async fn attach(
+    client: &Client,
+    volume: String,
+    instance: String,
+    path: Option<String>,
+) -> Result<Volume> {
+    let request = AttachVolumeRequest {
+        request_id: client.request_id(),
+        volume,
+        instance,
+        path: path.unwrap_or_default(),
+    };
+    call!(
+        client,
+        "attach volume",
+        VolumeServiceClient.attach_volume(request)
+    )
+}
+
+async fn detach(client: &Client, volume: String) -> Result<Volume> {
+    let request_id = client.request_id();
+    let request = DetachVolumeRequest { request_id, volume };
+    call!(
+        client,
+        "detach volume",
+        VolumeServiceClient.detach_volume(request)
+    )
+}
+
+async fn update(client: &Client, volume: String, size_mib: u64, limits: Limits) -> Result<Volume> {
+    let request = UpdateVolumeRequest {
+        request_id: client.request_id(),
+        volume,
+        size_mib,
+        iops: limits.iops.unwrap_or_default(),
+        mib_per_second: limits.throughput.unwrap_or_default(),
+    };
+    call!(
+        client,
+        "change volume",
+        VolumeServiceClient.update_volume(request)
+    )
+}
+
+async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Result<()> {
+    let volume = get(client, name).await?;
+    let loss = format!("volume {} and its data", volume.name);
+    crate::confirm::ask(confirm, &loss, &volume.name)?;
+    let request = DeleteVolumeRequest {
+        request_id: client.request_id(),
+        volume: volume.id,
+    };
+    let done = call!(
+        client,
+        "delete volume",
+        VolumeServiceClient.delete_volume(request)
+    )?;
+    let say = format!("deleted {}\n", escape(&volume.name));
+    app.output.message(&done, |_| say)
+}
+
+/// `instance` is the id that the volume had in the answer to the request. Another user may attach
+/// the volume elsewhere between two polls.
+fn verdict_on(goal: Goal, instance: &str, volume: &Volume) -> Verdict {
+    let is_there = !instance.is_empty() && volume.instance_id == instance;
+    match (goal, volume.state()) {
+        (Goal::Detached, _) if !is_there => Verdict::Reached,
+        (Goal::Attached, VolumeState::Attached) if is_there => Verdict::Reached,
+        (Goal::Attached, VolumeState::Attaching) if is_there => Verdict::Pending,
+        (Goal::Detached, VolumeState::Detaching) => Verdict::Pending,
+        (Goal::Attached | Goal::Detached, _) | (_, VolumeState::Lost) => Verdict::Failed,
+        (Goal::Updated, _) if volume.settled => Verdict::Reached,
+        (Goal::Updated, _) => Verdict::Pending,
+    }
+}
+
+/// Waits until the volume's host has carried out the change.
+async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> Result<Volume> {
+    if wait.no_wait {
+        return Ok(volume);
+    }
+    let (doing, done) = match goal {
+        Goal::Attached => ("attaching", "attached"),
+        Goal::Detached => ("detaching", "detached"),
+        Goal::Updated => ("changing", "changed"),
+    };
+    let (name, instance) = (volume.name.clone(), volume.instance_id.clone());
+    let look = format!("`cloudctl volume show {name}` shows its state");
+    let (progress, begun) = (Progress::new(), Instant::now());
+    let track = progress.track(&name);
+    track.doing(doing);
+    let (mut shown, mut well_at) = (String::new(), begun);
+    loop {
+        let problem = &volume.problem;
+        match verdict_on(goal, &instance, &volume) {
+            Verdict::Reached => break,
+            Verdict::Failed => {
+                let why = match problem.as_str() {
+                    "" => format!("it is now {}", state(&volume)),
+                    problem => problem.to_owned(),
+                };
+                return Err(Error::failed(format!("`{name}` was not {done}: {why}")).hint(look));
+            }
+            Verdict::Pending if problem.is_empty() => well_at = Instant::now(),
+            Verdict::Pending if goal == Goal::Updated && well_at.elapsed() >= PROBLEM_MAX => {
+                let text = format!("`{name}` has not changed yet: {problem}");
+                return Err(Error::failed(text).hint("its host keeps trying"));
+            }
+            Verdict::Pending if *problem == shown => {}
+            Verdict::Pending => {
+                track.done(&format!("still {doing}: {problem}"));
+                shown.clone_from(problem);
+            }
+        }
+        if begun.elapsed() >= wait.wait_timeout {
+            let seconds = wait.wait_timeout.as_secs();
+            let text = format!("`{name}` is still {doing} after {seconds} s");
+            return Err(Error::new(Exit::Unavailable, text).hint(look));
+        }
+        tokio::time::sleep(POLL).await;
+        volume = get(client, &volume.id).await?;
+    }
+    track.done(done);
+    Ok(volume)
+}
+
+fn state(volume: &Volume) -> String {
+    enum_word(volume.state().as_str_name(), "VOLUME_STATE")
+}
+
+fn backend(volume: &Volume) -> String {
+    enum_word(volume.backend().as_str_name(), "VOLUME_BACKEND")
+}
+
+fn table(style: Style, volumes: &[Volume]) -> String {
+    let header = [
+        "NAME", "STATE", ">SIZE", "BACKEND", "INSTANCE", ">MONTH", "+PATH", "+>IOPS", "+>MIB/S",
+        "+ZONE", "+ID",
+    ];
+    let mut table = Table::new(style, &header);
+    for volume in volumes {
+        let tone = match volume.state() {
+            VolumeState::Lost => Tone::Bad,
+            VolumeState::Attaching | VolumeState::Detaching => Tone::Busy,
+            VolumeState::Attached => Tone::Good,
+            VolumeState::Available | VolumeState::Unspecified => Tone::Plain,
+        };
+        table.row([
+            volume.name.as_str().into(),
+            Value::new(state(volume), tone),
+            mib(volume.size_mib).into(),
+            backend(volume).into(),
+            or_dash(&volume.instance_name).into(),
+            style.money(volume.price_nanos_per_month).into(),
+            or_dash(if volume.is_root { "/" } else { &volume.path }).into(),
+            volume.iops.to_string().into(),
+            volume.mib_per_second.to_string().into(),
+            or_dash(&volume.zone).into(),
+            volume.id.as_str().into(),
+        ]);
+    }
+    table.render_or("no volumes; `cloudctl volume create NAME --size 10GiB` makes one")
+}
+
+fn details(volume: &Volume) -> String {
+    let mut fields = Fields::default();
+    fields.add("name", &volume.name);
+    fields.add("id", &volume.id);
+    fields.add("state", state(volume));
+    fields.add("problem", &volume.problem);
+    fields.add("size", mib(volume.size_mib));
+    fields.add("backend", backend(volume));
+    let content = match volume.content() {
+        VolumeContent::Unspecified => "",
+        VolumeContent::Block => "block device, for VMs",
+        VolumeContent::Filesystem => "file system, for containers",
+        VolumeContent::ContainerRoot => "root of a container",
+    };
+    fields.add("content", content);
+    fields.add(
+        "bootable",
+        if volume.image_id.is_empty() {
+            ""
+        } else {
+            "yes"
+        },
+    );
+    fields.add("image", &volume.image_id);
+    let role = if volume.is_root {
+        "root of"
+    } else {
+        "instance"
+    };
+    fields.add(role, &volume.instance_name);
+    fields.add("path", &volume.path);
+    let (iops, rate) = (volume.iops, volume.mib_per_second);
+    fields.add("limits", format!("{iops} IOPS, {rate} MiB/s"));
+    fields.add("zone", &volume.zone);
+    fields.add("host", &volume.node_name);
+    let price = money(volume.price_nanos_per_month, 2);
+    fields.add("price", format!("{price} {} a month", volume.currency));
+    fields.add("labels", label::text(&volume.labels));
+    fields.add("created", time(volume.created_at_ms));
+    fields.render()
+}

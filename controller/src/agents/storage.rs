@@ -1,0 +1,197 @@
+//! The volumes and moves in a node's desired state, and the node's reports about them.
+
+use std::net::Ipv4Addr;
+
+use nube_proto::agent::v1::{
+    DesiredInstance, DesiredMove, DesiredVolume, MoveStep, StorageReport, VolumeSource, VolumeUser,
+};
+use nube_state::backup::{self, job};
+use nube_state::command::ReportStorage;
+use nube_state::operation::moves::{self, MoveResult, Task};
+use nube_state::volume::host::VolumeResult;
+use nube_state::volume::{self, Remnant, Source};
+use nube_state::{Blob, Instance, Operation, State, Volume, operation};
+use nube_types::limits::{INSTANCES_MAX, REASON_BYTES_MAX};
+use nube_types::{InstanceId, NodeId, VolumeId};
+use tonic::Status;
+
+use super::facts::cut;
+use crate::auth::secret::Secret;
+use crate::wire::convert::{self, blob, storage};
+
+const STEPS: [(Task, MoveStep); 5] = [
+    (Task::Send, MoveStep::Send),
+    (Task::Receive, MoveStep::Receive),
+    (Task::Finish, MoveStep::Finish),
+    (Task::Resume, MoveStep::Resume),
+    (Task::Discard, MoveStep::Discard),
+];
+
+fn source(source: &Source) -> VolumeSource {
+    match source {
+        Source::Backup { index, .. } => VolumeSource {
+            backup_index: Some(blob(index)),
+            ..VolumeSource::default()
+        },
+        Source::Image {
+            disk,
+            format,
+            layer,
+        } => VolumeSource {
+            backup_index: None,
+            disk: disk.as_ref().map(blob),
+            disk_format: convert::disk_format(*format).into(),
+            layer: layer.as_ref().map(blob),
+        },
+    }
+}
+
+fn desired(state: &State, volume: &Volume) -> DesiredVolume {
+    DesiredVolume {
+        volume_id: volume.id.to_string(),
+        generation: volume.generation,
+        writer: volume.writer,
+        size_mib: volume.size.0,
+        backend: storage::backend(volume.backend).into(),
+        content: storage::content(volume.content).into(),
+        filled: volume.is_filled,
+        source: volume.source.as_ref().map(source),
+        user: volume.user(state).map(|it| VolumeUser {
+            instance_id: it.instance.to_string(),
+            root: it.slot.is_none(),
+            slot: it.slot.unwrap_or_default().into(),
+            path: it.path.clone(),
+        }),
+        iops: volume.iops,
+        mib_per_second: volume.mib_per_s,
+        destroy: false,
+    }
+}
+
+fn remnant(remnant: &Remnant) -> DesiredVolume {
+    DesiredVolume {
+        volume_id: remnant.volume.to_string(),
+        generation: remnant.generation,
+        backend: storage::backend(remnant.backend).into(),
+        destroy: remnant.destroy,
+        ..DesiredVolume::default()
+    }
+}
+
+/// What belongs to the node, and is withheld from it until it has finished the move.
+pub fn arriving(state: &State, node: NodeId) -> (Vec<InstanceId>, Vec<VolumeId>) {
+    let (mut instances, mut volumes) = (Vec::new(), Vec::new());
+    for (operation, it, _) in moves::on_node(state, node).filter(|(.., task)| *task == Task::Finish)
+    {
+        instances.extend(operation.instance());
+        volumes.extend(&it.volumes);
+    }
+    (instances, volumes)
+}
+
+pub fn volumes(state: &State, node: NodeId, withheld: &[VolumeId]) -> Vec<DesiredVolume> {
+    let own = volume::on_node(state, node).filter(|it| !withheld.contains(&it.id));
+    let remnants = volume::remnants_on(state, node).map(remnant);
+    own.map(|it| desired(state, it)).chain(remnants).collect()
+}
+
+pub fn moves(
+    state: &State,
+    secret: &Secret,
+    node: NodeId,
+    describe: &mut impl FnMut(&Instance) -> DesiredInstance,
+) -> Vec<DesiredMove> {
+    let desired = |(operation, it, task): (&Operation, &moves::Move, Task)| {
+        let instance = operation.instance().map(|id| {
+            let known = state
+                .instances
+                .get(&id)
+                .filter(|_| !matches!(task, Task::Resume | Task::Discard));
+            let mut instance = known.map(&mut *describe).unwrap_or_default();
+            instance.instance_id = id.to_string();
+            instance.placement_epoch += u32::from(task == Task::Receive);
+            instance
+        });
+        let volume = |id: &VolumeId| match state.volumes.get(id) {
+            Some(volume) => desired(state, volume),
+            // It was deleted, and the target must still discard its copy.
+            None => DesiredVolume {
+                volume_id: id.to_string(),
+                ..DesiredVolume::default()
+            },
+        };
+        let target = it
+            .to
+            .and_then(|to| state.nodes.get(&to)?.facts.overlay_address);
+        let step = STEPS.iter().find(|(known, _)| *known == task);
+        DesiredMove {
+            operation_id: operation.id.to_string(),
+            step: step.map_or(0, |(_, step)| (*step).into()),
+            live: it.is_live,
+            instance,
+            volumes: it.volumes.iter().map(volume).collect(),
+            target_address: target
+                .map(|it| Ipv4Addr::from_bits(it).to_string())
+                .unwrap_or_default(),
+            key: secret.move_key(operation.id).to_vec().into(),
+        }
+    };
+    moves::on_node(state, node).map(desired).collect()
+}
+
+/// The files that the node fills its volumes from, and the indexes that its backups start from.
+pub fn blobs(state: &State, node: NodeId) -> impl Iterator<Item = &Blob> {
+    let is_here = move |it: &&Operation| {
+        let disk = job::disk(state, it.project, it.subject);
+        it.as_backup().is_some() && disk.is_ok_and(|disk| disk.node == Some(node))
+    };
+    let running = operation::running(state).filter(is_here);
+    let earlier = running.flat_map(|it| backup::of_origin(state, it.project, it.subject));
+    let sources = volume::on_node(state, node).flat_map(Volume::blobs);
+    sources.chain(earlier.map(|it| &it.index))
+}
+
+/// Validates a report, and keeps the results that would change the state.
+pub fn news(
+    state: &State,
+    node: NodeId,
+    report: &StorageReport,
+) -> Result<Option<ReportStorage>, Status> {
+    let wrong = |what: &str| Status::invalid_argument(format!("storage: {what}"));
+    if report.volumes.len() + report.moves.len() > INSTANCES_MAX {
+        return Err(wrong("too many results"));
+    }
+    let (mut volumes, mut moves) = (Vec::new(), Vec::new());
+    for it in &report.volumes {
+        let result = VolumeResult {
+            volume: it
+                .volume_id
+                .parse()
+                .map_err(|_| wrong("malformed volume_id"))?,
+            generation: it.generation,
+            problem: cut(&it.problem, REASON_BYTES_MAX),
+        };
+        volumes.extend(result.is_news(state, node).then_some(result));
+    }
+    for it in &report.moves {
+        let task = STEPS.iter().find(|(_, step)| *step == it.step());
+        let result = MoveResult {
+            operation: it
+                .operation_id
+                .parse()
+                .map_err(|_| wrong("malformed operation_id"))?,
+            task: task.ok_or_else(|| wrong("unknown step"))?.0,
+            is_done: it.done,
+            problem: cut(&it.problem, REASON_BYTES_MAX),
+            done_bytes: it.done_bytes,
+            total_bytes: it.total_bytes,
+        };
+        moves.extend(result.is_news(state, node).then_some(result));
+    }
+    let is_empty = volumes.is_empty() && moves.is_empty();
+    Ok((!is_empty).then_some(ReportStorage {
+        node,
+        volumes,
+        moves,
+    }))
+}

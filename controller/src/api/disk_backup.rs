@@ -1,0 +1,194 @@
+//! The service for backups of disks. `reconcile::backups` does the work, and `backup` is about
+//! backups of the cluster.
+
+use nube_proto::v1;
+use nube_proto::v1::backup_service_server::BackupService;
+use nube_state::backup::schedule::BackupSchedule;
+use nube_state::backup::{self, Origin};
+use nube_state::command::{SetBackupSchedule, StartBackup};
+use nube_state::{Backup, Command, Kind, State, Volume, label, volume};
+use nube_types::{OperationId, ProjectId};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, mutate};
+use super::{operation, resolve};
+use crate::auth;
+use crate::context::SharedContext;
+use crate::images::replication;
+use crate::wire::convert::storage;
+use crate::wire::{field, page, status};
+
+pub struct Service(pub SharedContext);
+
+fn origin(
+    state: &State,
+    project: ProjectId,
+    source: Option<&v1::BackupSource>,
+) -> Result<Origin, Status> {
+    match source.map_or(("", ""), |it| (it.instance.as_str(), it.volume.as_str())) {
+        (instance, "") if !instance.is_empty() => {
+            let id = resolve::instance(state, project, instance)?.id;
+            let root = volume::root_of(state, id);
+            Ok(root.map_or(Origin::Instance(id), |it| Origin::Volume(it.id)))
+        }
+        ("", volume) if !volume.is_empty() => Ok(Origin::Volume(
+            resolve::owned::<Volume>(state, project, volume)?.id,
+        )),
+        _ => Err(status::invalid(
+            "source",
+            "required: either an instance or a volume",
+        )),
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for Service {
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<v1::Operation>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let name = (!change.name.is_empty()).then(|| field::name("name", &change.name));
+        let name = name.transpose()?;
+        let start = |state: &State| {
+            Ok(Command::StartBackup(StartBackup {
+                operation: OperationId(rand::random()),
+                project: permit.project,
+                origin: origin(state, permit.project, change.source.as_ref())?,
+                name: name.clone(),
+            }))
+        };
+        operation::shown(&mutate(&self.0, &change, &permit, start).await?, &permit)
+    }
+
+    async fn get_backup(
+        &self,
+        request: Request<v1::GetBackupRequest>,
+    ) -> Result<Response<v1::Backup>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let found = resolve::owned(&state, caller.project, &message.backup)?;
+        Ok(Response::new(storage::backup(&state, found)))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = backup::of_project(&state, caller.project)
+            .filter(|it| label::selects(&state, Kind::Backup, it.id.0, &message.labels));
+        let show = |it: &_| storage::backup(&state, it);
+        let (backups, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListBackupsResponse {
+            backups,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn verify_backup(
+        &self,
+        request: Request<v1::GetBackupRequest>,
+    ) -> Result<Response<v1::Backup>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let (backup, shown) = {
+            let state = self.0.read().await?;
+            let found: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
+            (found.clone(), storage::backup(&state, found))
+        };
+        // It loads the object store as an upload does.
+        let share = self.0.blobs.uploads.take(caller.actor.clone());
+        let _share = share.ok_or_else(|| status::too_many("uploads and verifications"))?;
+        for file in backup.blobs() {
+            if let Some(damage) = replication::damage(&self.0, file).await? {
+                let text = format!(
+                    "backup `{}` is damaged: {damage}; take a new one",
+                    backup.name
+                );
+                return Err(status::precondition("BACKUP_DAMAGED", text));
+            }
+        }
+        Ok(Response::new(shown))
+    }
+
+    async fn delete_backup(
+        &self,
+        request: Request<v1::DeleteBackupRequest>,
+    ) -> Result<Response<v1::DeleteBackupResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            let found: &Backup = resolve::owned(state, permit.project, &change.backup)?;
+            Ok(Command::DeleteBackup(permit.project, found.id))
+        };
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteBackupResponse {}))
+    }
+
+    async fn set_backup_schedule(
+        &self,
+        request: Request<v1::SetBackupScheduleRequest>,
+    ) -> Result<Response<v1::BackupSchedule>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let find = |state: &State| origin(state, permit.project, change.source.as_ref());
+        let set = |state: &State| {
+            Ok(Command::SetBackupSchedule(SetBackupSchedule {
+                project: permit.project,
+                origin: find(state)?,
+                plan: Some((change.every_seconds, change.keep)),
+            }))
+        };
+        let state = mutate(&self.0, &change, &permit, set).await?.state;
+        let origin = find(&state)?;
+        let found = state.backup_schedules.get(&origin);
+        let found =
+            found.ok_or_else(|| status::not_found("backup schedule", &origin.to_string()))?;
+        Ok(Response::new(storage::schedule(&state, found)))
+    }
+
+    async fn list_backup_schedules(
+        &self,
+        request: Request<v1::ListBackupSchedulesRequest>,
+    ) -> Result<Response<v1::ListBackupSchedulesResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = state
+            .backup_schedules
+            .iter()
+            .filter(|it| it.project == caller.project);
+        let (key, show) = (
+            |it: &BackupSchedule| it.origin,
+            |it: &_| storage::schedule(&state, it),
+        );
+        let (schedules, next_page_token) =
+            page::messages(all, key, show, message.page_size, &message.page_token)?;
+        Ok(Response::new(v1::ListBackupSchedulesResponse {
+            schedules,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn delete_backup_schedule(
+        &self,
+        request: Request<v1::DeleteBackupScheduleRequest>,
+    ) -> Result<Response<v1::DeleteBackupScheduleResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            Ok(Command::SetBackupSchedule(SetBackupSchedule {
+                project: permit.project,
+                origin: origin(state, permit.project, change.source.as_ref())?,
+                plan: None,
+            }))
+        };
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteBackupScheduleResponse {}))
+    }
+}

@@ -1,0 +1,104 @@
+//! The volumes of a launch, and the hosts that they allow.
+
+use nube_proto::v1;
+use nube_state::command::{LaunchInstances, LaunchWithVolumes};
+use nube_state::volume::Backend;
+use nube_state::volume::attach::Wanted;
+use nube_state::{Command, InstanceType, Node, State, Volume};
+use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
+use nube_types::{Mib, NodeId, ProjectId, VolumeId};
+use tonic::Status;
+
+use crate::api::resolve;
+use crate::wire::{field, status};
+
+#[derive(Clone, Default)]
+pub struct Volumes {
+    root: Option<VolumeId>,
+    data: Vec<Wanted>,
+    backends: Vec<Backend>,
+    /// The host of the local volumes that have one.
+    home: Option<NodeId>,
+    /// The size of the other local volumes.
+    pub unplaced: Mib,
+}
+
+impl Volumes {
+    pub fn is_empty(&self) -> bool {
+        self.backends.is_empty()
+    }
+
+    pub fn allow(&self, node: &Node) -> bool {
+        self.home.is_none_or(|id| id == node.facts.id)
+            && self.backends.iter().all(|it| it.is_on(node))
+    }
+
+    pub fn command(self, launch: LaunchInstances) -> Command {
+        if self.is_empty() {
+            return Command::LaunchInstances(launch);
+        }
+        Command::LaunchWithVolumes(Box::new(LaunchWithVolumes {
+            launch,
+            root: self.root,
+            volumes: self.data,
+        }))
+    }
+
+    fn add(&mut self, volume: &Volume) -> Result<VolumeId, Status> {
+        self.backends.push(volume.backend);
+        match (volume.backend, volume.node) {
+            (Backend::Ceph, _) => {}
+            (Backend::Local, None) => self.unplaced.0 += volume.size.0,
+            (Backend::Local, Some(node)) if *self.home.get_or_insert(node) != node => {
+                let text = format!(
+                    "volume `{}` is on another host than the others; attach it after the launch",
+                    volume.name
+                );
+                return Err(status::precondition("CONFLICT", text));
+            }
+            (Backend::Local, Some(_)) => {}
+        }
+        Ok(volume.id)
+    }
+}
+
+/// With a root volume, `size` gets the disk of its type.
+pub fn check(
+    state: &State,
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+    size: &mut InstanceType,
+) -> Result<Volumes, Status> {
+    if request.volumes.len() > VOLUMES_PER_INSTANCE_MAX.into() {
+        return Err(status::invalid(
+            "volumes",
+            format!("at most {VOLUMES_PER_INSTANCE_MAX}"),
+        ));
+    }
+    let mut volumes = Volumes::default();
+    if !request.boot_volume.is_empty() {
+        if request.disk_mib != 0 {
+            return Err(status::invalid(
+                "disk_mib",
+                "the boot volume is the disk; grow that instead",
+            ));
+        }
+        volumes.root = Some(volumes.add(resolve::owned(state, project, &request.boot_volume)?)?);
+        size.disk = state
+            .instance_types
+            .get(&size.name)
+            .map_or(size.disk, |own| own.disk);
+    }
+    for wanted in &request.volumes {
+        let volume = volumes.add(resolve::owned(state, project, &wanted.volume)?)?;
+        let path = field::path("volumes.path", &wanted.path)?;
+        volumes.data.push(Wanted { volume, path });
+    }
+    if request.count > 1 && !volumes.is_empty() {
+        return Err(status::invalid(
+            "count",
+            "a volume belongs to one instance; launch one",
+        ));
+    }
+    Ok(volumes)
+}

@@ -1,0 +1,172 @@
+//! The operation service, which also starts moves. `reconcile::moves` chooses their targets.
+
+use nube_proto::v1;
+use nube_proto::v1::operation_service_server::OperationService;
+use nube_state::command::{EvacuateNode, MoveInstance};
+use nube_state::operation::moves::begin;
+use nube_state::{Command, Kind, Operation, State};
+use nube_types::OperationId;
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, Done, mutate};
+use super::resolve;
+use crate::auth::{self, Caller};
+use crate::context::{Context, SharedContext};
+use crate::reconcile::moves::{self, Target};
+use crate::wire::convert::storage;
+use crate::wire::{page, status};
+
+pub struct Service(pub SharedContext);
+
+pub(super) fn shown(done: &Done, caller: &Caller) -> Result<Response<v1::Operation>, Status> {
+    let operation = done.made(OperationId)?;
+    Ok(Response::new(storage::operation(
+        &done.state,
+        operation,
+        caller.sees_hosts(),
+    )))
+}
+
+fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Operation, Status> {
+    if reference.is_empty() {
+        return Err(status::invalid("operation", "required: an id"));
+    }
+    let found = reference
+        .parse()
+        .ok()
+        .and_then(|id| state.operations.get(&id));
+    let found = found.filter(|it| it.project == caller.project || caller.sees_hosts());
+    found.ok_or_else(|| status::not_found(Kind::Operation, reference))
+}
+
+/// Refuses at once what the leader would fail.
+fn queue(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    request: &v1::MoveInstanceRequest,
+) -> Result<Command, Status> {
+    let to = match request.node.as_str() {
+        "" => None,
+        _ if !caller.sees_hosts() => {
+            let text = "node: choosing a host needs a role in the cluster; leave it out";
+            return Err(status::forbidden(text));
+        }
+        named => Some(resolve::node(state, named)?.facts.id),
+    };
+    let command = MoveInstance {
+        operation: OperationId(rand::random()),
+        project: caller.project,
+        instance: resolve::instance(state, caller.project, &request.instance)?.id,
+        to,
+        is_cold: request.cold,
+        by_operator: caller.sees_hosts(),
+    };
+    let instance = begin::check(state, &command).map_err(|it| status::from_refusal(&it))?;
+    let operation = begin::operation_of(state, &command, instance);
+    match moves::target(state, &operation, &context.agents) {
+        Target::None(why) => Err(status::no_capacity(format!(
+            "`{}` cannot be moved: {why}",
+            instance.name
+        ))),
+        Target::Host(_) | Target::Later => Ok(Command::MoveInstance(command)),
+    }
+}
+
+#[tonic::async_trait]
+impl OperationService for Service {
+    async fn move_instance(
+        &self,
+        request: Request<v1::MoveInstanceRequest>,
+    ) -> Result<Response<v1::Operation>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let command = |state: &State| queue(&self.0, state, &permit, &change);
+        shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
+    }
+
+    async fn evacuate_node(
+        &self,
+        request: Request<v1::EvacuateNodeRequest>,
+    ) -> Result<Response<v1::EvacuateNodeResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let evacuate = |state: &State| {
+            Ok(Command::EvacuateNode(EvacuateNode {
+                node: resolve::node(state, &change.node)?.facts.id,
+                first_operation: OperationId(rand::random()),
+                is_cold: change.cold,
+            }))
+        };
+        let Done {
+            state, revision, ..
+        } = mutate(&self.0, &change, &permit, evacuate).await?;
+        let node = resolve::node(&state, &change.node)?.facts.id;
+        // One that has failed already is listed too.
+        let all = state
+            .operations
+            .iter()
+            .filter(|it| it.is_running() || it.revision >= revision);
+        let leaving = all.filter(|it| it.as_move().is_some_and(|it| it.from == node));
+        let operations = leaving
+            .map(|it| storage::operation(&state, it, true))
+            .collect();
+        Ok(Response::new(v1::EvacuateNodeResponse { operations }))
+    }
+
+    async fn get_operation(
+        &self,
+        request: Request<v1::GetOperationRequest>,
+    ) -> Result<Response<v1::Operation>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let found = find(&state, &caller, &message.operation)?;
+        Ok(Response::new(storage::operation(
+            &state,
+            found,
+            caller.sees_hosts(),
+        )))
+    }
+
+    async fn list_operations(
+        &self,
+        request: Request<v1::ListOperationsRequest>,
+    ) -> Result<Response<v1::ListOperationsResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        if message.all_projects && !caller.sees_hosts() {
+            return Err(status::forbidden(
+                "all_projects needs role `operator` in the cluster",
+            ));
+        }
+        let state = self.0.read().await?;
+        let all = state.operations.iter();
+        let all = all.filter(|it| message.all_projects || it.project == caller.project);
+        let show = |it: &_| storage::operation(&state, it, caller.sees_hosts());
+        let (operations, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListOperationsResponse {
+            operations,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn cancel_operation(
+        &self,
+        request: Request<v1::CancelOperationRequest>,
+    ) -> Result<Response<v1::Operation>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let cancel = |state: &State| {
+            let found = find(state, &permit, &change.operation)?;
+            if found.by_operator && found.is_running() && !permit.sees_hosts() {
+                let text = "an operator started this move, and only an operator can cancel it";
+                return Err(status::precondition("STARTED_BY_OPERATOR", text.to_owned()));
+            }
+            Ok(Command::CancelOperation(found.project, found.id))
+        };
+        shown(&mutate(&self.0, &change, &permit, cancel).await?, &permit)
+    }
+}

@@ -1,0 +1,200 @@
+//! The volume service.
+
+use nube_proto::v1;
+use nube_proto::v1::volume_service_server::VolumeService;
+use nube_state::command::{AttachVolume, CreateVolume, UpdateVolume};
+use nube_state::volume::attach::Wanted;
+use nube_state::volume::{self, Backend};
+use nube_state::{Backup, Command, Kind, State, Volume, label};
+use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
+use nube_types::{Mib, OperationId, VolumeId};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, Done, mutate};
+use super::{launch, resolve};
+use crate::auth::{self, Caller};
+use crate::context::SharedContext;
+use crate::wire::convert::storage;
+use crate::wire::{field, page, status};
+
+pub struct Service(pub SharedContext);
+
+fn shown(done: &Done, caller: &Caller) -> Result<Response<v1::Volume>, Status> {
+    let volume = done.made(VolumeId)?;
+    Ok(Response::new(storage::volume(
+        &done.state,
+        volume,
+        caller.sees_hosts(),
+    )))
+}
+
+fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Volume, Status> {
+    resolve::owned(state, caller.project, reference)
+}
+
+/// `None` for 0. The defaults protect the other users of a disk, so only operators exceed them.
+fn limits(caller: &Caller, iops: u32, mib_per_s: u32) -> Result<[Option<u32>; 2], Status> {
+    if (iops > VOLUME_IOPS || mib_per_s > VOLUME_MIB_PER_S) && !caller.sees_hosts() {
+        return Err(status::forbidden(&format!(
+            "more than {VOLUME_IOPS} IOPS or {VOLUME_MIB_PER_S} MiB/s needs a role in the \
+             cluster; ask the operator"
+        )));
+    }
+    Ok([iops, mib_per_s].map(|it| (it != 0).then_some(it)))
+}
+
+fn create(
+    state: &State,
+    caller: &Caller,
+    request: &v1::CreateVolumeRequest,
+) -> Result<Command, Status> {
+    let [iops, mib_per_s] = limits(caller, request.iops, request.mib_per_second)?;
+    let backend = match v1::VolumeBackend::try_from(request.backend) {
+        Ok(v1::VolumeBackend::Unspecified | v1::VolumeBackend::Local) => Backend::Local,
+        Ok(v1::VolumeBackend::Ceph) => Backend::Ceph,
+        Err(_) => return Err(status::invalid("backend", "local or ceph")),
+    };
+    // As in a launch, a name means its version for VMs if it has one.
+    let named = v1::LaunchInstancesRequest {
+        image: request.image.clone(),
+        ..Default::default()
+    };
+    let image = (!request.image.is_empty()).then(|| launch::image(state, caller.project, &named));
+    let backup = (!request.backup.is_empty())
+        .then(|| resolve::owned::<Backup>(state, caller.project, &request.backup));
+    Ok(Command::CreateVolume(CreateVolume {
+        id: VolumeId(rand::random()),
+        project: caller.project,
+        name: field::name("name", &request.name)?,
+        size: (request.size_mib != 0).then_some(Mib(request.size_mib)),
+        backend,
+        image: image.transpose()?.map(|it| it.id),
+        backup: backup.transpose()?.map(|it| it.id),
+        data_only: request.data_only,
+        iops: iops.unwrap_or(VOLUME_IOPS),
+        mib_per_s: mib_per_s.unwrap_or(VOLUME_MIB_PER_S),
+    }))
+}
+
+#[tonic::async_trait]
+impl VolumeService for Service {
+    async fn create_volume(
+        &self,
+        request: Request<v1::CreateVolumeRequest>,
+    ) -> Result<Response<v1::Volume>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        if !change.image.is_empty() {
+            // An image's name must mean its newest version.
+            self.0.read().await?;
+        }
+        let command = |state: &State| create(state, &permit, &change);
+        shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
+    }
+
+    async fn get_volume(
+        &self,
+        request: Request<v1::GetVolumeRequest>,
+    ) -> Result<Response<v1::Volume>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let volume = find(&state, &caller, &message.volume)?;
+        Ok(Response::new(storage::volume(
+            &state,
+            volume,
+            caller.sees_hosts(),
+        )))
+    }
+
+    async fn list_volumes(
+        &self,
+        request: Request<v1::ListVolumesRequest>,
+    ) -> Result<Response<v1::ListVolumesResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let instance = match message.instance.as_str() {
+            "" => None,
+            named => Some(resolve::instance(&state, caller.project, named)?.id),
+        };
+        let all = volume::of_project(&state, caller.project)
+            .filter(|it| {
+                instance.is_none() || it.attachment.as_ref().map(|it| it.instance) == instance
+            })
+            .filter(|it| label::selects(&state, Kind::Volume, it.id.0, &message.labels));
+        let show = |it: &_| storage::volume(&state, it, caller.sees_hosts());
+        let (volumes, next_page_token) = page::messages(
+            all,
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListVolumesResponse {
+            volumes,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn attach_volume(
+        &self,
+        request: Request<v1::AttachVolumeRequest>,
+    ) -> Result<Response<v1::Volume>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let path = field::path("path", &change.path)?;
+        let attach = |state: &State| {
+            Ok(Command::AttachVolume(AttachVolume {
+                project: permit.project,
+                wanted: Wanted {
+                    volume: find(state, &permit, &change.volume)?.id,
+                    path: path.clone(),
+                },
+                instance: resolve::instance(state, permit.project, &change.instance)?.id,
+                operation: OperationId(rand::random()),
+            }))
+        };
+        shown(&mutate(&self.0, &change, &permit, attach).await?, &permit)
+    }
+
+    async fn detach_volume(
+        &self,
+        request: Request<v1::DetachVolumeRequest>,
+    ) -> Result<Response<v1::Volume>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let detach = |state: &State| {
+            let id = find(state, &permit, &change.volume)?.id;
+            Ok(Command::DetachVolume(permit.project, id))
+        };
+        shown(&mutate(&self.0, &change, &permit, detach).await?, &permit)
+    }
+
+    async fn update_volume(
+        &self,
+        request: Request<v1::UpdateVolumeRequest>,
+    ) -> Result<Response<v1::Volume>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let [iops, mib_per_s] = limits(&permit, change.iops, change.mib_per_second)?;
+        let update = |state: &State| {
+            Ok(Command::UpdateVolume(UpdateVolume {
+                project: permit.project,
+                id: find(state, &permit, &change.volume)?.id,
+                size: (change.size_mib != 0).then_some(Mib(change.size_mib)),
+                iops,
+                mib_per_s,
+            }))
+        };
+        shown(&mutate(&self.0, &change, &permit, update).await?, &permit)
+    }
+
+    async fn delete_volume(
+        &self,
+        request: Request<v1::DeleteVolumeRequest>,
+    ) -> Result<Response<v1::DeleteVolumeResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let delete = |state: &State| {
+            let id = find(state, &permit, &change.volume)?.id;
+            Ok(Command::DeleteVolume(permit.project, id))
+        };
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteVolumeResponse {}))
+    }
+}

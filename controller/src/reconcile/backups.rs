@@ -1,0 +1,275 @@
+//! The leader's loop for backups: it starts those that are due, and carries out the running ones.
+//! A new leader starts each of them again from the copy of the disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use nube_proto::agent::v1::{BackupMade, BackupTarget, open_stream};
+use nube_proto::v1;
+use nube_state::backup::job::{self, Files};
+use nube_state::backup::{self, Origin, schedule};
+use nube_state::operation::moves::{self, Step};
+use nube_state::{Blob, Command, Operation, Outcome, State, operation};
+use nube_types::limits::IMAGE_FILE_BYTES_MAX;
+use nube_types::{InstanceId, Mib, OperationId};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+use super::{leading_term, propose};
+use crate::agents::attach::{Attached, FromGuest, Up};
+use crate::agents::facts;
+use crate::context::{Context, SharedContext};
+use crate::images::blob::Upload;
+use crate::images::replication;
+use crate::wire::status::{self, blob_status};
+use crate::wire::{convert, field};
+
+const EVERY: Duration = Duration::from_millis(250);
+/// All data passes through the leader.
+const AT_ONCE: usize = 4;
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+
+/// Starts the schedules that are due, one for each project. No I/O.
+pub fn due(state: &State, mut new_id: impl FnMut() -> OperationId) -> Vec<Command> {
+    let mut due: Vec<_> = schedule::due(state).collect();
+    due.sort_by_key(|it| (it.project, it.next_at));
+    due.dedup_by_key(|it| it.project);
+    let start = |it: &schedule::BackupSchedule| Command::RunBackupSchedule(it.origin, new_id());
+    due.into_iter().map(start).collect()
+}
+
+/// A backup waits while its disk is being moved.
+#[must_use]
+pub fn can_run(state: &State, operation: &Operation) -> bool {
+    let moving = match operation.subject {
+        Origin::Instance(id) => moves::of_instance(state, id),
+        Origin::Volume(id) => moves::of_volume(state, id),
+    };
+    let step = moving.and_then(Operation::as_move).map(|it| it.step);
+    operation.as_backup().is_some() && step.is_none_or(|step| step == Step::Queued)
+}
+
+pub async fn run(context: SharedContext) {
+    let mut tasks = BTreeMap::<OperationId, AbortOnDropHandle<()>>::new();
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let Some(term) = leading_term(&context) else {
+            tasks.clear();
+            continue;
+        };
+        let state = context.views.now();
+        let mut runnable: Vec<_> = operation::running(&state)
+            .filter(|it| can_run(&state, it))
+            .collect();
+        runnable.sort_by_key(|it| it.created_at);
+        tasks.retain(|id, task| !task.is_finished() && runnable.iter().any(|it| it.id == *id));
+        for operation in runnable {
+            if tasks.len() < AT_ONCE && !tasks.contains_key(&operation.id) {
+                let task = tokio::spawn(carry_out(Arc::clone(&context), term, operation.clone()));
+                tasks.insert(operation.id, AbortOnDropHandle::new(task));
+            }
+        }
+        for command in due(&state, || OperationId(rand::random())) {
+            // A failure is logged, and the next round plans again.
+            propose(&context, term, command).await.ok();
+        }
+    }
+}
+
+async fn carry_out(context: SharedContext, term: u64, operation: Operation) {
+    let job = Job {
+        context: &context,
+        term,
+        id: operation.id,
+        done_bytes: 0,
+        reported_at: Instant::now(),
+        rest: Bytes::new(),
+    };
+    if let Err(error) = job.run(&operation).await {
+        let fail = Command::FailOperation(operation.id, error.message().to_owned());
+        // If this is lost, the next round runs the backup again.
+        propose(&context, term, fail).await.ok();
+    }
+}
+
+struct Job<'a> {
+    context: &'a Context,
+    term: u64,
+    id: OperationId,
+    done_bytes: u64,
+    reported_at: Instant,
+    /// Received, and part of the next file.
+    rest: Bytes,
+}
+
+fn lost() -> Status {
+    Status::unavailable("the connection to its host was lost")
+}
+
+fn blob(blob: &v1::Blob) -> Result<Blob, Status> {
+    if !(1..=IMAGE_FILE_BYTES_MAX).contains(&blob.size_bytes) {
+        return Err(Status::invalid_argument(
+            "the host announced a file of an invalid size",
+        ));
+    }
+    Ok(Blob {
+        sha256: field::sha256("sha256", &blob.sha256)?,
+        size_bytes: blob.size_bytes,
+    })
+}
+
+impl Job<'_> {
+    async fn commit(&self, command: Command) -> Result<(), Status> {
+        match propose(self.context, self.term, command).await {
+            Ok(Outcome::Refused(refusal)) => Err(status::from_refusal(&refusal)),
+            Ok(_) => Ok(()),
+            Err(error) => Err(status::unavailable(&error)),
+        }
+    }
+
+    async fn run(mut self, operation: &Operation) -> Result<(), Status> {
+        let target = self.reusable(operation).await?;
+        // Keep `down` until the end: the host aborts the copy when it closes.
+        let (Attached { mut up, down }, image) = self.open(operation, target).await?;
+        let made: Box<BackupMade> = match up.next().await.transpose()? {
+            Some(FromGuest::Backup(made)) => made,
+            Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
+            _ => return Err(lost()),
+        };
+        let files = Files {
+            index: blob(made.index.as_ref().ok_or_else(lost)?)?,
+            new_packs: made.new_packs.iter().map(blob).collect::<Result<_, _>>()?,
+            reused_packs: made
+                .reused_packs
+                .iter()
+                .map(blob)
+                .collect::<Result<_, _>>()?,
+            size: Mib(made.size_bytes.div_ceil(1 << 20)),
+            disk_use: facts::disk_use(made.disk_use()),
+            image,
+        };
+        self.commit(Command::AnnounceBackup(self.id, files.clone()))
+            .await?;
+        for file in files.new_blobs() {
+            self.store(file, &mut up).await?;
+        }
+        drop(down);
+        for file in files.new_blobs() {
+            if let Some(damage) = replication::damage(self.context, file).await? {
+                return Err(Status::data_loss(format!(
+                    "reading it back failed: {damage}"
+                )));
+            }
+            replication::spread(self.context, file).await?;
+        }
+        self.commit(Command::FinishBackup(self.id, files.index))
+            .await
+    }
+
+    /// The files of the disk's last backup that are intact. The data of the others is sent again.
+    async fn reusable(&self, operation: &Operation) -> Result<BackupTarget, Status> {
+        let mut target = BackupTarget::default();
+        let last = {
+            let state = self.context.views.now();
+            backup::of_origin(&state, operation.project, operation.subject)
+                .pop()
+                .cloned()
+        };
+        let Some(last) = last else { return Ok(target) };
+        for file in last.blobs() {
+            match replication::damage(self.context, file).await? {
+                Some(damage) => tracing::warn!(backup = %last.id, damage, "a backup is damaged"),
+                None if *file == last.index => target.previous_index = Some(convert::blob(file)),
+                None => target.sound_packs.push(convert::blob(file)),
+            }
+        }
+        Ok(target)
+    }
+
+    /// Also returns the image that belongs to the disk now.
+    async fn open(
+        &self,
+        operation: &Operation,
+        mut target: BackupTarget,
+    ) -> Result<(Attached, Option<nube_types::ImageId>), Status> {
+        let (node, image) = {
+            let state = self.context.views.now();
+            let disk = job::disk(&state, operation.project, operation.subject);
+            let disk = disk.map_err(|refusal| status::from_refusal(&refusal))?;
+            match operation.subject {
+                Origin::Volume(id) => target.volume_id = id.to_string(),
+                Origin::Instance(id) => {
+                    target.placement_epoch = state.instances.get(&id).map_or(0, |it| it.epoch.0)
+                }
+            }
+            (disk.node.ok_or_else(lost)?, disk.image)
+        };
+        // A host counts streams by instance, so a volume lends its digits.
+        let instance = match operation.subject {
+            Origin::Instance(id) => id,
+            Origin::Volume(id) => InstanceId(id.0),
+        };
+        let (place, kind) = (
+            (node, operation.project, instance),
+            open_stream::Kind::Backup(target),
+        );
+        let attached = self
+            .context
+            .agents
+            .open_stream_to(place, kind, Duration::ZERO)
+            .await?;
+        Ok((attached, image))
+    }
+
+    async fn store(&mut self, file: &Blob, up: &mut Up) -> Result<(), Status> {
+        let upload = self
+            .context
+            .blobs
+            .upload(file.sha256, file.size_bytes)
+            .await;
+        let mut upload = upload.map_err(|error| blob_status("backup", &error))?;
+        match self.receive(&mut upload, file.size_bytes, up).await {
+            Ok(()) => upload
+                .finish()
+                .await
+                .map_err(|error| blob_status("backup", &error)),
+            Err(error) => {
+                upload.abort().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn receive(
+        &mut self,
+        upload: &mut Upload,
+        mut left: u64,
+        up: &mut Up,
+    ) -> Result<(), Status> {
+        while left > 0 {
+            if self.rest.is_empty() {
+                self.rest = match up.next().await.transpose()? {
+                    Some(FromGuest::Data(data)) => data,
+                    Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
+                    _ => return Err(lost()),
+                };
+            }
+            let count = usize::try_from(left)
+                .unwrap_or(usize::MAX)
+                .min(self.rest.len());
+            let written = upload.write(self.rest.split_to(count)).await;
+            written.map_err(|error| blob_status("backup", &error))?;
+            (left, self.done_bytes) = (left - count as u64, self.done_bytes + count as u64);
+            if self.reported_at.elapsed() >= PROGRESS_EVERY {
+                self.commit(Command::ReportBackupProgress(self.id, self.done_bytes))
+                    .await?;
+                self.reported_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+}

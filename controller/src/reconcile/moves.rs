@@ -1,0 +1,163 @@
+//! The leader's loop that chooses the targets of queued moves.
+
+use std::time::Duration;
+
+use nube_scheduler::{Fleet, Request};
+use nube_state::operation::moves::Step;
+use nube_state::operation::moves::begin::{self, Load};
+use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State, operation};
+use nube_types::{ImageId, NodeId};
+
+use super::{leading_term, propose};
+use crate::agents::Agents;
+use crate::context::SharedContext;
+use crate::placement;
+
+const EVERY: Duration = Duration::from_millis(100);
+
+/// What agents have told this controller, outside the log.
+pub trait Facts {
+    /// A digest of the processor's model and features; empty if it is not known.
+    fn processor(&self, node: NodeId) -> String;
+    /// Hosts to use only if no other fits.
+    fn avoid(&self, request: &Request) -> Vec<NodeId>;
+}
+
+impl Facts for Agents {
+    fn processor(&self, node: NodeId) -> String {
+        self.health(node).processor
+    }
+
+    fn avoid(&self, request: &Request) -> Vec<NodeId> {
+        self.to_avoid(request)
+    }
+}
+
+pub enum Target {
+    Host(NodeId),
+    /// A host fits once it has finished other moves or their cleanup.
+    Later,
+    /// The cause, which names no host.
+    None(String),
+}
+
+/// Why a running VM cannot move between these hosts. The agents check again what the VM runs with.
+fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static str> {
+    let (from, to) = (&from.facts, &to.facts);
+    let processors = [from.id, to.id].map(|id| facts.processor(id));
+    let differ = processors[0] != processors[1] && processors.iter().all(|it| !it.is_empty());
+    if from.accelerator != to.accelerator {
+        Some("KVM works on only one of the two hosts")
+    } else if from.accelerator == Accelerator::Kvm && differ {
+        Some("the processors differ")
+    } else {
+        let is_older =
+            nube_proto::host::is_older_qemu(&to.hypervisor_version, &from.hypervisor_version);
+        is_older.then_some("the target's QEMU is older")
+    }
+}
+
+fn request(state: &State, load: &Load<'_>) -> Request {
+    let Some(instance) = load.instance else {
+        return placement::request(state, ImageId(0), load.size, &HostNeeds::default());
+    };
+    let mut request = placement::request(state, instance.image, load.size, &instance.needs);
+    let project = state.projects.get(&instance.project);
+    if let Some(Ok(needed)) = project
+        .zip(state.images.get(&instance.image))
+        .map(|(it, image)| it.isolation_of_host(image))
+    {
+        request.isolation = request.isolation.max(placement::isolation(needed));
+    }
+    request
+}
+
+/// Chooses the target of a queued move. No I/O.
+pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target {
+    let queued = operation.as_move();
+    let Some((queued, from)) = queued.and_then(|it| Some((it, state.nodes.get(&it.from)?))) else {
+        return Target::Later;
+    };
+    let load = begin::load(state, operation);
+    let request = request(state, &load);
+    let (mut free, mut busy, mut cause) = (Vec::new(), Vec::new(), None);
+    let is_asked =
+        |it: &&Node| it.facts.id != queued.from && queued.to.is_none_or(|to| to == it.facts.id);
+    for node in state
+        .hosts()
+        .filter(is_asked)
+        .filter(|it| begin::can_hold(it, &load))
+    {
+        let mut host = placement::host(state, node);
+        if let Some(why) = load
+            .is_live
+            .then(|| incompatibility(from, node, facts))
+            .flatten()
+        {
+            cause = Some(why);
+        } else if begin::is_busy(state, host.id, &load) {
+            host.ready = node.reachable;
+            // What it must clean up will be free.
+            for eviction in state.evictions_on(host.id) {
+                host.vcpus_used = host.vcpus_used.saturating_sub(eviction.vcpus);
+                host.memory_used.0 = host.memory_used.0.saturating_sub(eviction.memory.0);
+                host.disk_used.0 = host.disk_used.0.saturating_sub(eviction.disk.0);
+            }
+            busy.push(host);
+        } else {
+            free.push(host);
+        }
+    }
+    let (mut free, avoid) = (Fleet::new(free), facts.avoid(&request));
+    if let Some((node, _)) = placement::choose(state, &mut free, &request, &avoid, false) {
+        return Target::Host(node);
+    }
+    if Fleet::new(busy).place(&request).is_some() {
+        return Target::Later;
+    }
+    let decision = free.explain(&request);
+    let mut lacks: Vec<String> = decision
+        .verdicts()
+        .map(|it| it.refused_for().to_owned())
+        .collect();
+    lacks.sort();
+    lacks.dedup();
+    Target::None(match cause {
+        _ if !lacks.is_empty() => format!(
+            "no other host can take it (refused for: {})",
+            lacks.join(", ")
+        ),
+        Some(why) => format!("it cannot move live, because {why}; move it with --cold"),
+        None => "no other host that supports moves and its volumes can take it".to_owned(),
+    })
+}
+
+/// The next command for a queued move, oldest first. No I/O.
+pub fn next(state: &State, facts: &dyn Facts) -> Option<Command> {
+    let all = operation::running(state).filter_map(|it| Some((it, it.as_move()?)));
+    let mut queued: Vec<_> = all.filter(|(_, it)| it.step == Step::Queued).collect();
+    queued.sort_by_key(|(it, _)| it.created_at);
+    let mut ready = queued
+        .into_iter()
+        .filter(|(operation, it)| !begin::must_wait(state, operation, it));
+    ready.find_map(|(operation, _)| match target(state, operation, facts) {
+        Target::Host(node) => Some(Command::BeginMove(operation.id, node)),
+        Target::Later => None,
+        Target::None(why) => Some(Command::FailOperation(operation.id, why)),
+    })
+}
+
+pub async fn run(context: SharedContext) {
+    let mut seen = 0;
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let state = context.views.now();
+        if std::mem::replace(&mut seen, state.index) != state.index
+            && let Some(term) = leading_term(&context)
+            && let Some(command) = next(&state, &context.agents)
+        {
+            // A failure is logged, and the next round plans again.
+            propose(&context, term, command).await.ok();
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Converts volumes, backups and operations.
+
+use nube_proto::v1;
+use nube_state::backup::job;
+use nube_state::backup::schedule::BackupSchedule;
+use nube_state::operation::moves::Step;
+use nube_state::operation::{Status, Work};
+use nube_state::volume::{Backend, Content, Phase};
+use nube_state::{Backup, Kind, Operation, State, Volume};
+use nube_types::{BackupId, NodeId};
+
+use super::{disk_use, id_or_empty, labels, monthly_price};
+
+pub fn backend(backend: Backend) -> v1::VolumeBackend {
+    match backend {
+        Backend::Local => v1::VolumeBackend::Local,
+        Backend::Ceph => v1::VolumeBackend::Ceph,
+    }
+}
+
+pub fn content(content: Option<Content>) -> v1::VolumeContent {
+    match content {
+        None => v1::VolumeContent::Unspecified,
+        Some(Content::Block) => v1::VolumeContent::Block,
+        Some(Content::Filesystem) => v1::VolumeContent::Filesystem,
+        Some(Content::ContainerRoot) => v1::VolumeContent::ContainerRoot,
+    }
+}
+
+fn node_name(state: &State, node: Option<NodeId>, sees_hosts: bool) -> String {
+    let node = node
+        .filter(|_| sees_hosts)
+        .and_then(|id| state.nodes.get(&id));
+    id_or_empty(node.map(|it| &it.facts.name))
+}
+
+pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
+    let attachment = volume.attachment.as_ref();
+    let instance = attachment.and_then(|it| state.instances.get(&it.instance));
+    let home = volume.node.filter(|_| volume.backend == Backend::Local);
+    let phase = match volume.phase() {
+        _ if volume.is_lost => v1::VolumeState::Lost,
+        None => v1::VolumeState::Available,
+        Some(Phase::Attaching) => v1::VolumeState::Attaching,
+        Some(Phase::Attached) => v1::VolumeState::Attached,
+        Some(Phase::Detaching) => v1::VolumeState::Detaching,
+    };
+    let path = attachment
+        .filter(|it| it.slot.is_some())
+        .map(|it| match it.path.as_str() {
+            "" => format!("/dev/disk/by-id/virtio-{}", volume.id),
+            path => path.to_owned(),
+        });
+    let problem = [&volume.problem, &volume.abandoned]
+        .into_iter()
+        .find(|it| !it.is_empty());
+    v1::Volume {
+        id: volume.id.to_string(),
+        name: volume.name.to_string(),
+        project_id: volume.project.to_string(),
+        size_mib: volume.size.0,
+        backend: backend(volume.backend).into(),
+        content: content(volume.content).into(),
+        state: phase.into(),
+        instance_id: id_or_empty(attachment.map(|it| it.instance)),
+        instance_name: id_or_empty(instance.map(|it| &it.name)),
+        is_root: volume.is_root(),
+        path: path.unwrap_or_default(),
+        image_id: id_or_empty(volume.image),
+        iops: volume.iops,
+        mib_per_second: volume.mib_per_s,
+        problem: id_or_empty(problem),
+        settled: volume.is_settled(),
+        zone: id_or_empty(
+            home.and_then(|id| state.nodes.get(&id))
+                .map(|it| &it.facts.zone),
+        ),
+        node_name: node_name(state, home, sees_hosts),
+        price_nanos_per_month: match volume.is_lost {
+            true => 0,
+            false => monthly_price(state, nube_billing::DISK, volume.size),
+        },
+        currency: state.prices.currency.clone(),
+        labels: labels(state, Kind::Volume, volume.id.0),
+        created_at_ms: volume.created_at.0,
+        revision: volume.revision,
+    }
+}
+
+pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
+    v1::Backup {
+        id: backup.id.to_string(),
+        name: backup.name.to_string(),
+        project_id: backup.project.to_string(),
+        source_id: backup.origin.to_string(),
+        source_name: backup.origin_name.to_string(),
+        size_mib: backup.size.0,
+        stored_mib: backup.stored.0,
+        scheduled: backup.is_scheduled,
+        image_id: id_or_empty(backup.image),
+        disk_use: disk_use(backup.disk_use).into(),
+        price_nanos_per_month: monthly_price(state, nube_billing::SNAPSHOT, backup.stored),
+        currency: state.prices.currency.clone(),
+        labels: labels(state, Kind::Backup, backup.id.0),
+        created_at_ms: backup.created_at.0,
+        revision: backup.revision,
+    }
+}
+
+pub fn schedule(state: &State, schedule: &BackupSchedule) -> v1::BackupSchedule {
+    // A disk that was lost with its host has no name here.
+    let disk = job::disk(state, schedule.project, schedule.origin).ok();
+    v1::BackupSchedule {
+        source_id: schedule.origin.to_string(),
+        source_name: id_or_empty(disk.map(|it| it.name)),
+        every_seconds: schedule.every_s,
+        keep: schedule.keep,
+        next_at_ms: schedule.next_at.0,
+        problem: schedule.problem.clone(),
+    }
+}
+
+pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::Operation {
+    use v1::OperationStep as Shown;
+    let (kind, step) = match &operation.work {
+        Work::Backup(_) => (v1::OperationKind::Backup, Shown::Copying),
+        Work::Move(it) => (
+            v1::OperationKind::Move,
+            match it.step {
+                Step::Queued => Shown::Queued,
+                Step::Stopping => Shown::Stopping,
+                Step::Copying => Shown::Copying,
+                Step::Switched => Shown::Resuming,
+                Step::Aborted => Shown::Unspecified,
+            },
+        ),
+    };
+    let (status, step) = match operation.status {
+        Status::Running => (v1::OperationState::Running, step),
+        Status::Succeeded => (v1::OperationState::Succeeded, Shown::Unspecified),
+        Status::Failed => (v1::OperationState::Failed, Shown::Unspecified),
+        Status::Cancelled => (v1::OperationState::Cancelled, Shown::Unspecified),
+    };
+    let moving = operation.as_move();
+    v1::Operation {
+        id: operation.id.to_string(),
+        project_id: operation.project.to_string(),
+        kind: kind.into(),
+        resource_id: operation.subject.to_string(),
+        resource_name: operation.name.to_string(),
+        state: status.into(),
+        step: step.into(),
+        done_bytes: operation.done_bytes,
+        total_bytes: operation.total_bytes,
+        problem: operation.problem.clone(),
+        live: moving.is_some_and(|it| it.is_live && it.step != Step::Queued),
+        source_node_name: node_name(state, moving.map(|it| it.from), sees_hosts),
+        target_node_name: node_name(state, moving.and_then(|it| it.to), sees_hosts),
+        backup_id: id_or_empty(operation.as_backup().map(|_| BackupId(operation.id.0))),
+        created_at_ms: operation.created_at.0,
+        deadline_ms: operation.deadline.0,
+        ended_at_ms: operation.ended_at.map_or(0, |at| at.0),
+        revision: operation.revision,
+    }
+}

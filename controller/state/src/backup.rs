@@ -1,0 +1,214 @@
+//! Backups of volumes and of instances' root disks. `job` creates one, and `schedule` says when.
+//!
+//! A backup is an index file and the packs that hold its data. Later backups of the same disk reuse
+//! those packs, but each lists all that it needs, so any of them can be deleted. A pack is billed
+//! once, to the oldest backup that has it.
+
+pub mod job;
+pub mod schedule;
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::{
+    BackupId, ImageId, InstanceId, KeyBytes, Mib, Name, ProjectId, TimestampMs, VolumeId,
+};
+
+use crate::event::Note;
+use crate::image::{Blob, DiskUse, Image};
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::project::ProjectUse;
+use crate::resource::{self, owned_resource};
+use crate::state::{Derived, State};
+use crate::volume::{self, Content};
+use crate::{label, ledger, usage};
+
+/// An instance, which stands for its root disk, or a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Origin {
+    #[n(0)]
+    Instance(#[n(0)] InstanceId),
+    #[n(1)]
+    Volume(#[n(0)] VolumeId),
+}
+
+impl Origin {
+    #[must_use]
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Instance(_) => Kind::Instance,
+            Self::Volume(_) => Kind::Volume,
+        }
+    }
+}
+
+impl std::fmt::Display for Origin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Instance(id) => id.fmt(f),
+            Self::Volume(id) => id.fmt(f),
+        }
+    }
+}
+
+impl std::str::FromStr for Origin {
+    type Err = nube_types::ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let instance = text.parse().map(Self::Instance);
+        instance.or_else(|_| text.parse().map(Self::Volume))
+    }
+}
+
+impl KeyBytes for Origin {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        match self {
+            Self::Instance(id) => (0_u32, *id).append_to(bytes),
+            Self::Volume(id) => (1_u32, *id).append_to(bytes),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Backup {
+    #[n(0)]
+    pub id: BackupId,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub name: Name,
+    /// It may no longer exist.
+    #[n(3)]
+    pub origin: Origin,
+    #[n(4)]
+    pub origin_name: Name,
+    #[n(5)]
+    pub content: Content,
+    /// The image whose settings an instance boots a restored volume with.
+    #[n(6)]
+    pub image: Option<ImageId>,
+    /// Of the disk.
+    #[n(7)]
+    pub size: Mib,
+    #[n(8)]
+    pub index: Blob,
+    #[n(9)]
+    pub packs: Vec<Blob>,
+    /// The size of the files that no older backup of the disk has.
+    #[n(10)]
+    pub stored: Mib,
+    #[n(11)]
+    pub is_scheduled: bool,
+    #[n(12)]
+    pub disk_use: DiskUse,
+    #[n(13)]
+    pub created_at: TimestampMs,
+    /// Log index of its creation, which orders backups.
+    #[n(14)]
+    pub created_index: u64,
+    /// Log index of the last change.
+    #[n(15)]
+    pub revision: u64,
+}
+
+owned_resource!(Backup, BackupId, by_name: by_name, takes: takes);
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of `Record::takes`")]
+fn takes(backup: &Backup) -> Option<ProjectUse> {
+    Some(ProjectUse::disk(backup.stored))
+}
+
+impl Backup {
+    pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        std::iter::once(&self.index).chain(&self.packs)
+    }
+}
+
+impl Derived {
+    pub(crate) fn index_backup(&mut self, backup: &Backup, is_present: bool) {
+        let (index, id) = (&mut self.storage, backup.id);
+        volume::mark(&mut index.backups, Some((backup.project, id)), is_present);
+        volume::mark(
+            &mut index.image_users,
+            backup.image.zip(Some(id.0)),
+            is_present,
+        );
+    }
+}
+
+/// The content of the root disk of an instance of this image.
+pub(crate) fn content_of(image: &Image) -> Content {
+    match image.is_for_containers() {
+        true => Content::ContainerRoot,
+        false => Content::Block,
+    }
+}
+
+/// In id order.
+pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
+    let all = (project, BackupId(0))..=(project, BackupId(u64::MAX));
+    let ids = state.derived.storage.backups.range(all);
+    ids.filter_map(|(_, id)| state.backups.get(id))
+}
+
+fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Backup> {
+    of_project(state, project).find(|it| it.name.as_str() == name)
+}
+
+/// The backups of one disk, oldest first.
+#[must_use]
+pub fn of_origin(state: &State, project: ProjectId, origin: Origin) -> Vec<&Backup> {
+    let mut all: Vec<_> = of_project(state, project)
+        .filter(|it| it.origin == origin)
+        .collect();
+    all.sort_by_key(|it| it.created_index);
+    all
+}
+
+/// The size of the files that are not in `seen` yet, which are added to it.
+fn unseen<'a>(files: impl Iterator<Item = &'a Blob>, seen: &mut BTreeSet<[u8; 32]>) -> Mib {
+    let sizes = files
+        .filter(|it| seen.insert(it.sha256))
+        .map(|it| it.size_bytes);
+    Mib(sizes.fold(0, u64::saturating_add).div_ceil(1 << 20))
+}
+
+/// Meters the backups of one disk after some were added or removed. Once per entry.
+fn meter(state: &mut State, project: ProjectId, origin: Origin) {
+    let mut seen = BTreeSet::new();
+    let all = of_origin(state, project, origin).into_iter();
+    let sizes = all.map(|it| (it.id, it.stored, unseen(it.blobs(), &mut seen).max(Mib(1))));
+    for (id, before, stored) in sizes.collect::<Vec<_>>() {
+        if before != stored {
+            let index = state.index;
+            state
+                .backups
+                .update(&id, |it| (it.stored, it.revision) = (stored, index));
+        }
+        usage::hold(state, id, project, nube_billing::SNAPSHOT, stored.0);
+    }
+}
+
+fn remove(state: &mut State, backup: &Backup) {
+    usage::close(state, backup.id, state.time, EndReason::DeleteRequested);
+    ledger::keep_description(state, backup.id);
+    label::forget(state, Kind::Backup, backup.id.0);
+    state.derived.index_backup(backup, false);
+    state.backups.remove(&backup.id);
+}
+
+pub(crate) fn delete(
+    state: &mut State,
+    project: ProjectId,
+    id: BackupId,
+) -> Result<Outcome, Refusal> {
+    let backup = resource::owned::<Backup>(state, project, &id)?.clone();
+    remove(state, &backup);
+    meter(state, project, backup.origin);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_delete(state: &State, project: ProjectId, id: BackupId) -> Note {
+    Note::about::<Backup>("backup.delete", state, &id).of(project)
+}

@@ -1,0 +1,173 @@
+//! Backup schedules. The leader starts the backups that are due. Old ones are deleted only when a
+//! new one has succeeded.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::{BACKUP_EVERY_S, BACKUPS_KEPT_MAX};
+use nube_types::{OperationId, ProjectId, TimestampMs};
+
+use super::job::{self, StartBackup};
+use super::{Backup, Origin};
+use crate::event::Note;
+use crate::node::bounded;
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::table::Record;
+use crate::{Instance, Volume, backup, operation};
+
+/// The pause after the first failure. It doubles, up to the schedule's interval.
+const RETRY_MS: u64 = 60_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct BackupSchedule {
+    #[n(0)]
+    pub origin: Origin,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub every_s: u64,
+    #[n(3)]
+    pub keep: u32,
+    #[n(4)]
+    pub next_at: TimestampMs,
+    /// Failures in a row, and the cause of the last.
+    #[n(5)]
+    pub failures: u32,
+    #[n(6)]
+    pub problem: String,
+}
+
+impl Record for BackupSchedule {
+    type Key = Origin;
+
+    fn key(&self) -> Origin {
+        self.origin
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SetBackupSchedule {
+    #[n(0)]
+    pub project: ProjectId,
+    #[n(1)]
+    pub origin: Origin,
+    /// The interval in seconds, and the number of backups to keep. `None` removes the schedule.
+    #[n(2)]
+    pub plan: Option<(u64, u32)>,
+}
+
+pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outcome, Refusal> {
+    let (project, origin) = (command.project, command.origin);
+    let known = state
+        .backup_schedules
+        .get(&origin)
+        .filter(|it| it.project == project);
+    let Some((every_s, keep)) = command.plan else {
+        if known.is_some() {
+            forget(state, origin);
+        }
+        return Ok(Outcome::Done);
+    };
+    job::disk(state, project, origin)?;
+    if !BACKUP_EVERY_S.contains(&every_s) {
+        let rule = format!("{every_s} s is not 15 minutes to 366 days");
+        return Err(Refusal::invalid("every_seconds", rule));
+    }
+    if !(1..=BACKUPS_KEPT_MAX).contains(&keep) {
+        return Err(Refusal::invalid(
+            "keep",
+            format!("{keep} is not 1 to {BACKUPS_KEPT_MAX}"),
+        ));
+    }
+    let latest = TimestampMs(state.time.0.saturating_add(every_s * 1000));
+    let schedule = BackupSchedule {
+        origin,
+        project,
+        every_s,
+        keep,
+        next_at: known.map_or(state.time, |it| it.next_at.min(latest)),
+        failures: known.map_or(0, |it| it.failures),
+        problem: known.map(|it| it.problem.clone()).unwrap_or_default(),
+    };
+    state.backup_schedules.put(schedule);
+    Ok(Outcome::Done)
+}
+
+/// Called when the disk is deleted or lost.
+pub(crate) fn forget(state: &mut State, origin: Origin) {
+    state.backup_schedules.remove(&origin);
+}
+
+/// The schedules whose backup should start. A project's run one after the other.
+pub fn due(state: &State) -> impl Iterator<Item = &BackupSchedule> {
+    state.backup_schedules.iter().filter(|it| is_due(state, it))
+}
+
+fn is_due(state: &State, schedule: &BackupSchedule) -> bool {
+    let mut running = operation::running(state);
+    schedule.next_at <= state.time
+        && !running.any(|it| it.project == schedule.project && it.as_backup().is_some())
+}
+
+/// Starts a backup that is due. If it is refused, the schedule records why.
+#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+pub(crate) fn run(
+    state: &mut State,
+    origin: Origin,
+    operation: OperationId,
+) -> Result<Outcome, Refusal> {
+    let schedule = state.backup_schedules.get(&origin);
+    let Some(mut schedule) = schedule.filter(|it| is_due(state, it)).cloned() else {
+        return Ok(Outcome::Done);
+    };
+    let command = StartBackup {
+        operation,
+        project: schedule.project,
+        origin,
+        name: None,
+    };
+    // A late start does not shift the following ones.
+    let every_ms = schedule.every_s * 1000;
+    let late_ms = state.time.since_ms(schedule.next_at) % every_ms;
+    schedule.next_at = TimestampMs((state.time.0 - late_ms).saturating_add(every_ms));
+    state.backup_schedules.put(schedule);
+    if let Err(refusal) = job::start_as(state, &command, true) {
+        failed(state, origin, &refusal.to_string());
+    }
+    Ok(Outcome::Done)
+}
+
+pub(super) fn failed(state: &mut State, origin: Origin, problem: &str) {
+    let now = state.time;
+    state.backup_schedules.update(&origin, |it| {
+        let retry_at = now.0.saturating_add(RETRY_MS << it.failures.min(20));
+        it.next_at = it.next_at.min(TimestampMs(retry_at));
+        (it.failures, it.problem) = (it.failures.saturating_add(1), bounded(problem));
+    });
+}
+
+/// Deletes the schedule's oldest backups. The caller meters the rest.
+pub(super) fn succeeded(state: &mut State, origin: Origin) {
+    let Some(mut schedule) = state.backup_schedules.get(&origin).cloned() else {
+        return;
+    };
+    let all = backup::of_origin(state, schedule.project, origin).into_iter();
+    let scheduled = all.rev().filter(|it| it.is_scheduled);
+    let old: Vec<Backup> = scheduled.skip(schedule.keep as usize).cloned().collect();
+    for backup in &old {
+        backup::remove(state, backup);
+    }
+    (schedule.failures, schedule.problem) = (0, String::new());
+    state.backup_schedules.put(schedule);
+}
+
+pub(crate) fn note_set(state: &State, c: &SetBackupSchedule) -> Note {
+    let detail = match c.plan {
+        Some((every_s, keep)) => format!("every {every_s} s, keep {keep}"),
+        None => "removed".to_owned(),
+    };
+    let note = match c.origin {
+        Origin::Instance(id) => Note::about::<Instance>("backup.schedule", state, &id),
+        Origin::Volume(id) => Note::about::<Volume>("backup.schedule", state, &id),
+    };
+    note.of(c.project).detail(detail)
+}

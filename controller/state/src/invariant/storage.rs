@@ -1,0 +1,103 @@
+//! The invariants of volumes, moves and backups.
+
+use std::collections::BTreeSet;
+
+use crate::instance::{DesiredState, HostFailurePolicy};
+use crate::operation::moves::{self, Step};
+use crate::state::State;
+use crate::volume::{Backend, Phase, Volume};
+use crate::{backup, operation};
+
+pub(super) fn broken(state: &State, found: &mut Vec<String>) {
+    let mut slots = BTreeSet::new();
+    for volume in state.volumes.iter() {
+        let is_unique = volume
+            .attachment
+            .as_ref()
+            .is_none_or(|it| slots.insert((it.instance, it.slot)));
+        if !is_unique || !is_placed(state, volume) {
+            found.push(format!("C15: {} is attached or placed wrongly", volume.id));
+        }
+    }
+    let images = state.derived.storage.image_users.iter();
+    for (image, _) in images.filter(|(image, _)| state.images.get(image).is_none()) {
+        found.push(format!(
+            "C15: {image} is gone, and needed to boot a volume or backup"
+        ));
+    }
+    for schedule in state.backup_schedules.iter() {
+        let exists = match schedule.origin {
+            backup::Origin::Instance(id) => state
+                .instances
+                .get(&id)
+                .is_some_and(|it| it.desired != DesiredState::Deleted),
+            backup::Origin::Volume(id) => state.volumes.get(&id).is_some(),
+        };
+        if !exists {
+            found.push(format!(
+                "C15: the backup schedule of {} is left",
+                schedule.origin
+            ));
+        }
+    }
+    operations(state, found);
+}
+
+/// C15: an attached volume is on its instance's host or on its way there, and can follow it. No
+/// host both has a volume and is told to give it up.
+fn is_placed(state: &State, volume: &Volume) -> bool {
+    if volume
+        .node
+        .is_some_and(|node| state.remnants.get(&(node, volume.id)).is_some())
+    {
+        return false;
+    }
+    let Some(attachment) = volume
+        .attachment
+        .as_ref()
+        .filter(|it| it.phase != Phase::Detaching)
+    else {
+        return true;
+    };
+    state
+        .instances
+        .get(&attachment.instance)
+        .is_some_and(|instance| {
+            let is_near =
+                volume.node == Some(instance.node) || moves::of_volume(state, volume.id).is_some();
+            let can_follow = volume.backend == Backend::Ceph
+                || instance.on_host_failure == HostFailurePolicy::Keep;
+            is_near
+                && can_follow
+                && instance.project == volume.project
+                && instance.desired != DesiredState::Deleted
+        })
+}
+
+/// C16: an instance or volume has at most one running move, and belongs to its source until the
+/// move is decided.
+fn operations(state: &State, found: &mut Vec<String>) {
+    let mut moving = BTreeSet::new();
+    for operation in operation::running(state) {
+        let Some(it) = operation.as_move() else {
+            continue;
+        };
+        let instance = operation
+            .instance()
+            .map(|id| state.instances.get(&id).map(|it| it.node));
+        let volumes = it
+            .volumes
+            .iter()
+            .map(|id| state.volumes.get(id).and_then(|it| it.node));
+        let is_at_source = instance
+            .into_iter()
+            .chain(volumes)
+            .all(|node| node == Some(it.from));
+        if !moving.insert(operation.subject) || it.step != Step::Switched && !is_at_source {
+            found.push(format!(
+                "C16: {} moves what is not at its source",
+                operation.id
+            ));
+        }
+    }
+}

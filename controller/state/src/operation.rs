@@ -1,0 +1,302 @@
+//! Operations: work that outlives its request. Each has progress and a deadline, and can be
+//! cancelled. `moves` and `backup::job` define the work itself.
+
+pub mod moves;
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::OPERATIONS_PER_PROJECT_MAX;
+use nube_types::{InstanceId, Name, OperationId, ProjectId, TimestampMs};
+
+use self::moves::{Move, Step};
+use crate::backup::Origin;
+use crate::backup::job::{self, BackupJob};
+use crate::event::Note;
+use crate::node::bounded;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::project::ProjectUse;
+use crate::resource::{self, owned_resource};
+use crate::state::{Derived, State};
+use crate::volume;
+
+const DEADLINE_MS: u64 = 24 * 3600 * 1000;
+const KEPT_MS: u64 = 24 * 3600 * 1000;
+/// Beyond this number of ended operations, the oldest are dropped early.
+const KEPT_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Status {
+    #[n(0)]
+    Running,
+    #[n(1)]
+    Succeeded,
+    #[n(2)]
+    Failed,
+    #[n(3)]
+    Cancelled,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Work {
+    #[n(0)]
+    Move(#[n(0)] Move),
+    #[n(1)]
+    Backup(#[n(0)] BackupJob),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Operation {
+    #[n(0)]
+    pub id: OperationId,
+    #[n(1)]
+    pub project: ProjectId,
+    /// The instance or volume.
+    #[n(2)]
+    pub subject: Origin,
+    /// The subject's name at the start.
+    #[n(3)]
+    pub name: Name,
+    #[n(4)]
+    pub work: Work,
+    #[n(5)]
+    pub status: Status,
+    #[n(6)]
+    pub problem: String,
+    #[n(7)]
+    pub done_bytes: u64,
+    #[n(8)]
+    pub total_bytes: u64,
+    /// Only a caller with a role in the cluster may cancel it.
+    #[n(9)]
+    pub by_operator: bool,
+    #[n(10)]
+    pub created_at: TimestampMs,
+    #[n(11)]
+    pub deadline: TimestampMs,
+    #[n(12)]
+    pub ended_at: Option<TimestampMs>,
+    /// Log index of the last change.
+    #[n(13)]
+    pub revision: u64,
+}
+
+owned_resource!(Operation, OperationId, takes: takes);
+
+/// A backup's files count towards the quota from before their upload.
+fn takes(operation: &Operation) -> Option<ProjectUse> {
+    let job = operation.as_backup().filter(|_| operation.is_running())?;
+    Some(ProjectUse::disk(job.reserved))
+}
+
+impl Operation {
+    pub(crate) fn new(
+        state: &State,
+        id: OperationId,
+        (project, subject, name): (ProjectId, Origin, &Name),
+        work: Work,
+    ) -> Self {
+        Self {
+            id,
+            project,
+            subject,
+            name: name.clone(),
+            work,
+            status: Status::Running,
+            problem: String::new(),
+            done_bytes: 0,
+            total_bytes: 0,
+            by_operator: false,
+            created_at: state.time,
+            deadline: TimestampMs(state.time.0.saturating_add(DEADLINE_MS)),
+            ended_at: None,
+            revision: state.index,
+        }
+    }
+
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.status == Status::Running
+    }
+
+    #[must_use]
+    pub fn instance(&self) -> Option<InstanceId> {
+        match self.subject {
+            Origin::Instance(id) => Some(id),
+            Origin::Volume(_) => None,
+        }
+    }
+
+    #[must_use]
+    pub fn as_move(&self) -> Option<&Move> {
+        match &self.work {
+            Work::Move(it) => Some(it),
+            Work::Backup(_) => None,
+        }
+    }
+
+    #[must_use]
+    pub fn as_backup(&self) -> Option<&BackupJob> {
+        match &self.work {
+            Work::Backup(it) => Some(it),
+            Work::Move(_) => None,
+        }
+    }
+
+    /// The end of a refusal that this move causes.
+    pub(crate) fn advice(&self) -> String {
+        let id = self.id;
+        format!("is being moved; wait, or run `cloudctl operation cancel {id}`")
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_running()
+            || self
+                .as_move()
+                .is_some_and(|it| it.source_owes || it.target_owes)
+    }
+}
+
+impl Derived {
+    pub(crate) fn index_operation(&mut self, operation: &Operation, is_present: bool) {
+        let (index, id, is_open) = (&mut self.storage, operation.id, operation.is_open());
+        let closed = operation.ended_at.filter(|_| !is_open).zip(Some(id));
+        volume::mark(
+            &mut index.open_operations,
+            is_open.then_some(id),
+            is_present,
+        );
+        volume::mark(&mut index.closed_operations, closed, is_present);
+        if let Some((node, reserved)) = operation.as_move().and_then(Move::reservation) {
+            self.count(node, reserved, is_present);
+        }
+    }
+}
+
+/// The operations that are running or wait for a host's cleanup, in id order.
+pub fn open(state: &State) -> impl Iterator<Item = &Operation> {
+    let ids = state.derived.storage.open_operations.iter();
+    ids.filter_map(|id| state.operations.get(id))
+}
+
+pub fn running(state: &State) -> impl Iterator<Item = &Operation> {
+    open(state).filter(|it| it.is_running())
+}
+
+pub(crate) fn check_new(state: &State, project: ProjectId, id: OperationId) -> Result<(), Refusal> {
+    resource::check_id::<Operation>(state, &id)?;
+    let own = running(state).filter(|it| it.project == project && !it.by_operator);
+    let what = "running operations in a project";
+    resource::check_room(what, own.count(), OPERATIONS_PER_PROJECT_MAX)
+}
+
+/// Stores an operation and updates the indexes. All changes to operations go through here.
+pub(crate) fn store(state: &mut State, mut operation: Operation) {
+    let before = state.operations.get(&operation.id).cloned();
+    if let Some(before) = &before {
+        state.derived.index_operation(before, false);
+    }
+    state.derived.index_operation(&operation, true);
+    let is_changed = before.is_none_or(|it| it.work != operation.work);
+    if let Some(it) = operation
+        .as_move()
+        .filter(|it| is_changed && it.step != Step::Queued)
+    {
+        for node in [Some(it.from), it.to].into_iter().flatten() {
+            volume::tell(state, node);
+            state.derived.node_networks.insert(node, state.index);
+        }
+    }
+    operation.revision = state.index;
+    state.operations.put(operation);
+}
+
+/// Records the result. The caller has made the changes that belong to it.
+pub(crate) fn end(state: &mut State, mut operation: Operation, status: Status, problem: &str) {
+    let action = match status {
+        Status::Running | Status::Succeeded => "operation.succeeded",
+        Status::Failed => "operation.failed",
+        Status::Cancelled => "operation.cancelled",
+    };
+    let note = Note::new(action, Kind::Operation, operation.id, &operation.name);
+    state.notes.push(note.of(operation.project).detail(problem));
+    if status == Status::Succeeded {
+        operation.done_bytes = operation.total_bytes;
+    }
+    (operation.status, operation.problem) = (status, bounded(problem));
+    operation.ended_at = Some(state.time);
+    store(state, operation);
+}
+
+/// Ends a running operation without its effect.
+pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, problem: &str) {
+    match operation.work {
+        Work::Move(_) => moves::abort(state, operation, status, problem),
+        Work::Backup(_) => job::abort(state, operation, status, problem),
+    }
+}
+
+pub(crate) fn cancel(
+    state: &mut State,
+    project: ProjectId,
+    id: OperationId,
+) -> Result<Outcome, Refusal> {
+    let operation = resource::owned::<Operation>(state, project, &id)?.clone();
+    if operation.is_running() {
+        if operation
+            .as_move()
+            .is_some_and(|it| it.step == Step::Switched)
+        {
+            let why = "belongs to its new host already; move it back afterwards";
+            return Err(Refusal::conflict(
+                operation.subject.kind(),
+                &operation.name,
+                why,
+            ));
+        }
+        abort(state, operation, Status::Cancelled, "");
+    }
+    Ok(Outcome::Made(id.0))
+}
+
+/// The leader cannot carry out an operation.
+pub(crate) fn fail(
+    state: &mut State,
+    id: OperationId,
+    problem: String,
+) -> Result<Outcome, Refusal> {
+    let operation = resource::get::<Operation>(state, &id)?.clone();
+    // A leader's verdict about a queued move may arrive after the move has begun.
+    if operation.is_running() && operation.as_move().is_none_or(|it| it.step == Step::Queued) {
+        abort(state, operation, Status::Failed, &problem);
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn advance(state: &mut State) {
+    // Ending one may end another, so each is read when its turn comes.
+    for id in state.derived.storage.open_operations.clone() {
+        let Some(operation) = state.operations.get(&id).filter(|it| it.is_running()) else {
+            continue;
+        };
+        let problem = match &operation.work {
+            _ if operation.deadline <= state.time => Some("it did not finish in time"),
+            Work::Move(it) => moves::obstacle(state, it),
+            Work::Backup(_) => job::obstacle(state, operation),
+        };
+        if let Some(problem) = problem {
+            abort(state, operation.clone(), Status::Failed, problem);
+        }
+    }
+    while let Some((at, id)) = state.derived.storage.closed_operations.get_min().copied() {
+        let closed = &mut state.derived.storage.closed_operations;
+        if closed.len() <= KEPT_MAX && state.time.since_ms(at) < KEPT_MS {
+            break;
+        }
+        closed.remove(&(at, id));
+        state.operations.remove(&id);
+    }
+}
+
+pub(crate) fn note_cancel(state: &State, project: ProjectId, id: OperationId) -> Note {
+    Note::about::<Operation>("operation.cancel", state, &id).of(project)
+}

@@ -1,0 +1,373 @@
+//! Moves an instance with its local volumes, or one volume, to another host. `begin` queues and
+//! starts moves; this file has the record and the end of a move.
+//!
+//! ```text
+//!  queued ─► stopping ─► copying ── the target has everything ──► switched ─► succeeded
+//!     │     (cold only)     │
+//!     └─────────┴───────────┴─► aborted: the source resumes, and the target discards
+//! ```
+//!
+//! The entry that makes a move `switched` or `aborted` decides which copy runs. Until then the
+//! target's copy has not run, and once the source has sent all memory, its copy stays paused.
+
+pub mod begin;
+
+use minicbor::{Decode, Encode};
+use nube_types::{InstanceId, Mib, NodeId, OperationId, PlacementEpoch, TimestampMs, VolumeId};
+
+pub(crate) use self::begin::queue_volume;
+use super::{Operation, Status, Work};
+use crate::instance::{self, DesiredState, Instance, InstanceState};
+use crate::node::NodeUse;
+use crate::outcome::Refusal;
+use crate::state::State;
+use crate::{Kind, event, eviction, operation, volume};
+
+/// How long the new host may take to confirm that it has resumed the instance.
+const RESUME_MS: u64 = 120_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Step {
+    #[n(0)]
+    Queued,
+    #[n(1)]
+    Stopping,
+    #[n(2)]
+    Copying,
+    #[n(3)]
+    Switched,
+    #[n(4)]
+    Aborted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Move {
+    #[n(0)]
+    pub step: Step,
+    #[n(1)]
+    pub from: NodeId,
+    /// `None` until the leader has chosen, unless the caller did.
+    #[n(2)]
+    pub to: Option<NodeId>,
+    /// While it is queued: a running VM may move live.
+    #[n(3)]
+    pub is_live: bool,
+    /// An instance's volumes are listed when the move begins.
+    #[n(4)]
+    pub volumes: Vec<VolumeId>,
+    /// The move has stopped the instance, and starts it at the end.
+    #[n(5)]
+    pub restart: bool,
+    /// What is reserved on the target.
+    #[n(6)]
+    pub vcpus: u32,
+    #[n(7)]
+    pub memory: Mib,
+    #[n(8)]
+    pub disk: Mib,
+    /// The host has not confirmed its last step.
+    #[n(9)]
+    pub source_owes: bool,
+    #[n(10)]
+    pub target_owes: bool,
+}
+
+/// A host's part in a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Task {
+    #[n(0)]
+    Send,
+    #[n(1)]
+    Receive,
+    #[n(2)]
+    Finish,
+    #[n(3)]
+    Resume,
+    #[n(4)]
+    Discard,
+}
+
+impl Move {
+    /// A target that must discard a copy accepts nothing else, as with an eviction.
+    pub(crate) fn reservation(&self) -> Option<(NodeId, NodeUse)> {
+        let must_discard = self.step == Step::Aborted && self.target_owes;
+        let reserved = NodeUse {
+            instances: 0,
+            vcpus: self.vcpus,
+            memory: self.memory,
+            disk: self.disk,
+            evictions: must_discard.into(),
+        };
+        let holds = must_discard || matches!(self.step, Step::Stopping | Step::Copying);
+        self.to.filter(|_| holds).zip(Some(reserved))
+    }
+
+    /// What this host has to do now.
+    #[must_use]
+    pub fn task(&self, node: NodeId) -> Option<Task> {
+        let (is_source, is_target) = (self.from == node, self.to == Some(node));
+        match self.step {
+            Step::Copying if is_source => Some(Task::Send),
+            Step::Copying if is_target => Some(Task::Receive),
+            Step::Switched if is_target && self.target_owes => Some(Task::Finish),
+            Step::Aborted if is_source && self.source_owes => Some(Task::Resume),
+            Step::Aborted if is_target && self.target_owes => Some(Task::Discard),
+            _ => None,
+        }
+    }
+}
+
+/// The moves in which a host has a task.
+pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = (&Operation, &Move, Task)> {
+    operation::open(state).filter_map(move |operation| {
+        let it = operation.as_move()?;
+        Some((operation, it, it.task(node)?))
+    })
+}
+
+/// The running move of an instance.
+#[must_use]
+pub fn of_instance(state: &State, id: InstanceId) -> Option<&Operation> {
+    operation::running(state).find(|it| it.instance() == Some(id) && it.as_move().is_some())
+}
+
+/// The running move that includes a volume.
+#[must_use]
+pub fn of_volume(state: &State, id: VolumeId) -> Option<&Operation> {
+    operation::running(state).find(|it| it.as_move().is_some_and(|it| it.volumes.contains(&id)))
+}
+
+/// Refuses a change of the disks or the size of an instance whose move has begun.
+pub(crate) fn check_still(state: &State, instance: &Instance) -> Result<(), Refusal> {
+    let has_begun = |it: &&Operation| it.as_move().is_some_and(|it| it.step != Step::Queued);
+    match of_instance(state, instance.id).filter(has_begun) {
+        Some(it) => Err(Refusal::conflict(
+            Kind::Instance,
+            &instance.name,
+            it.advice(),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn edit(state: &mut State, mut operation: Operation, change: impl FnOnce(&mut Move)) {
+    if let Work::Move(it) = &mut operation.work {
+        change(it);
+    }
+    operation::store(state, operation);
+}
+
+/// The owner wants the instance off, so a cold move must not start it again.
+pub(crate) fn keep_stopped(state: &mut State, id: InstanceId) {
+    if let Some(operation) = of_instance(state, id).cloned() {
+        edit(state, operation, |it| it.restart = false);
+    }
+}
+
+/// Called after each change of an instance. Any change that the move has not made aborts it.
+pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
+    let Some(mut operation) = of_instance(state, after.id).cloned() else {
+        return;
+    };
+    let Work::Move(it) = &mut operation.work else {
+        return;
+    };
+    let is_same = (before.generation, before.state) == (after.generation, after.state);
+    let is_stopping =
+        after.desired == DesiredState::Stopped && after.state != InstanceState::Failed;
+    let problem = match it.step {
+        Step::Switched | Step::Aborted => return,
+        _ if after.desired == DesiredState::Deleted => "the instance was deleted",
+        _ if after.node != it.from => "the instance was replaced on another host",
+        Step::Stopping if is_stopping && after.state == InstanceState::Stopped => {
+            it.step = Step::Copying;
+            return operation::store(state, operation);
+        }
+        Step::Queued => return,
+        Step::Stopping if is_stopping => return,
+        Step::Copying if is_same => return,
+        Step::Stopping | Step::Copying => "the instance was started, stopped or lost meanwhile",
+    };
+    it.restart = false;
+    abort(state, operation, Status::Failed, problem);
+}
+
+/// Why a move cannot go on.
+pub(super) fn obstacle(state: &State, it: &Move) -> Option<&'static str> {
+    let answers = |id: NodeId| {
+        state
+            .nodes
+            .get(&id)
+            .is_some_and(|it| it.reachable && !it.trust.gone)
+    };
+    if it.step != Step::Switched && !answers(it.from) {
+        return Some("its host does not answer");
+    }
+    let is_lost = it.to.is_some_and(|to| !answers(to));
+    is_lost.then_some("the new host does not answer")
+}
+
+fn restart(state: &mut State, operation: &Operation) {
+    let wanted = operation.as_move().is_some_and(|it| it.restart);
+    let instance = operation.instance().and_then(|id| state.instances.get(&id));
+    if let Some(instance) = instance.filter(|it| wanted && it.desired == DesiredState::Stopped) {
+        // The only refusal is a spending limit, which would have stopped it too.
+        drop(instance::power::start(state, instance.clone()));
+    }
+}
+
+pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status, problem: &str) {
+    let Work::Move(it) = &mut operation.work else {
+        return;
+    };
+    if it.step == Step::Switched {
+        // Nothing can be undone. The new host still owes its confirmation.
+        return operation::end(state, operation, status, problem);
+    }
+    let has_copied = it.step == Step::Copying;
+    (it.source_owes, it.target_owes) = (has_copied && it.is_live, has_copied);
+    it.step = Step::Aborted;
+    let alone = it.volumes.first().copied();
+    let alone = alone.filter(|_| operation.instance().is_none());
+    operation::end(state, operation.clone(), status, problem);
+    restart(state, &operation);
+    if let Some(mut volume) = alone.and_then(|id| state.volumes.get(&id)).cloned()
+        && volume.attachment.take().is_some()
+    {
+        volume.abandoned = crate::node::bounded(problem);
+        volume::store(state, volume);
+    }
+}
+
+/// Changes the ownership. The instance's run stays open, so the bill has no gap and no overlap.
+fn switch(state: &mut State, mut operation: Operation, to: NodeId) {
+    let Work::Move(it) = &mut operation.work else {
+        return;
+    };
+    (it.step, it.target_owes) = (Step::Switched, true);
+    let (from, volumes) = (it.from, it.volumes.clone());
+    operation.deadline = TimestampMs(state.time.0.saturating_add(RESUME_MS));
+    operation::store(state, operation.clone());
+    for id in volumes {
+        if let Some(mut volume) = state.volumes.get(&id).cloned() {
+            volume::assign(state, &mut volume, to);
+            volume::store(state, volume);
+        }
+    }
+    let instance = operation.instance().and_then(|id| state.instances.get(&id));
+    if let Some(mut instance) = instance.cloned() {
+        instance.generation += 1;
+        eviction::owe(state, &instance);
+        (instance.node, instance.epoch) = (to, PlacementEpoch(instance.epoch.0 + 1));
+        // The new host has applied nothing yet.
+        (instance.applied_generation, instance.force) = (0, false);
+        event::note_moved(state, &instance, from);
+        state.placements.remove(&instance.id);
+        instance::store(state, instance);
+    }
+    // The target's reservation has become the instance's own.
+    crate::node::review(state, to);
+    restart(state, &operation);
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct MoveResult {
+    #[n(0)]
+    pub operation: OperationId,
+    #[n(1)]
+    pub task: Task,
+    #[n(2)]
+    pub is_done: bool,
+    /// Set if the task has failed.
+    #[n(3)]
+    pub problem: String,
+    #[n(4)]
+    pub done_bytes: u64,
+    #[n(5)]
+    pub total_bytes: u64,
+}
+
+impl MoveResult {
+    /// Whether it would change the state. A host retries the tasks that follow the decision.
+    #[must_use]
+    pub fn is_news(&self, state: &State, node: NodeId) -> bool {
+        let operation = state.operations.get(&self.operation);
+        let is_asked =
+            |it: &&Operation| it.as_move().and_then(|it| it.task(node)) == Some(self.task);
+        operation
+            .filter(is_asked)
+            .is_some_and(|it| match self.task {
+                Task::Send | Task::Receive if !self.problem.is_empty() => true,
+                Task::Send => {
+                    (it.done_bytes, it.total_bytes) != (self.done_bytes, self.total_bytes)
+                }
+                Task::Receive | Task::Finish | Task::Resume | Task::Discard => self.is_done,
+            })
+    }
+}
+
+pub(crate) fn observe(state: &mut State, node: NodeId, result: &MoveResult) {
+    let operation = state.operations.get(&result.operation);
+    let Some(mut operation) = operation.filter(|_| result.is_news(state, node)).cloned() else {
+        return;
+    };
+    match result.task {
+        Task::Send | Task::Receive if !result.problem.is_empty() => {
+            abort(state, operation, Status::Failed, &result.problem);
+        }
+        Task::Send => {
+            (operation.done_bytes, operation.total_bytes) = (result.done_bytes, result.total_bytes);
+            operation::store(state, operation);
+        }
+        Task::Receive => switch(state, operation, node),
+        Task::Finish | Task::Resume | Task::Discard => settle(state, operation, node, ""),
+    }
+}
+
+/// The host owes nothing more. `problem` is the result if the move is still running.
+fn settle(state: &mut State, mut operation: Operation, node: NodeId, problem: &str) {
+    if let Work::Move(it) = &mut operation.work {
+        it.source_owes &= it.from != node;
+        it.target_owes &= it.to != Some(node);
+    }
+    match (operation.is_running(), problem) {
+        (false, _) => operation::store(state, operation),
+        (true, "") => operation::end(state, operation, Status::Succeeded, ""),
+        (true, _) => operation::end(state, operation, Status::Failed, problem),
+    }
+}
+
+/// Called when an instance is replaced. The lost host must delete it instead of resuming it.
+pub(crate) fn forget_arrival(state: &mut State, instance: InstanceId, node: NodeId) {
+    let mut tasks = on_node(state, node);
+    let found =
+        tasks.find(|(it, _, task)| *task == Task::Finish && it.instance() == Some(instance));
+    let found = found.map(|(operation, ..)| operation.clone());
+    drop(tasks);
+    if let Some(operation) = found {
+        settle(state, operation, node, "the new host was lost");
+    }
+}
+
+/// Called when a host is removed.
+pub(crate) fn forget_node(state: &mut State, node: NodeId) {
+    let problem = "a host was removed";
+    let involves = |it: &&Operation| {
+        it.as_move()
+            .is_some_and(|it| it.to == Some(node) || it.from == node && it.step != Step::Switched)
+    };
+    let ids: Vec<_> = operation::open(state)
+        .filter(involves)
+        .map(|it| it.id)
+        .collect();
+    for id in ids {
+        if let Some(operation) = state.operations.get(&id).filter(|it| it.is_running()) {
+            abort(state, operation.clone(), Status::Failed, problem);
+        }
+        if let Some(operation) = state.operations.get(&id) {
+            settle(state, operation.clone(), node, problem);
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! Volumes: disks that outlive instances. `change` creates, grows and deletes them, `attach`
+//! connects them to instances, and `host` applies what happens to them on hosts.
+//!
+//! ```text
+//!  available ── attach ──► attaching ── report ──► attached
+//!      ▲                       │ deadline             │ ▲ deadline, if the guest keeps it
+//!      │                       ▼                      ▼ │
+//!      └─ report, or deadline ─┴────────────────── detaching
+//! ```
+//!
+//! A volume has one writer even if it becomes available without its host's confirmation. A host
+//! gives it to a new guest only after the previous one there has released it, and another host
+//! fences the previous one with the volume's new `writer` number.
+
+pub mod attach;
+pub mod change;
+pub mod host;
+
+use imbl::OrdSet;
+use minicbor::{Decode, Encode};
+use nube_types::{
+    BackupId, ImageId, InstanceId, Mib, Name, NodeId, OperationId, ProjectId, TimestampMs, VolumeId,
+};
+
+use crate::image::{Blob, DiskFormat};
+use crate::node::{self, Node, NodeUse};
+use crate::outcome::{Kind, Refusal};
+use crate::project::ProjectUse;
+use crate::resource::owned_resource;
+use crate::state::{Derived, State};
+use crate::table::Record;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Backend {
+    #[n(0)]
+    Local,
+    #[n(1)]
+    Ceph,
+}
+
+impl Backend {
+    /// The driver that a host must report.
+    #[must_use]
+    pub fn driver(self) -> &'static str {
+        match self {
+            Self::Local => "volume-local",
+            Self::Ceph => "volume-ceph",
+        }
+    }
+
+    #[must_use]
+    pub fn is_on(self, node: &Node) -> bool {
+        node.facts.drivers.iter().any(|it| it == self.driver())
+    }
+}
+
+/// It never changes once it is set: a host must not mount a file system that a VM has written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Content {
+    #[n(0)]
+    Block,
+    #[n(1)]
+    Filesystem,
+    /// A container's changes to its image.
+    #[n(2)]
+    ContainerRoot,
+}
+
+/// The initial contents. The files stay in the object store until a host has copied them.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Source {
+    #[n(0)]
+    Image {
+        /// `None` for containers, whose image stays below the volume.
+        #[n(0)]
+        disk: Option<Blob>,
+        #[n(1)]
+        format: DiskFormat,
+        #[n(2)]
+        layer: Option<Blob>,
+    },
+    #[n(1)]
+    Backup {
+        #[n(0)]
+        index: Blob,
+        #[n(1)]
+        packs: Vec<Blob>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Phase {
+    #[n(0)]
+    Attaching,
+    #[n(1)]
+    Attached,
+    #[n(2)]
+    Detaching,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Attachment {
+    #[n(0)]
+    pub instance: InstanceId,
+    /// `None` for a root volume.
+    #[n(1)]
+    pub slot: Option<u8>,
+    /// The mount point in a container; otherwise empty.
+    #[n(2)]
+    pub path: String,
+    #[n(3)]
+    pub phase: Phase,
+    /// When the phase ends without the host. In `Attached`, when it began.
+    #[n(4)]
+    pub deadline: TimestampMs,
+    /// The guest has had it, and may be using it.
+    #[n(5)]
+    pub was_attached: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Volume {
+    #[n(0)]
+    pub id: VolumeId,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub name: Name,
+    #[n(3)]
+    pub size: Mib,
+    #[n(4)]
+    pub backend: Backend,
+    #[n(5)]
+    pub content: Option<Content>,
+    #[n(6)]
+    pub source: Option<Source>,
+    /// The image whose settings an instance boots it with.
+    #[n(7)]
+    pub image: Option<ImageId>,
+    /// A host has confirmed its initial contents.
+    #[n(8)]
+    pub is_filled: bool,
+    /// The host that has its file or, on Ceph, the last one that opened it.
+    #[n(9)]
+    pub node: Option<NodeId>,
+    #[n(10)]
+    pub attachment: Option<Attachment>,
+    /// Increases with each change that the host must carry out.
+    #[n(11)]
+    pub generation: u64,
+    #[n(12)]
+    pub applied_generation: u64,
+    /// Increases with each attachment, and with each placement of the attached instance.
+    #[n(13)]
+    pub writer: u64,
+    /// Why the host cannot carry out this generation.
+    #[n(14)]
+    pub problem: String,
+    /// Why the owner's last request was abandoned.
+    #[n(15)]
+    pub abandoned: String,
+    #[n(16)]
+    pub iops: u32,
+    #[n(17)]
+    pub mib_per_s: u32,
+    /// Its file was on a host that was removed.
+    #[n(18)]
+    pub is_lost: bool,
+    #[n(19)]
+    pub created_at: TimestampMs,
+    /// Log index of the last change.
+    #[n(20)]
+    pub revision: u64,
+}
+
+owned_resource!(Volume, VolumeId, by_name: by_name, takes: takes);
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of `Record::takes`")]
+fn takes(volume: &Volume) -> Option<ProjectUse> {
+    Some(ProjectUse::disk(volume.size))
+}
+
+impl Volume {
+    /// The space that it takes on its host.
+    #[must_use]
+    pub fn local_size(&self) -> Mib {
+        match self.backend {
+            Backend::Local => self.size,
+            Backend::Ceph => Mib(0),
+        }
+    }
+
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let is_moving = self.phase().is_some_and(|it| it != Phase::Attached);
+        !is_moving && (self.node.is_none() || self.applied_generation == self.generation)
+    }
+
+    /// Since when its instance could start. `None` during the fill, which has its own deadline.
+    pub(crate) fn ready_since(&self) -> Option<TimestampMs> {
+        match &self.attachment {
+            Some(it) if it.phase == Phase::Attached => Some(it.deadline),
+            Some(it)
+                if it.phase == Phase::Attaching && !self.is_filled && self.problem.is_empty() =>
+            {
+                None
+            }
+            _ => Some(TimestampMs(0)),
+        }
+    }
+
+    #[must_use]
+    pub fn phase(&self) -> Option<Phase> {
+        self.attachment.as_ref().map(|it| it.phase)
+    }
+
+    #[must_use]
+    pub fn is_root(&self) -> bool {
+        self.attachment.as_ref().is_some_and(|it| it.slot.is_none())
+    }
+
+    /// The attachment that its host must make. A volume on its way to the instance has none yet.
+    #[must_use]
+    pub fn user(&self, state: &State) -> Option<&Attachment> {
+        let attachment = self.attachment.as_ref()?;
+        let instance = state.instances.get(&attachment.instance)?;
+        let is_wanted = attachment.phase != Phase::Detaching;
+        (is_wanted && self.node == Some(instance.node)).then_some(attachment)
+    }
+
+    /// The files of its initial contents.
+    pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        let (first, second, rest): (_, _, &[Blob]) = match &self.source {
+            None => (None, None, &[]),
+            Some(Source::Image { disk, layer, .. }) => (disk.as_ref(), layer.as_ref(), &[]),
+            Some(Source::Backup { index, packs }) => (Some(index), None, packs),
+        };
+        first.into_iter().chain(second).chain(rest)
+    }
+
+    pub(crate) fn next_generation(&mut self) {
+        self.generation += 1;
+        self.problem.clear();
+    }
+
+    pub(crate) fn conflict(&self, why: impl Into<String>) -> Refusal {
+        Refusal::conflict(Kind::Volume, &self.name, why)
+    }
+}
+
+/// The cleanup that a host owes for a volume that was deleted, or has moved to another host.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Remnant {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub volume: VolumeId,
+    #[n(2)]
+    pub backend: Backend,
+    /// Stays reserved on the host.
+    #[n(3)]
+    pub local_size: Mib,
+    /// Delete the data. Otherwise the host only closes a Ceph image.
+    #[n(4)]
+    pub destroy: bool,
+    #[n(5)]
+    pub generation: u64,
+}
+
+impl Record for Remnant {
+    type Key = (NodeId, VolumeId);
+
+    fn key(&self) -> Self::Key {
+        (self.node, self.volume)
+    }
+}
+
+/// Indexes over volumes, backups and operations.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Index {
+    pub owned: OrdSet<(ProjectId, VolumeId)>,
+    pub on_node: OrdSet<(NodeId, VolumeId)>,
+    pub attached: OrdSet<(InstanceId, VolumeId)>,
+    /// Attaching or detaching.
+    pub transitional: OrdSet<VolumeId>,
+    /// The digits of the volumes and backups that need an image to boot.
+    pub image_users: OrdSet<(ImageId, u64)>,
+    pub backups: OrdSet<(ProjectId, BackupId)>,
+    /// Running, or waiting for a host's cleanup.
+    pub open_operations: OrdSet<OperationId>,
+    /// All others, by their end.
+    pub closed_operations: OrdSet<(TimestampMs, OperationId)>,
+}
+
+/// Inserts or removes an index entry, if there is one.
+pub(crate) fn mark<T: Ord + Clone>(set: &mut OrdSet<T>, entry: Option<T>, is_present: bool) {
+    match entry {
+        Some(entry) if is_present => drop(set.insert(entry)),
+        Some(entry) => drop(set.remove(&entry)),
+        None => {}
+    }
+}
+
+impl Derived {
+    pub(crate) fn index_volume(&mut self, volume: &Volume, is_present: bool) {
+        let (index, id) = (&mut self.storage, volume.id);
+        let instance = volume.attachment.as_ref().map(|it| (it.instance, id));
+        let moving = volume.phase().filter(|it| *it != Phase::Attached);
+        mark(&mut index.owned, Some((volume.project, id)), is_present);
+        mark(&mut index.on_node, volume.node.zip(Some(id)), is_present);
+        mark(&mut index.attached, instance, is_present);
+        mark(&mut index.transitional, moving.map(|_| id), is_present);
+        mark(
+            &mut index.image_users,
+            volume.image.zip(Some(id.0)),
+            is_present,
+        );
+        if let Some(node) = volume.node {
+            self.count_disk(node, volume.local_size(), is_present);
+        }
+    }
+
+    pub(crate) fn count_disk(&mut self, node: NodeId, size: Mib, is_present: bool) {
+        let reserved = NodeUse {
+            disk: size,
+            ..NodeUse::default()
+        };
+        self.count(node, reserved, is_present);
+    }
+}
+
+fn listed<'a, K: Ord + Copy>(
+    state: &'a State,
+    index: &'a OrdSet<(K, VolumeId)>,
+    key: K,
+) -> impl Iterator<Item = &'a Volume> {
+    let ids = index.range((key, VolumeId(0))..=(key, VolumeId(u64::MAX)));
+    ids.filter_map(|(_, id)| state.volumes.get(id))
+}
+
+/// In id order, as are the following.
+pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Volume> {
+    listed(state, &state.derived.storage.owned, project)
+}
+
+pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
+    listed(state, &state.derived.storage.on_node, node)
+}
+
+/// In any phase.
+pub fn of_instance(state: &State, instance: InstanceId) -> impl Iterator<Item = &Volume> {
+    listed(state, &state.derived.storage.attached, instance)
+}
+
+pub fn remnants_on(state: &State, node: NodeId) -> impl Iterator<Item = &Remnant> {
+    let all = state.remnants.range_from((node, VolumeId(0)));
+    all.take_while(move |it| it.node == node)
+}
+
+#[must_use]
+pub fn root_of(state: &State, instance: InstanceId) -> Option<&Volume> {
+    of_instance(state, instance).find(|it| it.is_root())
+}
+
+fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Volume> {
+    of_project(state, project).find(|it| it.name.as_str() == name)
+}
+
+/// The number of volumes and backups that boot with this image.
+pub(crate) fn users_of_image(state: &State, image: ImageId) -> usize {
+    let users = &state.derived.storage.image_users;
+    users.range((image, 0)..=(image, u64::MAX)).count()
+}
+
+/// Called after a change to what a host must do, or to what is reserved on it.
+pub(crate) fn tell(state: &mut State, node: NodeId) {
+    state.derived.desired_revision.insert(node, state.index);
+    state.placement_revision = state.index;
+    node::settle(state, node);
+}
+
+/// Stores a volume and updates the indexes. All changes to volumes go through here.
+pub(crate) fn store(state: &mut State, mut volume: Volume) {
+    let before = state.volumes.get(&volume.id).cloned();
+    if before.as_ref() == Some(&volume) {
+        return;
+    }
+    if let Some(before) = &before {
+        state.derived.index_volume(before, false);
+    }
+    state.derived.index_volume(&volume, true);
+    let desired = |it: &Volume| (it.node, it.generation, it.is_filled);
+    if before.as_ref().map(desired) != Some(desired(&volume)) {
+        for node in [before.and_then(|it| it.node), volume.node]
+            .into_iter()
+            .flatten()
+        {
+            tell(state, node);
+        }
+    }
+    volume.revision = state.index;
+    state.volumes.put(volume);
+}
+
+/// Records the cleanup that the volume's host owes when the volume leaves it. Call it before the
+/// volume's own reservation ends, so that the host never seems to have more space than it has.
+pub(crate) fn leave(state: &mut State, volume: &Volume, destroy: bool) {
+    let host = volume.node.and_then(|node| state.nodes.get(&node));
+    if let Some(node) = host.filter(|it| !it.trust.gone).map(|it| it.facts.id) {
+        let remnant = Remnant {
+            node,
+            volume: volume.id,
+            backend: volume.backend,
+            local_size: volume.local_size(),
+            destroy,
+            generation: volume.generation + 1,
+        };
+        owe(state, remnant);
+    }
+}
+
+pub(crate) fn owe(state: &mut State, remnant: Remnant) {
+    forget_remnant(state, remnant.key());
+    let node = remnant.node;
+    state.derived.count_disk(node, remnant.local_size, true);
+    state.derived.desired_revision.insert(node, state.index);
+    state.remnants.put(remnant);
+}
+
+pub(crate) fn forget_remnant(state: &mut State, key: (NodeId, VolumeId)) {
+    if let Some(size) = state.remnants.get(&key).map(|it| it.local_size) {
+        state.derived.count_disk(key.0, size, false);
+        state.remnants.remove(&key);
+        tell(state, key.0);
+    }
+}
+
+/// Makes `node` the volume's host and its only writer. The number is the time where possible, so
+/// that it also increases in a cluster that was restored from a backup.
+pub(crate) fn assign(state: &mut State, volume: &mut Volume, node: NodeId) {
+    if volume.node != Some(node) {
+        leave(state, volume, volume.backend == Backend::Local);
+        forget_remnant(state, (node, volume.id));
+    }
+    volume.node = Some(node);
+    volume.writer = state.time.0.max(volume.writer + 1);
+    volume.next_generation();
+}
+
+/// Why a host lacks the space for more local volumes; `None` if it has it.
+pub(crate) fn lack(state: &State, node: NodeId, more: Mib) -> Option<String> {
+    let total = state
+        .nodes
+        .get(&node)
+        .map_or(Mib(0), Node::disk_promised_max);
+    let free = total.0.saturating_sub(state.node_use(node).disk.0);
+    (more.0 > free).then(|| format!("its disk has no space for {more} more"))
+}

@@ -1,0 +1,246 @@
+//! Applies what happens to volumes on hosts: reports, missed deadlines, and the loss of a host.
+
+use minicbor::{Decode, Encode};
+use nube_billing::EndReason;
+use nube_types::{NodeId, TimestampMs, VolumeId};
+
+use super::attach::{self, PROBLEM_MS};
+use super::{Backend, Phase, Remnant, Volume};
+use crate::backup::{self, Origin};
+use crate::instance::{DesiredState, HostFailurePolicy, Instance};
+use crate::node::bounded;
+use crate::operation::moves::{self, MoveResult};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::{usage, volume};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReportStorage {
+    /// Only what is assigned to this node is affected.
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub volumes: Vec<VolumeResult>,
+    #[n(2)]
+    pub moves: Vec<MoveResult>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct VolumeResult {
+    #[n(0)]
+    pub volume: VolumeId,
+    #[n(1)]
+    pub generation: u64,
+    /// Empty if this generation was carried out.
+    #[n(2)]
+    pub problem: String,
+}
+
+impl VolumeResult {
+    /// Whether it would change the state.
+    #[must_use]
+    pub fn is_news(&self, state: &State, node: NodeId) -> bool {
+        if let Some(remnant) = state.remnants.get(&(node, self.volume)) {
+            return self.problem.is_empty() && self.generation == remnant.generation;
+        }
+        state.volumes.get(&self.volume).is_some_and(|it| {
+            let is_current = it.node == Some(node) && it.generation == self.generation;
+            let is_applied = self.problem.is_empty() && it.applied_generation < it.generation;
+            is_current && (is_applied || it.problem != bounded(&self.problem))
+        })
+    }
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
+pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outcome, Refusal> {
+    for result in &command.volumes {
+        if !result.is_news(state, command.node) {
+            continue;
+        }
+        let here = state.volumes.get(&result.volume);
+        match here.filter(|it| it.node == Some(command.node)).cloned() {
+            Some(volume) => observe(state, volume, &result.problem),
+            None => volume::forget_remnant(state, (command.node, result.volume)),
+        }
+    }
+    for result in &command.moves {
+        moves::observe(state, command.node, result);
+    }
+    Ok(Outcome::Done)
+}
+
+fn observe(state: &mut State, mut volume: Volume, problem: &str) {
+    let is_used = volume.user(state).is_some();
+    volume.problem = bounded(problem);
+    if problem.is_empty() {
+        volume.applied_generation = volume.generation;
+    }
+    match &mut volume.attachment {
+        Some(it) if !problem.is_empty() && it.phase == Phase::Attaching => {
+            it.deadline = it
+                .deadline
+                .min(TimestampMs(state.time.0.saturating_add(PROBLEM_MS)));
+        }
+        _ if !problem.is_empty() => {}
+        Some(it) if it.phase == Phase::Detaching => volume.attachment = None,
+        Some(it) if is_used => {
+            if it.phase != Phase::Attached {
+                it.deadline = state.time;
+            }
+            (it.phase, it.was_attached) = (Phase::Attached, true);
+            (volume.is_filled, volume.source) = (true, None);
+        }
+        _ => {}
+    }
+    volume::store(state, volume);
+}
+
+fn is_reachable(state: &State, node: Option<NodeId>) -> bool {
+    let node = node.and_then(|node| state.nodes.get(&node));
+    node.is_some_and(|it| it.reachable && !it.trust.gone)
+}
+
+/// A host that can open Ceph images now.
+fn ceph_host(state: &State) -> Option<NodeId> {
+    let mut hosts = state.hosts();
+    let found = hosts.find(|it| it.reachable && Backend::Ceph.is_on(it));
+    found.map(|it| it.facts.id)
+}
+
+/// Gives an unattached Ceph volume to another host, if its last one does not answer.
+pub(crate) fn find_host(state: &mut State, id: VolumeId) {
+    let Some(mut volume) = state.volumes.get(&id).cloned() else {
+        return;
+    };
+    let is_free = volume.backend == Backend::Ceph && volume.attachment.is_none();
+    if is_free
+        && !is_reachable(state, volume.node)
+        && let Some(node) = ceph_host(state)
+    {
+        volume::assign(state, &mut volume, node);
+        volume::store(state, volume);
+    }
+}
+
+pub(crate) fn advance(state: &mut State) {
+    let waiting = state.derived.storage.transitional.iter();
+    let is_late = |it: &&Volume| {
+        it.attachment
+            .as_ref()
+            .is_some_and(|it| it.deadline <= state.time)
+    };
+    let late = waiting
+        .filter_map(|id| state.volumes.get(id))
+        .filter(is_late);
+    for volume in late.cloned().collect::<Vec<_>>() {
+        give_up(state, volume);
+    }
+    let is_stuck = |it: &&Remnant| {
+        it.destroy && it.backend == Backend::Ceph && !is_reachable(state, Some(it.node))
+    };
+    for remnant in state
+        .remnants
+        .iter()
+        .filter(is_stuck)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
+        hand_over(state, remnant);
+    }
+}
+
+/// Lets another host delete a Ceph image. The first one still has to close it.
+fn hand_over(state: &mut State, remnant: Remnant) {
+    if let Some(node) = ceph_host(state) {
+        let generation = remnant.generation + 1;
+        let remnant = Remnant {
+            generation,
+            ..remnant
+        };
+        volume::owe(
+            state,
+            Remnant {
+                node,
+                ..remnant.clone()
+            },
+        );
+        volume::owe(
+            state,
+            Remnant {
+                destroy: false,
+                ..remnant
+            },
+        );
+    }
+}
+
+/// Ends a phase whose deadline has passed.
+fn give_up(state: &mut State, mut volume: Volume) {
+    let is_answering = is_reachable(state, volume.node);
+    volume.abandoned = match volume.problem.as_str() {
+        "" if !volume.abandoned.is_empty() => volume.abandoned.clone(),
+        "" => "its host did not answer in time".to_owned(),
+        problem => problem.to_owned(),
+    };
+    let Some(attachment) = &mut volume.attachment else {
+        return;
+    };
+    let instance = state.instances.get(&attachment.instance);
+    let is_living = instance.is_some_and(|it| it.desired != DesiredState::Deleted);
+    match attachment.phase {
+        Phase::Attaching if attachment.slot.is_some() => {
+            return attach::begin_detach(state, volume);
+        }
+        // The instance cannot do without it. Its start fails with the same problem.
+        Phase::Attaching | Phase::Attached => attachment.phase = Phase::Attached,
+        Phase::Detaching if is_living && is_answering && attachment.was_attached => {
+            attachment.phase = Phase::Attached;
+            volume.next_generation();
+        }
+        Phase::Detaching => volume.attachment = None,
+    }
+    volume::store(state, volume);
+}
+
+/// Lets the Ceph volumes of a replaced instance follow it. The new host fences the old one.
+pub(crate) fn follow(state: &mut State, instance: &Instance) {
+    let attached: Vec<Volume> = volume::of_instance(state, instance.id).cloned().collect();
+    for mut volume in attached {
+        if volume.phase() == Some(Phase::Detaching) {
+            volume.attachment = None;
+        } else {
+            volume::assign(state, &mut volume, instance.node);
+        }
+        volume::store(state, volume);
+    }
+}
+
+/// Called when a host is removed. Its local volumes are lost, and billed until its last heartbeat.
+pub(crate) fn forget_node(state: &mut State, node: NodeId, last_seen: TimestampMs) {
+    for remnant in volume::remnants_on(state, node)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
+        let key = (node, remnant.volume);
+        if remnant.destroy && remnant.backend == Backend::Ceph {
+            hand_over(state, remnant);
+        }
+        volume::forget_remnant(state, key);
+    }
+    for mut volume in volume::on_node(state, node).cloned().collect::<Vec<_>>() {
+        let user = volume
+            .user(state)
+            .and_then(|it| state.instances.get(&it.instance));
+        if user.is_some_and(|it| it.on_host_failure == HostFailurePolicy::Replace) {
+            continue;
+        }
+        (volume.node, volume.attachment) = (None, None);
+        volume.next_generation();
+        if volume.backend == Backend::Local {
+            (volume.is_lost, volume.source) = (true, None);
+            usage::close(state, volume.id, last_seen, EndReason::HostLost);
+            backup::schedule::forget(state, Origin::Volume(volume.id));
+        }
+        volume::store(state, volume);
+    }
+}

@@ -1,0 +1,56 @@
+//! The scenario of a volume, its backups and a move, with one interruption.
+
+use nube_state::command::PowerAction;
+use nube_state::operation::moves::{self, Task};
+use nube_state::{Command, Instance, State};
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+
+use crate::fixture::storage::{self, MOVE, SOURCE, TARGET, VM};
+use crate::fixture::{self, PROJECT, at_ms};
+
+/// Only the control plane sends it, so it has no audit record.
+pub fn is_internal(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::ReportStorage(_)
+            | Command::BeginMove(..)
+            | Command::FailOperation(..)
+            | Command::AnnounceBackup(..)
+            | Command::ReportBackupProgress(..)
+            | Command::FinishBackup(..)
+            | Command::RunBackupSchedule(..)
+    )
+}
+
+/// Whether the command is a report of the instance's new host, which was receiving it.
+pub fn has_received(before: &State, command: &Command, now: &Instance) -> bool {
+    let task = moves::of_instance(before, now.id).and_then(|it| it.as_move()?.task(now.node));
+    task == Some(Task::Receive)
+        && matches!(command, Command::ReportStorage(c) if c.node == now.node)
+}
+
+pub fn command() -> impl Strategy<Value = Command> {
+    let faults = vec![
+        fixture::tick(),
+        fixture::action(VM, PowerAction::Stop, false),
+        fixture::action(VM, PowerAction::Delete, false),
+        fixture::reachable(SOURCE, false, at_ms(0)),
+        fixture::reachable(TARGET, false, at_ms(0)),
+        fixture::remove_node(SOURCE, true),
+        fixture::remove_node(TARGET, true),
+        Command::CancelOperation(PROJECT, MOVE),
+        storage::queue(MOVE, true),
+        storage::finished(SOURCE, Task::Resume),
+        storage::finished(TARGET, Task::Discard),
+    ];
+    prop_oneof![select(faults), select(storage::scenario())]
+}
+
+pub fn sequence() -> impl Strategy<Value = Vec<Command>> {
+    (command(), any::<Index>()).prop_map(|(command, at)| {
+        let mut all = storage::scenario();
+        all.insert(at.index(all.len()), command);
+        all
+    })
+}

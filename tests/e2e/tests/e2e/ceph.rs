@@ -1,0 +1,122 @@
+//! An instance with its root on Ceph survives the loss of its host, which is then fenced.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context;
+use nube_e2e::storage::{PATIENCE, text};
+use nube_harness::lab::{self, Cuts, Lab, Plan};
+use nube_harness::{Ceph, Finished, eventually, micro_image, run};
+
+const PLAN: Plan = Plan {
+    controllers: 1,
+    hosts: 2,
+    simulated: 0,
+    controller_settings: "",
+};
+/// Appends numbered records. `synced` has the number of one that is on the disk.
+const WRITER: &str = "(n=0; while :; do
+        n=$((n + 1)); echo $n >>records; sync; echo $n >next; mv next synced; sleep 0.1
+    done) </dev/null >/dev/null 2>&1 &
+    until [ -e synced ] && [ $(cat synced) -ge 10 ]; do sleep 0.2; done; cat synced";
+
+fn ssh(lab: &Lab, script: &str) -> anyhow::Result<String> {
+    let said = lab.ctl(&["ssh", "--boot-wait", "180", "db", "--", script])?;
+    Ok(said.trim().to_owned())
+}
+
+/// Launches `db` from a Ceph volume, and returns the volume's id.
+fn launch(lab: &mut Lab, ceph: &Ceph) -> anyhow::Result<String> {
+    for host in lab.real_hosts() {
+        lab.configure(&host, &ceph.setting())?;
+    }
+    let image = micro_image()?;
+    lab.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+    lab.ctl(&["ssh-key", "generate", "me"])?;
+    let create = ["volume", "create", "root", "--image", "micro"];
+    eventually("a host offers Ceph", PATIENCE, || {
+        lab.ctl(&[&create[..], &["--backend", "ceph"]].concat())
+    })?;
+    let launch = ["launch", "--boot-volume", "root", "--name", "db"];
+    lab.ctl(&[&launch[..], &["--on-host-failure", "replace"]].concat())?;
+    text(&lab.json(&["volume", "show", "root"])?, "id")
+}
+
+/// Sends a request to a host's storage daemon, as that host's VM would.
+fn request(socket: &Path, request: &str) -> anyhow::Result<Finished> {
+    let mut command = Command::new("timeout");
+    command.args(["60", "qemu-io", "-f", "raw", "-c", request]);
+    run(command.arg(format!("nbd+unix:///volume?socket={}", socket.display())))
+}
+
+#[test]
+fn synced_records_survive_a_lost_host_that_cannot_write_again() -> anyhow::Result<()> {
+    lab::within(PLAN, |lab| {
+        let ceph = Ceph::start(&lab.scratch().join("ceph"), &Lab::hub_address())?;
+        let volume = launch(lab, &ceph)?;
+        let old = text(&lab.json(&["show", "db"])?, "node_name")?;
+        let (_, hex) = volume.split_once('-').context("an id")?;
+        let socket = lab.dir(&old).join(format!("data/volumes/{hex}.sock"));
+        request(&socket, "read 0 4k")?.ok()?;
+        let synced: u64 = ssh(lab, WRITER)?.parse()?;
+
+        // The host still reaches Ceph, and its stopped agent leaves the image open.
+        let mut cuts = Cuts::default();
+        cuts.between(&lab.controllers(), std::slice::from_ref(&old));
+        lab.daemon(&old)?.pause()?;
+        lab.cut(&cuts)?;
+        eventually("it runs on the other host", PATIENCE * 2, || {
+            let now = lab.json(&["show", "db"])?;
+            let runs = now["state"] == "INSTANCE_STATE_RUNNING";
+            anyhow::ensure!(runs && now["node_name"] != old.as_str(), "{now:#}");
+            Ok(())
+        })?;
+        let numbers: Vec<String> = (1..=synced).map(|n| n.to_string()).collect();
+        let read = format!("head -n {synced} records");
+        assert_eq!(ssh(lab, &read)?, numbers.join("\n"));
+
+        lab.cut(&Cuts::default())?;
+        let stale = request(&socket, "write 0 512")?;
+        assert!(stale.out.contains("write failed"), "{stale:?}");
+        lab.heal()?;
+        eventually("the old host closes the image", PATIENCE, || {
+            let is_open = socket.with_extension("daemon").exists();
+            anyhow::ensure!(!is_open, "its daemon is still recorded");
+            Ok(())
+        })?;
+        let write = "echo later | dd of=later conv=fsync && cat later";
+        assert_eq!(ssh(lab, write)?, "later", "the new host keeps the image");
+        lab.ctl(&["delete", "db", "--wait"]).map(drop)
+    })
+}
+
+#[test]
+#[ignore = "long: starts a second Ceph cluster"]
+fn guests_with_ceph_volumes_move_and_keep_their_data() -> anyhow::Result<()> {
+    lab::within(PLAN, |lab| {
+        let ceph = Ceph::start(&lab.scratch().join("ceph"), &Lab::hub_address())?;
+        launch(lab, &ceph)?;
+        let ctl = |line: &str| lab.ctl(&line.split(' ').collect::<Vec<_>>());
+        let synced: u64 = ssh(lab, WRITER)?.parse()?;
+        let boot_id = "cat /proc/sys/kernel/random/boot_id";
+        let before = ssh(lab, boot_id)?;
+        ctl("move db")?;
+        assert_eq!(ssh(lab, boot_id)?, before);
+        let read = format!("sync; echo 3 >/proc/sys/vm/drop_caches; sed -n {synced}p records");
+        assert_eq!(ssh(lab, &read)?, synced.to_string());
+        ctl("delete db --wait")?;
+
+        let image = nube_harness::image("micro-container")?;
+        lab.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+        ctl("volume create data --backend ceph --size 32MiB")?;
+        ctl("launch micro-container --name db --volume data:/data")?;
+        ssh(lab, "echo kept >/data/file")?;
+        ctl("move db")?;
+        assert_eq!(ssh(lab, "cat /data/file")?, "kept");
+        ctl("volume snapshot data --name copy")?;
+        ctl("backup restore copy restored --backend ceph")?;
+        ctl("volume attach restored db --path /restored")?;
+        assert_eq!(ssh(lab, "cat /restored/file")?, "kept");
+        ctl("delete db --wait").map(drop)
+    })
+}

@@ -1,0 +1,236 @@
+//! Both hosts' parts in a move. Mirrors the agent's `driver::local::moves`. A transfer goes on
+//! while a host is cut off from the controllers, which is the worst case for the decision.
+
+use nube_agent::driver::storage::MoveSpec;
+use nube_agent::storage::core::Key;
+use nube_proto::agent::v1::MoveStep;
+use nube_types::VolumeId;
+
+use super::host::Guest;
+use super::storage::Turn;
+use crate::world::{Event, World};
+
+/// The connection between the hosts of a move.
+#[derive(Default)]
+pub struct Transfer {
+    stage: Stage,
+    /// The local volumes that the source has a file of.
+    files: Vec<VolumeId>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    #[default]
+    Listening,
+    Offered,
+    Prepared,
+    /// The source's VM is frozen, and resumes if the connection breaks.
+    Frozen,
+    Broken,
+    /// From here on, only the leader's decision resumes the source's VM.
+    Sent,
+    Received,
+}
+
+type Outcome = Result<Turn, &'static str>;
+
+const BROKEN: &str = "the connection between the hosts broke";
+
+impl World {
+    /// Breaks the transfer of a job, if it has one that is not complete.
+    pub(super) fn hang_up(&mut self, key: Key) {
+        if let Key::Move(id) = key
+            && let Some(transfer) = self.transfers.get_mut(&id)
+        {
+            transfer.stage = transfer.stage.max(Stage::Broken);
+        }
+    }
+
+    pub(super) fn move_turn(
+        &mut self,
+        agent: usize,
+        it: &MoveSpec,
+        is_first: bool,
+        fails: bool,
+    ) -> Result<Turn, String> {
+        let outcome = match it.step {
+            _ if fails => Err("the host said no"),
+            MoveStep::Send if is_first => self.offer(agent, it),
+            MoveStep::Send => self.send_move(agent, it),
+            MoveStep::Receive if is_first => self.listen(agent, it),
+            MoveStep::Receive => self.receive_move(agent, it),
+            MoveStep::Finish => Ok(self.finish_move(agent, it)),
+            MoveStep::Resume => Ok(self.resume_source(agent, it)),
+            MoveStep::Discard => Ok(self.discard(agent, it)),
+            MoveStep::Unspecified => Err("the step is unknown"),
+        };
+        if outcome.is_err() {
+            self.hang_up(Key::Move(it.id));
+        }
+        Ok(outcome?)
+    }
+
+    /// The move's guest on this host, if it has a process.
+    fn mover(&mut self, agent: usize, it: &MoveSpec) -> Option<&mut Guest> {
+        let guest = self.agents[agent].host.guests.get_mut(&it.instance?);
+        guest.filter(|guest| guest.run.is_some())
+    }
+
+    fn advance_transfer(&mut self, it: &MoveSpec, stage: Stage) -> Turn {
+        self.transfers.entry(it.id).or_default().stage = stage;
+        Turn::Waits
+    }
+
+    fn offer(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
+        let holders = &self.agents[agent].host.disks.holders;
+        let mut holders = it.volumes.iter().filter_map(|it| holders.get(&it.id));
+        let is_held = holders.any(|holder| Some(holder.instance) != it.instance);
+        match (self.mover(agent, it), it.is_live) {
+            (Some(guest), true) => match guest.moving.replace(it.id) == Some(it.id) {
+                true => Err("the old host's agent was restarted"),
+                false => Ok(Turn::Waits),
+            },
+            (None, false) if is_held => Err("another guest has not released the volume yet"),
+            (None, false) => Ok(Turn::Waits),
+            _ => Err("the instance was started or stopped meanwhile"),
+        }
+    }
+
+    fn send_move(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
+        let Some(transfer) = self.transfers.get_mut(&it.id) else {
+            return Ok(Turn::Waits);
+        };
+        let next = match transfer.stage {
+            Stage::Listening => {
+                let files = &self.agents[agent].host.disks.files;
+                let ids = it.volumes.iter().map(|volume| volume.id);
+                transfer.files = ids.filter(|id| files.contains(id)).collect();
+                return Ok(self.advance_transfer(it, Stage::Offered));
+            }
+            Stage::Offered | Stage::Sent => return Ok(Turn::Waits),
+            Stage::Prepared => Stage::Frozen,
+            Stage::Frozen => Stage::Sent,
+            Stage::Broken => {
+                self.resume_source(agent, it);
+                return Err(BROKEN);
+            }
+            Stage::Received => return Ok(Turn::Done),
+        };
+        if it.is_live {
+            let guest = self.mover(agent, it);
+            let guest = guest.filter(|guest| guest.moving == Some(it.id));
+            guest.ok_or("the guest has ended")?.is_frozen = true;
+        }
+        Ok(self.advance_transfer(it, next))
+    }
+
+    fn listen(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
+        let host = &self.agents[agent].host;
+        let mut ids = it.volumes.iter().map(|volume| volume.id);
+        if it.instance.is_some_and(|id| host.guests.contains_key(&id))
+            || ids.any(|id| host.disks.files.contains(&id))
+        {
+            return Err("the new host's agent was restarted");
+        }
+        self.transfers.entry(it.id).or_default();
+        Ok(Turn::Waits)
+    }
+
+    fn receive_move(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
+        let has_process = self.mover(agent, it).is_some();
+        let transfer = self.transfers.entry(it.id).or_default();
+        match transfer.stage {
+            Stage::Listening => Ok(Turn::Waits),
+            Stage::Offered => {
+                self.prepare_arrival(agent, it)?;
+                Ok(self.advance_transfer(it, Stage::Prepared))
+            }
+            Stage::Broken | Stage::Received => Err(BROKEN),
+            _ if it.is_live && !has_process => Err("the new host's guest has ended"),
+            Stage::Prepared | Stage::Frozen => Ok(Turn::Waits),
+            Stage::Sent => {
+                transfer.stage = Stage::Received;
+                self.agents[agent].host.disks.files.extend(&transfer.files);
+                Ok(Turn::Done)
+            }
+        }
+    }
+
+    fn prepare_arrival(&mut self, agent: usize, it: &MoveSpec) -> Result<(), &'static str> {
+        let Some(instance) = it.instance else {
+            return Ok(());
+        };
+        let spec = it.guest.as_deref().ok_or("it has no specification")?;
+        let mut guest = Guest::new(spec.clone());
+        guest.is_incoming = true;
+        self.agents[agent].host.guests.insert(instance, guest);
+        if !it.is_live {
+            return Ok(());
+        }
+        let mut volumes = Vec::new();
+        for spec in &it.volumes {
+            let Some(user) = &spec.user else { continue };
+            let disks = &mut self.agents[agent].host.disks;
+            disks.holders.insert(spec.id, user.clone());
+            if spec.is_ceph {
+                self.share_image(agent, spec)?;
+            } else {
+                disks.files.insert(spec.id);
+            }
+            volumes.push(spec.id);
+        }
+        if self.agents[agent].comes_too_late(instance, self.now_ms) {
+            return Err("the host has no lease");
+        }
+        self.agents[agent].host.start(instance);
+        self.mover(agent, it).ok_or("it has no process")?.is_frozen = true;
+        self.plug(agent, instance, &volumes);
+        self.after(1, Event::Fencer { agent });
+        Ok(())
+    }
+
+    fn finish_move(&mut self, agent: usize, it: &MoveSpec) -> Turn {
+        let guests = &mut self.agents[agent].host.guests;
+        let Some(guest) = it.instance.and_then(|id| guests.get_mut(&id)) else {
+            return Turn::Done;
+        };
+        if std::mem::take(&mut guest.is_incoming) {
+            guest.is_frozen = false;
+        }
+        let (instance, found) = (guest.spec.instance, guest.recovered());
+        self.check_guest("C16", agent, instance);
+        self.check_writers(agent, instance);
+        Turn::Arrived(found)
+    }
+
+    fn resume_source(&mut self, agent: usize, it: &MoveSpec) -> Turn {
+        let guest = self.mover(agent, it);
+        if let Some(guest) = guest.filter(|guest| guest.moving == Some(it.id))
+            && std::mem::take(&mut guest.is_frozen)
+        {
+            let instance = guest.spec.instance;
+            self.mark("a frozen VM resumed at its source", agent as u64);
+            self.check_guest("C16", agent, instance);
+            self.check_writers(agent, instance);
+        }
+        Turn::Done
+    }
+
+    fn discard(&mut self, agent: usize, it: &MoveSpec) -> Turn {
+        let host = &mut self.agents[agent].host;
+        let is_incoming = |id: &_| host.guests.get(id).is_some_and(|guest| guest.is_incoming);
+        let incoming = it.instance.filter(is_incoming);
+        if let Some(ended) = incoming.and_then(|id| host.remove(id)) {
+            self.tell_ended(agent, ended);
+        }
+        for id in it.volumes.iter().map(|volume| volume.id) {
+            if self.storage_of(agent).is_some_and(|it| !it.table.has(id)) {
+                self.close_image(agent, id);
+                let disks = &mut self.agents[agent].host.disks;
+                disks.files.remove(&id);
+                disks.holders.remove(&id);
+            }
+        }
+        Turn::Done
+    }
+}

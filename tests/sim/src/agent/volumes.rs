@@ -1,0 +1,192 @@
+//! Volumes on simulated hosts and in a simulated Ceph cluster. Mirrors the agent's
+//! `driver::local::volumes` and `volume::ceph`, without data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nube_agent::volume::{User, VolumeSpec};
+use nube_types::{InstanceId, VolumeId};
+
+use crate::world::World;
+
+/// The volumes of a host. All but the daemons survive a power failure.
+#[derive(Default)]
+pub struct Disks {
+    /// Local volumes.
+    pub files: BTreeSet<VolumeId>,
+    /// The guest that may have each volume open.
+    pub holders: BTreeMap<VolumeId, User>,
+    /// Open Ceph images, with the writer number for which the host has fenced all others.
+    pub daemons: BTreeMap<VolumeId, Option<u64>>,
+}
+
+impl Disks {
+    pub(super) fn needs_sync(&self, spec: &VolumeSpec) -> bool {
+        let wanted = spec.user.as_ref().map(|_| Some(spec.writer));
+        spec.is_ceph && self.daemons.get(&spec.id).copied() != wanted
+    }
+}
+
+pub struct CephImage {
+    /// No host with a lower number can open it.
+    pub writer: u64,
+    /// The hosts whose daemons are not blocklisted.
+    pub clients: BTreeSet<usize>,
+}
+
+/// The leader's volumes, each with whether it is ready; `None` until the first attempt has ended.
+#[derive(Default)]
+pub struct Table(BTreeMap<VolumeId, (Arc<VolumeSpec>, Option<bool>)>);
+
+fn is_same_use(a: &VolumeSpec, b: &VolumeSpec) -> bool {
+    (&a.user, a.writer) == (&b.user, b.writer)
+}
+
+impl Table {
+    pub(super) fn desire(&mut self, list: &[Arc<VolumeSpec>]) {
+        let mut before = std::mem::take(&mut self.0);
+        for spec in list {
+            let known = before.remove(&spec.id);
+            let is_ready =
+                known.and_then(|(it, is_ready)| is_ready.filter(|_| is_same_use(&it, spec)));
+            self.0.insert(spec.id, (Arc::clone(spec), is_ready));
+        }
+    }
+
+    pub(super) fn has(&self, id: VolumeId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    fn of(&self, id: InstanceId) -> impl Iterator<Item = &(Arc<VolumeSpec>, Option<bool>)> {
+        let is_user = move |user: &User| user.instance == id;
+        let all = self.0.values();
+        all.filter(move |(it, _)| it.user.as_ref().is_some_and(is_user))
+    }
+}
+
+impl World {
+    /// Whether a launch must wait for the first attempt at one of its volumes.
+    pub(super) fn awaits_volumes(&mut self, agent: usize, instance: InstanceId) -> bool {
+        let storage = self.storage_of(agent);
+        storage.is_some_and(|it| it.table.of(instance).any(|(_, ready)| ready.is_none()))
+    }
+
+    /// The volumes that a guest starts with. `None` unless all are ready, and its root is one.
+    pub(super) fn boot_volumes(&self, agent: usize, id: InstanceId) -> Option<Vec<VolumeId>> {
+        let known = &self.agents[agent];
+        let (mut volumes, mut root) = (Vec::new(), None);
+        for (spec, is_ready) in known.process.as_ref()?.storage.table.of(id) {
+            volumes.push((*is_ready)?.then_some(spec.id)?);
+            root = root.or(spec.user.as_ref()?.slot.is_none().then_some(spec.id));
+        }
+        let guest = known.host.guests.get(&id);
+        let has_root = guest.is_none_or(|it| it.spec.root_volume == root);
+        has_root.then_some(volumes)
+    }
+
+    /// Gives volumes to a guest, if it has a process.
+    pub(super) fn plug(&mut self, agent: usize, instance: InstanceId, volumes: &[VolumeId]) {
+        let guest = self.agents[agent].host.guests.get_mut(&instance);
+        if let Some(guest) = guest.filter(|it| it.run.is_some()) {
+            guest.volumes.extend(volumes);
+        }
+        self.check_writers(agent, instance);
+    }
+
+    pub(super) fn sync_volume(
+        &mut self,
+        agent: usize,
+        spec: &VolumeSpec,
+        fails: bool,
+    ) -> Result<(), String> {
+        let provided = match fails {
+            true => Err("the host said no"),
+            false => self.provide(agent, spec),
+        };
+        let storage = self.storage_of(agent);
+        let entry = storage.and_then(|it| it.table.0.get_mut(&spec.id));
+        if let Some((_, is_ready)) = entry.filter(|(it, _)| is_same_use(it, spec)) {
+            *is_ready = Some(provided.is_ok());
+        }
+        provided?;
+        if let Some(user) = &spec.user {
+            self.plug(agent, user.instance, &[spec.id]);
+        }
+        Ok(())
+    }
+
+    fn provide(&mut self, agent: usize, spec: &VolumeSpec) -> Result<(), &'static str> {
+        let (host, id) = (&mut self.agents[agent].host, spec.id);
+        let holder = host.disks.holders.get(&id);
+        if let Some(holder) = holder.filter(|it| Some(*it) != spec.user.as_ref()) {
+            let guest = host.guests.get_mut(&holder.instance);
+            if let Some(guest) = guest.filter(|it| it.run.is_some()) {
+                if holder.slot.is_none() || guest.is_frozen {
+                    return Err("its guest does not release it");
+                }
+                guest.volumes.remove(&id);
+            }
+            host.disks.holders.remove(&id);
+        }
+        let Some(user) = &spec.user else {
+            self.close_image(agent, id);
+            if spec.destroy {
+                self.ceph.remove(&id);
+                self.agents[agent].host.disks.files.remove(&id);
+            }
+            return Ok(());
+        };
+        let exists = match spec.is_ceph {
+            true => self.ceph.contains_key(&id),
+            false => host.disks.files.contains(&id),
+        };
+        if spec.is_filled && !exists {
+            return Err("its data is missing");
+        }
+        if !spec.is_ceph {
+            host.disks.files.insert(id);
+        } else if host.disks.needs_sync(spec) {
+            self.claim_image(agent, spec)?;
+        }
+        let holders = &mut self.agents[agent].host.disks.holders;
+        holders.insert(id, user.clone());
+        Ok(())
+    }
+
+    /// Creates or renames a Ceph image, and blocklists the daemons of all other hosts.
+    fn claim_image(&mut self, agent: usize, spec: &VolumeSpec) -> Result<(), &'static str> {
+        let (id, writer) = (spec.id, spec.writer);
+        if self.ceph.get(&id).is_some_and(|it| it.writer > writer) {
+            return Err("another host has taken the volume over");
+        }
+        let mut clients = self.ceph.get(&id).into_iter().flat_map(|it| &it.clients);
+        if clients.any(|host| *host != agent) {
+            self.mark("a Ceph volume's old writer was fenced", agent as u64);
+        }
+        let clients = BTreeSet::from([agent]);
+        self.ceph.insert(id, CephImage { writer, clients });
+        let daemons = &mut self.agents[agent].host.disks.daemons;
+        daemons.insert(id, Some(writer));
+        Ok(())
+    }
+
+    /// Opens a Ceph image beside its writer, for a VM that is about to move here.
+    pub(super) fn share_image(
+        &mut self,
+        agent: usize,
+        spec: &VolumeSpec,
+    ) -> Result<(), &'static str> {
+        let image = self.ceph.get_mut(&spec.id);
+        let image = image.filter(|it| it.writer == spec.writer);
+        image.ok_or("it has another writer")?.clients.insert(agent);
+        self.agents[agent].host.disks.daemons.insert(spec.id, None);
+        Ok(())
+    }
+
+    pub(super) fn close_image(&mut self, agent: usize, id: VolumeId) {
+        self.agents[agent].host.disks.daemons.remove(&id);
+        if let Some(image) = self.ceph.get_mut(&id) {
+            image.clients.remove(&agent);
+        }
+    }
+}

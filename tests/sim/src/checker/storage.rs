@@ -1,0 +1,79 @@
+//! Checks that a volume is never taken from the instance that it is attached to (C15), and counts
+//! the storage commands and operations that took effect.
+
+use std::collections::BTreeMap;
+
+use nube_state::operation::{Operation, Status};
+use nube_state::volume::Phase;
+use nube_state::{Command, Outcome, State};
+use nube_types::{InstanceId, VolumeId};
+
+use super::hold;
+use crate::marks::Marks;
+
+#[derive(Default)]
+pub struct Storage {
+    /// The number of entries that changed an operation.
+    pub changes: u64,
+    digest: [u64; 4],
+    /// Attaching or attached, before the entry.
+    users: BTreeMap<VolumeId, InstanceId>,
+}
+
+impl Storage {
+    /// Call after every entry.
+    pub fn applied(&mut self, state: &State, entry: (&Command, &Outcome), marks: &mut Marks) {
+        let before = std::mem::take(&mut self.users);
+        for volume in state.volumes.iter() {
+            let attachment = volume.attachment.as_ref();
+            let Some(it) = attachment.filter(|it| it.phase != Phase::Detaching) else {
+                continue;
+            };
+            let (id, new) = (volume.id, it.instance);
+            let old = before.get(&id).copied().unwrap_or(new);
+            hold("C15", old == new, || {
+                format!("{id} is attached to {old}, and to {new} at {}", state.index)
+            });
+            self.users.insert(id, new);
+        }
+        let digest = state.operations.digest();
+        if std::mem::replace(&mut self.digest, digest) != digest {
+            self.changes += 1;
+            let all = state.operations.iter();
+            let changed = all.filter(|it| it.revision == state.index);
+            changed.filter_map(ending).for_each(|name| marks.hit(name));
+        }
+        mark(entry, marks);
+    }
+}
+
+fn ending(operation: &Operation) -> Option<&'static str> {
+    Some(match (operation.status, operation.as_move()) {
+        (Status::Running, _) => return None,
+        (Status::Cancelled, _) => "an operation was cancelled",
+        (Status::Failed, Some(_)) => "a move failed",
+        (Status::Failed, None) => "a backup failed",
+        (Status::Succeeded, Some(it)) if it.is_live => "an instance moved live",
+        (Status::Succeeded, Some(_)) if operation.instance().is_some() => "an instance moved cold",
+        (Status::Succeeded, Some(_)) => "a volume moved alone",
+        (Status::Succeeded, None) if operation.as_backup()?.is_scheduled => {
+            "a scheduled backup was made"
+        }
+        (Status::Succeeded, None) => "a backup was made on request",
+    })
+}
+
+fn mark(entry: (&Command, &Outcome), marks: &mut Marks) {
+    marks.hit(match entry {
+        (_, Outcome::Refused(_)) => return,
+        (Command::CreateVolume(it), _) if it.backup.is_some() => "a backup was restored",
+        (Command::UpdateVolume(_), _) => "a volume was changed",
+        (Command::DeleteVolume(..), _) => "a volume was deleted",
+        (Command::AttachVolume(_), _) => "a volume was attached",
+        (Command::DetachVolume(..), _) => "a volume was detached",
+        (Command::LaunchWithVolumes(_), _) => "an instance was launched with a volume",
+        (Command::EvacuateNode(_), _) => "a host was evacuated",
+        (Command::DeleteBackup(..), _) => "a backup was deleted",
+        _ => return,
+    });
+}

@@ -1,0 +1,185 @@
+//! Client operations on volumes, moves and backups. They are drawn from the reference state, so
+//! they may be outdated when they are applied.
+
+use nube_controller::placement::fleet::Hosts;
+use nube_state::backup::{self, Origin};
+use nube_state::command::{
+    AttachVolume, ChangeInstance, CreateVolume, EvacuateNode, LaunchWithVolumes, MoveInstance,
+    PowerAction, SetBackupSchedule, StartBackup, UpdateVolume,
+};
+use nube_state::volume::attach::Wanted;
+use nube_state::volume::{self, Backend};
+use nube_state::{Command, DesiredState, Instance, State, Volume, operation};
+use nube_types::limits::{BACKUP_EVERY_S, VOLUME_IOPS, VOLUME_MIB_PER_S};
+use nube_types::{BackupId, InstanceId, Mib, OperationId, ProjectId, VolumeId};
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+
+use super::ops::{self, Made, name};
+
+/// With few volumes in a project, each is attached, moved and backed up several times.
+const VOLUMES_MAX: usize = 4;
+
+/// `None` if the client makes another kind of call. `fresh` is an unused name.
+pub fn draw(
+    random: &mut StdRng,
+    state: &State,
+    project: ProjectId,
+    fresh: &str,
+) -> Option<Command> {
+    let all = state.instances_of(project, None);
+    let living = all.filter(|it| it.desired != DesiredState::Deleted);
+    let instance = living.choose(random);
+    let volumes = || volume::of_project(state, project);
+    let volume = volumes().choose(random);
+    let user = volume.and_then(|it| state.instances.get(&it.attachment.as_ref()?.instance));
+    let has_room = volumes().count() < VOLUMES_MAX;
+    let origin = match random.random_bool(0.6) {
+        true => volume.map(|it| Origin::Volume(it.id)),
+        false => instance.map(|it| Origin::Instance(it.id)),
+    };
+    Some(match random.random_range(0..100) {
+        0..=7 if has_room => create(random, state, project, fresh),
+        8 => grow(volume?),
+        9..=10 => Command::DeleteVolume(project, volume?.id),
+        11..=21 => attach(random, volume?, instance?.id),
+        22..=26 => Command::DetachVolume(project, volume?.id),
+        27..=30 => launch(random, state, volume?, fresh)?,
+        31 => delete(user?),
+        32..=37 => relocate(random, state, user.or(instance)?),
+        38..=40 => relocate(random, state, instance?),
+        41 => evacuate(random, state)?,
+        42..=43 => {
+            let running = operation::running(state).choose(random)?;
+            Command::CancelOperation(running.project, running.id)
+        }
+        44..=47 => Command::StartBackup(StartBackup {
+            operation: OperationId(random.random()),
+            project,
+            origin: origin?,
+            name: random.random_bool(0.5).then(|| name(fresh)),
+        }),
+        48 => Command::DeleteBackup(project, any_backup(random, state, project)?),
+        49..=50 => Command::SetBackupSchedule(SetBackupSchedule {
+            project,
+            origin: origin?,
+            plan: random
+                .random_bool(0.7)
+                .then(|| (*BACKUP_EVERY_S.start(), 1)),
+        }),
+        _ => return None,
+    })
+}
+
+fn any_backup(random: &mut StdRng, state: &State, project: ProjectId) -> Option<BackupId> {
+    Some(backup::of_project(state, project).choose(random)?.id)
+}
+
+fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
+    let image = state.images.iter().find(|it| it.spec.project == project);
+    let (image, backup) = match random.random_range(0..3) {
+        0 => (image.map(|it| it.id), None),
+        1 => (None, any_backup(random, state, project)),
+        _ => (None, None),
+    };
+    Command::CreateVolume(CreateVolume {
+        id: VolumeId(random.random()),
+        project,
+        name: name(fresh),
+        size: backup.is_none().then_some(Mib(256)),
+        backend: [Backend::Local, Backend::Ceph][random.random_range(0..2_usize)],
+        image,
+        backup,
+        data_only: false,
+        iops: VOLUME_IOPS,
+        mib_per_s: VOLUME_MIB_PER_S,
+    })
+}
+
+fn grow(volume: &Volume) -> Command {
+    Command::UpdateVolume(UpdateVolume {
+        project: volume.project,
+        id: volume.id,
+        size: Some(Mib(volume.size.0 + 64)),
+        iops: Some(volume.iops / 2 + 10),
+        mib_per_s: None,
+    })
+}
+
+fn wanted(volume: &Volume) -> Wanted {
+    Wanted {
+        volume: volume.id,
+        path: String::new(),
+    }
+}
+
+/// The volume may be attached already.
+fn attach(random: &mut StdRng, volume: &Volume, instance: InstanceId) -> Command {
+    Command::AttachVolume(AttachVolume {
+        project: volume.project,
+        instance,
+        wanted: wanted(volume),
+        operation: OperationId(random.random()),
+    })
+}
+
+/// A bootable volume becomes the root.
+fn launch(random: &mut StdRng, state: &State, volume: &Volume, fresh: &str) -> Option<Command> {
+    let is_local = volume.backend == Backend::Local;
+    let how = (false, !is_local && random.random_bool(0.7), None);
+    let what = (volume.project, fresh, 1);
+    let Made::Command(command) = ops::launch((state, &Hosts::default()), random, what, how) else {
+        return None;
+    };
+    let Command::LaunchInstances(mut launch) = *command else {
+        return None;
+    };
+    if let Some(home) = volume.node.filter(|_| is_local) {
+        let new = launch.instances.first_mut()?;
+        (new.node, new.explanation) = (home, None);
+    }
+    launch.image = volume.image.unwrap_or(launch.image);
+    let root = volume.image.map(|_| volume.id);
+    Some(Command::LaunchWithVolumes(Box::new(LaunchWithVolumes {
+        launch,
+        root,
+        volumes: Vec::from_iter(root.is_none().then(|| wanted(volume))),
+    })))
+}
+
+/// Nothing else frees a root volume.
+fn delete(instance: &Instance) -> Command {
+    Command::ChangeInstance(ChangeInstance {
+        project: instance.project,
+        instance: instance.id,
+        action: PowerAction::Delete,
+        force: false,
+        by_name: false,
+    })
+}
+
+fn relocate(random: &mut StdRng, state: &State, instance: &Instance) -> Command {
+    let to = state.hosts().choose(random).map(|it| it.facts.id);
+    let to = to.filter(|_| random.random_bool(0.3));
+    Command::MoveInstance(MoveInstance {
+        operation: OperationId(random.random()),
+        project: instance.project,
+        instance: instance.id,
+        to,
+        is_cold: random.random_bool(0.3),
+        by_operator: to.is_some(),
+    })
+}
+
+/// One host at a time, so that the others have room.
+fn evacuate(random: &mut StdRng, state: &State) -> Option<Command> {
+    if let Some(drained) = state.hosts().find(|it| it.drained) {
+        return Some(Command::SetNodeDrained(drained.facts.id, false));
+    }
+    Some(Command::EvacuateNode(EvacuateNode {
+        node: state.hosts().choose(random)?.facts.id,
+        first_operation: OperationId(random.random()),
+        is_cold: random.random_bool(0.3),
+    }))
+}

@@ -1,0 +1,85 @@
+//! The leader's loops for moves and backups, using the real plans. Disks have no data here, so the
+//! files of a backup are random, and it takes one step in each round.
+
+use nube_controller::reconcile::{backups, moves};
+use nube_scheduler::Request;
+use nube_state::backup::job::{self, Files};
+use nube_state::backup::{self, Origin};
+use nube_state::{Blob, Command, DiskUse, Operation, State, apply, operation};
+use nube_types::{NodeId, OperationId};
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use crate::world::World;
+
+/// Simulated hosts are alike, and report no problems.
+struct Alike;
+
+impl moves::Facts for Alike {
+    fn processor(&self, _: NodeId) -> String {
+        String::new()
+    }
+
+    fn avoid(&self, _: &Request) -> Vec<NodeId> {
+        Vec::new()
+    }
+}
+
+impl World {
+    /// Replaces the loops in `nube_controller::reconcile::{moves, backups}`.
+    pub(crate) fn operate(&mut self, at: usize) {
+        let (state, random) = (&self.controllers[at].state, &mut self.random);
+        let mut commands = backups::due(state, || OperationId(random.random()));
+        commands.extend(moves::next(state, &Alike));
+        for operation in operation::running(state).filter(|it| backups::can_run(state, it)) {
+            let fails = random.random_bool(0.05) && self.scenario.faults.failing_verbs;
+            let starts_again = random.random_bool(0.1) && !self.calm;
+            let step = backup_step(random, state, operation, starts_again);
+            // The real loop fails a backup after a refusal.
+            let step = step.filter(|it| apply::preview(state, it).is_ok());
+            let step = step.filter(|_| self.calm || !fails);
+            let fail = || Command::FailOperation(operation.id, "the copy failed".to_owned());
+            commands.push(step.unwrap_or_else(fail));
+        }
+        for command in commands {
+            self.propose_own(at, command);
+        }
+    }
+}
+
+/// `starts_again` announces other files, as a new leader does. `None` if the disk is gone.
+fn backup_step(
+    random: &mut StdRng,
+    state: &State,
+    operation: &Operation,
+    starts_again: bool,
+) -> Option<Command> {
+    let (id, announced) = (operation.id, operation.as_backup()?.files.as_ref());
+    Some(match announced.filter(|_| !starts_again) {
+        None => Command::AnnounceBackup(id, files(random, state, operation)?),
+        Some(_) if operation.done_bytes == 0 => Command::ReportBackupProgress(id, 1 << 20),
+        Some(files) => Command::FinishBackup(id, files.index.clone()),
+    })
+}
+
+fn files(random: &mut StdRng, state: &State, operation: &Operation) -> Option<Files> {
+    let (project, origin) = (operation.project, operation.subject);
+    let last = backup::of_origin(state, project, origin).pop();
+    let packs = last.into_iter().flat_map(|it| &it.packs);
+    let reused_packs = packs.filter(|_| random.random_bool(0.7)).cloned().collect();
+    let mut blob = || Blob {
+        sha256: random.random(),
+        size_bytes: random.random_range(1..8 << 20),
+    };
+    Some(Files {
+        index: blob(),
+        new_packs: vec![blob(), blob()],
+        reused_packs,
+        size: match origin {
+            Origin::Instance(id) => state.instances.get(&id)?.disk,
+            Origin::Volume(id) => state.volumes.get(&id)?.size,
+        },
+        disk_use: DiskUse::Unknown,
+        image: job::disk(state, project, origin).ok()?.image,
+    })
+}
