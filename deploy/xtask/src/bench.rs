@@ -44,6 +44,12 @@ enum Name {
     Compressed,
     /// Time to a login on Debian: resumed, fully booted, and with plain QEMU
     Debian,
+    /// One and 20 clones of a Debian VM, compared with a full boot
+    Clones,
+    /// I/O on local and Ceph volumes, compared with plain QEMU
+    Volumes,
+    /// Downtime of a live move, compared with plain QEMU
+    Migration,
     /// Throughput between guests on two hosts, encrypted and unencrypted
     Network,
     /// Committed writes per second, compared with etcd
@@ -62,7 +68,7 @@ enum Name {
     Billing,
 }
 
-const ALL: [Name; 13] = [
+const ALL: [Name; 16] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -70,6 +76,9 @@ const ALL: [Name; 13] = [
     Name::Images,
     Name::Compressed,
     Name::Debian,
+    Name::Clones,
+    Name::Volumes,
+    Name::Migration,
     Name::Network,
     Name::Mutations,
     Name::Failover,
@@ -86,6 +95,9 @@ impl Name {
             Self::Images => "images",
             Self::Compressed => "compressed",
             Self::Debian => "debian",
+            Self::Clones => "clones",
+            Self::Volumes => "volumes",
+            Self::Migration => "migration",
             Self::Network => "network",
             Self::Mutations => "mutations",
             Self::Failover => "failover",
@@ -154,13 +166,15 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
     let boots = [
         Name::Launch,
         Name::Images,
+        Name::Volumes,
+        Name::Migration,
         Name::Network,
         Name::Mutations,
         Name::Scale,
         Name::ScalingGroup,
     ];
-    let systems = [Name::Images, Name::Debian];
-    let contains = [Name::Containers, Name::Network];
+    let systems = [Name::Images, Name::Debian, Name::Clones];
+    let contains = [Name::Containers, Name::Migration, Name::Network];
     let own = env::current_exe().context("find this program")?;
     let image = |name| process::run(Command::new(&own).args(["image", name]).current_dir(root));
     if names.iter().any(|name| boots.contains(name)) {

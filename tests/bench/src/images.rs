@@ -22,6 +22,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let memory = (CROWD * 256).to_string();
     let sizes = ["--memory-mib-per-node", &memory, "--vcpus-per-node", "8"];
     cloud.start_with(&sizes)?;
+    let cloud = cloud.without_prepared_snapshots()?;
     cloud.ctl(&["ssh-key", "generate", "me"])?;
     let import = imports(&cloud, rounds)?;
     let micro = nube_harness::micro_image()?;

@@ -4,19 +4,15 @@
 //! The baseline uses user-mode networking instead of a tap device, and has no cgroup, network
 //! namespace or dedicated uid.
 
-mod hand;
-
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, guest_of};
+use nube_harness::{Cloud, Size};
 
+use crate::bare_qemu::Recipe;
 use crate::measurement::{Aim, Measurement};
-use hand::Recipe;
-
-pub use hand::banner;
 
 /// Only stops a hung run.
 pub const LIMIT: Duration = Duration::from_secs(120);
@@ -124,10 +120,7 @@ fn warm_up(cloud: &Cloud) -> anyhow::Result<Recipe> {
     for name in ["warm-1", "warm-2"] {
         cloud.ctl(&launch(name))?;
     }
-    let record = cloud.json(&["show", "warm-1"])?;
-    let id = record["id"].as_str().context("an id")?;
-    let disk_mib = record["disk_mib"].as_str().context("a disk")?.parse()?;
-    let recipe = Recipe::of(guest_of(id)?.pid, disk_mib)?;
+    let recipe = Recipe::of(&cloud.json(&["show", "warm-1"])?)?;
     delete(cloud, "warm-1")?;
     delete(cloud, "warm-2")?;
     Ok(recipe)

@@ -4,8 +4,10 @@
 //! Results are ratios within one run, against a named baseline or a physical lower bound, measured
 //! in alternation. They depend on the host, so nothing here passes or fails.
 
+mod bare_qemu;
 mod batch;
 mod billing;
+mod clones;
 mod cluster;
 mod compressed;
 mod containers;
@@ -14,16 +16,19 @@ mod endpoints;
 mod etcd;
 mod failover;
 mod floor;
+mod guest;
 mod images;
 mod launch;
 mod load;
 mod measurement;
 mod memory;
+mod migration;
 mod mutations;
 mod network;
 mod scale;
 mod scaling_group;
 mod simulated;
+mod volumes;
 mod write;
 
 use std::path::PathBuf;
@@ -54,6 +59,9 @@ enum Part {
     Images,
     Compressed,
     Debian,
+    Clones,
+    Volumes,
+    Migration,
     Network,
     Mutations,
     Failover,
@@ -75,6 +83,9 @@ fn main() -> anyhow::Result<()> {
         Part::Images => images::run(args.quick)?,
         Part::Compressed => compressed::run(args.quick)?,
         Part::Debian => debian::run(args.quick)?,
+        Part::Clones => clones::run(args.quick)?,
+        Part::Volumes => volumes::run(args.quick)?,
+        Part::Migration => migration::run(args.quick)?,
         Part::Network => network::run(args.quick)?,
         Part::Mutations => runtime.block_on(mutations::run(args.quick))?,
         Part::Failover => runtime.block_on(failover::run(args.quick))?,

@@ -4,11 +4,10 @@
 
 mod ways;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, eventually, run as execute};
+use nube_harness::{Cloud, Size, eventually};
 use serde_json::Value;
 
 use crate::launch::LIMIT;
@@ -28,7 +27,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let cloud = Cloud::up(SIZE)?;
     let image = nube_harness::image("micro-container")?;
     cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
-    let program = compile(cloud.scratch())?;
+    let program = crate::guest::compile("flow", cloud.scratch())?;
     let machines = Guests::launch(&cloud, "micro", &program)?;
     let containers = Guests::launch(&cloud, "micro-container", &program)?;
     let ways = Ways::between(&cloud)?;
@@ -45,17 +44,6 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
             .compare("container to container on another host", &ways, pairs)?
             .note(format!("encrypted by {by}")),
     ])
-}
-
-/// Links statically, so that the program runs in any guest of this architecture.
-fn compile(scratch: &Path) -> anyhow::Result<PathBuf> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/flow.rs");
-    let program = scratch.join("flow");
-    let mut rustc = Command::new("rustc");
-    rustc.args(["--edition", "2024", "-C", "target-feature=+crt-static"]);
-    rustc.args(["-C", "opt-level=3", "-C", "strip=symbols"]);
-    execute(rustc.arg(source).arg("-o").arg(&program))?.ok()?;
-    Ok(program)
 }
 
 /// Two guests on different hosts. The first sends and the second receives.

@@ -14,7 +14,8 @@ use nube_harness::{eventually, run};
 use serde_json::{Value, json};
 
 use super::IMAGE;
-use crate::launch::{LIMIT, banner};
+use crate::bare_qemu::banner;
+use crate::launch::LIMIT;
 
 /// The same interval as the agent's port probe.
 const PAUSE: Duration = Duration::from_millis(2);

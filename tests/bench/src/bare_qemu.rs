@@ -3,7 +3,7 @@
 //! forwarded port, which needs no setup.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -11,9 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{eventually, run};
+use nube_harness::{eventually, guest_of, run};
+use serde_json::{Value, json};
 
-use super::LIMIT;
+use crate::launch::LIMIT;
 
 const PAUSE: Duration = Duration::from_millis(50);
 /// The guest prints this once its network is up. An earlier connection would stall in QEMU's user
@@ -21,12 +22,78 @@ const PAUSE: Duration = Duration::from_millis(50);
 const NETWORK_IS_UP: &[u8] = b"nube: network";
 
 /// A QEMU process, killed on drop.
-struct Machine(Child);
+pub struct Machine {
+    process: Child,
+    dir: PathBuf,
+    /// Forwarded to the guest's SSH server.
+    address: SocketAddr,
+}
+
+impl Machine {
+    pub fn await_banner(&self) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        console_says(&self.dir.join("serial.sock"), NETWORK_IS_UP)
+            .with_context(|| fs::read_to_string(self.dir.join("stderr")).unwrap_or_default())?;
+        while !banner(self.address).is_ok_and(|banner| banner.starts_with(b"SSH-2.0-")) {
+            anyhow::ensure!(begun.elapsed() < LIMIT, "no banner by hand");
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Runs a command in the guest, and returns its output.
+    pub fn ssh(&self, command: &str, input: Stdio) -> anyhow::Result<String> {
+        let mut ssh = Command::new("ssh");
+        ssh.arg("-i").arg(self.dir.join("ssh-host-ed25519-key"));
+        ssh.args(["-p", &self.address.port().to_string(), "-oBatchMode=yes"]);
+        ssh.args([
+            "-oStrictHostKeyChecking=no",
+            "-oUserKnownHostsFile=/dev/null",
+        ]);
+        let done = ssh
+            .args(["root@127.0.0.1", command])
+            .stdin(input)
+            .output()?;
+        anyhow::ensure!(done.status.success(), "{command}: {done:?}");
+        Ok(String::from_utf8(done.stdout)?)
+    }
+
+    /// Copies a program into the guest's home directory.
+    pub fn install(&self, program: &Path, name: &str) -> anyhow::Result<()> {
+        let copy = format!("cat >{name} && chmod +x {name}");
+        self.ssh(&copy, File::open(program)?.into()).map(drop)
+    }
+
+    pub fn qmp(&self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
+        let mut socket = UnixStream::connect(self.dir.join("qmp.sock"))?;
+        socket.set_read_timeout(Some(LIMIT))?;
+        let mut lines = BufReader::new(socket.try_clone()?).lines();
+        let mut ask = |request: Value| exchange(&mut socket, &mut lines, &request);
+        ask(json!({ "execute": "qmp_capabilities" }))?;
+        ask(json!({ "execute": command, "arguments": arguments }))
+    }
+}
+
+fn exchange(
+    socket: &mut UnixStream,
+    lines: impl Iterator<Item = std::io::Result<String>>,
+    request: &Value,
+) -> anyhow::Result<Value> {
+    writeln!(socket, "{request}")?;
+    for line in lines {
+        let message: Value = serde_json::from_str(&line?)?;
+        anyhow::ensure!(message["error"].is_null(), "{request}: {message}");
+        if let Some(reply) = message.get("return") {
+            return Ok(reply.clone());
+        }
+    }
+    anyhow::bail!("QEMU exited during {request}")
+}
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
-            eprintln!("machine {} was not ended: {error}", self.0.id());
+        if let Err(error) = self.process.kill().and_then(|()| self.process.wait()) {
+            eprintln!("machine {} was not ended: {error}", self.process.id());
         }
     }
 }
@@ -42,8 +109,10 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// Reads the command line of a running QEMU, which may exit afterwards.
-    pub fn of(pid: u32, disk_mib: u64) -> anyhow::Result<Self> {
+    /// Reads the command line of a running instance, which may be deleted afterwards.
+    pub fn of(instance: &Value) -> anyhow::Result<Self> {
+        let pid = guest_of(instance["id"].as_str().context("an id")?)?.pid;
+        let disk_mib = instance["disk_mib"].as_str().context("a disk")?.parse()?;
         let process = PathBuf::from(format!("/proc/{pid}"));
         let line = fs::read(process.join("cmdline"))?;
         let line = String::from_utf8(line)?;
@@ -79,32 +148,39 @@ impl Recipe {
 
     /// Boots once in a new directory and returns the seconds from exec to the SSH banner.
     pub fn run(&self, dir: &Path) -> anyhow::Result<f64> {
+        self.prepare(dir)?;
+        let begun = Instant::now();
+        let machine = self.start(dir, dir, &[])?;
+        machine.await_banner()?;
+        Ok(begun.elapsed().as_secs_f64())
+    }
+
+    /// Creates a directory with a new VM's disk and seed.
+    pub fn prepare(&self, dir: &Path) -> anyhow::Result<()> {
         fs::create_dir(dir)?;
         self.seed(dir)?;
         let size = format!("{}M", self.disk_mib);
         let mut create = Command::new("qemu-img");
         create.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]);
-        run(create.arg(&self.base).arg(dir.join("root.qcow2")).arg(size))?.ok()?;
+        let created = run(create.arg(&self.base).arg(dir.join("root.qcow2")).arg(size))?;
+        created.ok().map(drop)
+    }
+
+    /// Starts the VM that was prepared in `files`, with its sockets in `dir`.
+    pub fn start(&self, files: &Path, dir: &Path, more: &[&str]) -> anyhow::Result<Machine> {
         // Assumes that nothing else takes the port before QEMU binds it.
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let mut command = Command::new(&self.program);
         command
-            .args(self.arguments_in(dir, address))
-            .stdin(Stdio::null());
-        command
-            .stdout(Stdio::null())
-            .stderr(File::create(dir.join("stderr"))?);
-        let begun = Instant::now();
-        let machine = Machine(command.spawn()?);
-        console_says(&dir.join("serial.sock"), NETWORK_IS_UP)
-            .with_context(|| fs::read_to_string(dir.join("stderr")).unwrap_or_default())?;
-        while !banner(address).is_ok_and(|banner| banner.starts_with(b"SSH-2.0-")) {
-            anyhow::ensure!(begun.elapsed() < LIMIT, "no banner by hand");
-            std::thread::sleep(PAUSE);
-        }
-        let banner = begun.elapsed().as_secs_f64();
-        drop(machine);
-        Ok(banner)
+            .args(self.arguments_in(files, dir, address))
+            .args(more);
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        let process = command.stderr(File::create(dir.join("stderr"))?).spawn()?;
+        Ok(Machine {
+            process,
+            dir: dir.to_owned(),
+            address,
+        })
     }
 
     fn seed(&self, dir: &Path) -> anyhow::Result<()> {
@@ -124,7 +200,7 @@ impl Recipe {
         Ok(fs::write(dir.join("entropy"), entropy.concat())?)
     }
 
-    fn arguments_in(&self, dir: &Path, address: SocketAddr) -> Vec<String> {
+    fn arguments_in(&self, files: &Path, dir: &Path, address: SocketAddr) -> Vec<String> {
         let options = std::iter::once("").chain(self.arguments.iter().map(String::as_str));
         let stand_in = |(argument, option): (&String, &str)| {
             match option {
@@ -134,12 +210,12 @@ impl Recipe {
                     .replace("/dev/fdset/1", &self.base.display().to_string())
                     .replace(
                         "/dev/fdset/2",
-                        &dir.join("root.qcow2").display().to_string(),
+                        &files.join("root.qcow2").display().to_string(),
                     ),
                 "-fw_cfg" => {
                     let name = argument.split(',').next().unwrap_or_default();
                     let file = name.rsplit('/').next().unwrap_or_default();
-                    format!("{name},file={}", dir.join(file).display())
+                    format!("{name},file={}", files.join(file).display())
                 }
                 "-chardev" => {
                     let id = argument.split(',').find_map(|it| it.strip_prefix("id="));

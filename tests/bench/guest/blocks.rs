@@ -1,0 +1,43 @@
+//! Measures a block device with direct I/O, one request at a time.
+//!
+//! `blocks DEVICE read|write BYTES` prints the requests per second, over 2 s.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::time::{Duration, Instant};
+
+/// On x86-64.
+const O_DIRECT: i32 = 0o40000;
+const ALIGNMENT: usize = 4096;
+/// The part of the device that is used.
+const SPAN: u64 = 64 << 20;
+const WINDOW: Duration = Duration::from_secs(2);
+
+fn main() -> std::io::Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [device, mode, bytes] = args.as_slice() else {
+        panic!("usage: blocks DEVICE read|write BYTES");
+    };
+    let bytes: usize = bytes.parse().expect("bytes");
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(O_DIRECT)
+        .open(device)?;
+    let mut space = vec![0x5a_u8; bytes + ALIGNMENT];
+    let start = space.as_ptr().align_offset(ALIGNMENT);
+    let block = &mut space[start..start + bytes];
+    let (begun, mut count) = (Instant::now(), 0_u64);
+    while begun.elapsed() < WINDOW {
+        // An odd stride visits every block, in an order that defeats read-ahead.
+        let offset = count * 7919 * bytes as u64 % SPAN;
+        match mode.as_str() {
+            "write" => file.write_all_at(block, offset)?,
+            _ => file.read_exact_at(block, offset)?,
+        }
+        count += 1;
+    }
+    file.sync_data()?;
+    println!("{}", count as f64 / begun.elapsed().as_secs_f64());
+    Ok(())
+}
