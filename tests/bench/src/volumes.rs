@@ -76,7 +76,7 @@ fn compare(
     })?;
     let (recipe, dir) = (
         Recipe::of(&lab.json(&["show", "vm"])?)?,
-        lab.scratch().join(backend),
+        lab.scratch().join(format!("bare-{backend}")),
     );
     recipe.prepare(&dir)?;
     let node = json!({ "driver": "raw", "node-name": "data", "file": file }).to_string();
