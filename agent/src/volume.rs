@@ -64,7 +64,7 @@ pub struct VolumeSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// A VM's image.
+    /// The disk of a VM image, flattened with its layer.
     Image(Box<ImageSpec>),
     /// The layer of a container's image.
     Layer(Blob),

@@ -25,7 +25,7 @@ pub struct MoveSpec {
     pub guest: Option<Arc<GuestSpec>>,
     pub volumes: Vec<Arc<VolumeSpec>>,
     pub target: Option<Ipv4Addr>,
-    /// Secret.
+    /// Authenticates the two hosts to each other. Never log it.
     pub key: [u8; 32],
 }
 

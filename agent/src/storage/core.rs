@@ -43,7 +43,7 @@ impl Job {
         }
     }
 
-    /// For the log.
+    /// The name of the job's step in log messages.
     #[must_use]
     pub fn step(&self) -> &'static str {
         match self {

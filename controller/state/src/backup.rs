@@ -88,7 +88,7 @@ pub struct Backup {
     /// The image whose settings an instance boots a restored volume with.
     #[n(6)]
     pub image: Option<ImageId>,
-    /// Of the disk.
+    /// The size of the disk that was backed up, not of the stored files.
     #[n(7)]
     pub size: Mib,
     #[n(8)]
@@ -145,7 +145,7 @@ pub(crate) fn content_of(image: &Image) -> Content {
     }
 }
 
-/// In id order.
+/// A project's backups, ordered by id and not by age.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
     let all = (project, BackupId(0))..=(project, BackupId(u64::MAX));
     let ids = state.derived.storage.backups.range(all);

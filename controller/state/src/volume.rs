@@ -350,7 +350,7 @@ pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
     listed(state, &state.derived.storage.on_node, node)
 }
 
-/// In any phase.
+/// An instance's volumes, including those that are being attached or detached.
 pub fn of_instance(state: &State, instance: InstanceId) -> impl Iterator<Item = &Volume> {
     listed(state, &state.derived.storage.attached, instance)
 }

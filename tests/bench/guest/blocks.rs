@@ -6,7 +6,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::time::{Duration, Instant};
 
-/// On x86-64.
+/// The flag's value on x86-64. This program is built without the `libc` crate.
 const O_DIRECT: i32 = 0o40000;
 const ALIGNMENT: usize = 4096;
 /// The part of the device that is used.

@@ -379,12 +379,12 @@ pub(super) async fn clear(control: &Qmp) {
             tokio::time::sleep(POLL).await;
         }
     }
-    let node = json!({ "node-name": NAME });
-    let _ = control.tell("blockdev-del", node, None).await;
-    for set in FD_SETS {
-        let _ = control
-            .tell("remove-fd", json!({ "fdset-id": set }), None)
-            .await;
+    let node = ("blockdev-del", json!({ "node-name": NAME }));
+    let sets = FD_SETS.map(|set| ("remove-fd", json!({ "fdset-id": set })));
+    for (command, arguments) in std::iter::once(node).chain(sets) {
+        if let Err(error) = super::volume::remove(control, command, arguments).await {
+            tracing::warn!(command, %error, "QEMU may still hold the file of a disk copy");
+        }
     }
     if is_halted(control).await {
         let _ = control.ask("cont").await;

@@ -121,7 +121,7 @@ fn one_source() -> ArgGroup {
         .required(true)
 }
 
-/// In seconds.
+/// Parses an interval such as `1d` into seconds.
 fn parse_interval(text: &str) -> Result<u64, &'static str> {
     parse_span(&text.to_ascii_lowercase().replace(' ', ""))
         .filter(|seconds| BACKUP_EVERY_S.contains(seconds))

@@ -44,7 +44,7 @@ pub struct Files {
     pub new_packs: Vec<Blob>,
     #[n(2)]
     pub reused_packs: Vec<Blob>,
-    /// Of the disk.
+    /// The size of the disk that was backed up, not of the stored files.
     #[n(3)]
     pub size: Mib,
     #[n(4)]

@@ -12,7 +12,7 @@ use crate::world::World;
 /// The volumes of a host. All but the daemons survive a power failure.
 #[derive(Default)]
 pub struct Disks {
-    /// Local volumes.
+    /// The local volumes that have a file on this host.
     pub files: BTreeSet<VolumeId>,
     /// The guest that may have each volume open.
     pub holders: BTreeMap<VolumeId, User>,
