@@ -183,7 +183,13 @@ pub async fn settle(
     timeout: Duration,
 ) -> Result<()> {
     for instance in instances {
-        let reached = wait::until(client, instance, action.goal(), |_| {});
+        let reached = async {
+            let reached = wait::until(client, instance, action.goal(), |_| {}).await?;
+            if matches!(action, PowerAction::Delete) {
+                wait::volumes_released(client, instance).await?;
+            }
+            Ok(reached)
+        };
         *instance = wait::limited(timeout, instance.name.clone(), reached).await?;
     }
     Ok(())

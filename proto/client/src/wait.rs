@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use nube_present::text::enum_word;
-use nube_proto::v1::{DesiredState, Instance, InstanceState};
+use nube_proto::v1::volume_service_client::VolumeServiceClient;
+use nube_proto::v1::{DesiredState, GetVolumeRequest, Instance, InstanceState};
 
 use crate::error::{Error, Exit, Result};
 use crate::{Client, Watch};
+
+const POLL: Duration = Duration::from_millis(100);
 
 /// Waits until `instance` reaches `goal` for its current generation. `seen` is called with each
 /// observed state.
@@ -27,6 +30,24 @@ pub async fn until(
             Step::OnTheWay => {}
         }
     }
+}
+
+/// Waits until no volume is detaching from a deleted instance, so that they can be used again.
+pub async fn volumes_released(client: &Client, instance: &Instance) -> Result<()> {
+    for id in &instance.volume_ids {
+        let get = |link| async move {
+            let request = GetVolumeRequest { volume: id.clone() };
+            VolumeServiceClient::new(link).get_volume(request).await
+        };
+        loop {
+            match client.call("show volume", get).await {
+                Ok(volume) if volume.instance_id == instance.id => tokio::time::sleep(POLL).await,
+                Err(error) if error.exit() != Exit::NotFound => return Err(error),
+                _ => break,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns an error, with the reason, as soon as the instance stops running.

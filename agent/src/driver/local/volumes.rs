@@ -10,7 +10,7 @@ use std::time::Duration;
 use nube_proto::v1::VolumeContent;
 use nube_types::VolumeId;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalDriver;
 use crate::error::{DriverError, fault};
@@ -22,6 +22,8 @@ use crate::volume::{Source, Sources, User, VolumeSpec, packs};
 const STEP: &str = "prepare volume";
 /// A backup may arrive just before the desired state that lists its volume.
 const SYNC_MAX: Duration = Duration::from_secs(60);
+/// From the end of a process's control channel to its exit.
+const EXIT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn export(spec: &VolumeSpec, user: &User) -> Export {
     match spec.is_served() {
@@ -225,7 +227,10 @@ impl LocalDriver {
             }
             (Some(live), Some(_)) => {
                 let runtime = self.runtime(&self.record(holder.instance)?.spec);
-                runtime.detach_volume(&live, id, holder).await?;
+                if let Err(error) = runtime.detach_volume(&live, id, holder).await {
+                    // A guest that exits meanwhile breaks the control channel, and frees the volume.
+                    timeout(EXIT_MAX, live.noticed()).await.map_err(|_| error)?;
+                }
             }
         }
         self.await_write_back(id)

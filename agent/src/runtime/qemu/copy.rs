@@ -386,7 +386,9 @@ pub(super) async fn clear(control: &Qmp) {
             tracing::warn!(command, %error, "QEMU may still hold the file of a disk copy");
         }
     }
-    if is_halted(control).await {
-        let _ = control.ask("cont").await;
+    if is_halted(control).await
+        && let Err(error) = control.ask("cont").await
+    {
+        tracing::warn!(%error, "a VM stays paused after a disk copy");
     }
 }
