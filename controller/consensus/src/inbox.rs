@@ -122,11 +122,13 @@ impl<R> Inbox<R> {
 
     /// The log thread made everything up to the batch with this number durable. Only the newest
     /// number is kept.
-    pub(crate) fn persisted(&self, number: u64) {
+    pub(crate) fn persisted(&self, number: u64, wakes: bool) {
         let mut lanes = self.lock();
         lanes.persisted = lanes.persisted.max(Some(number));
         drop(lanes);
-        self.wake.notify_one();
+        if wakes {
+            self.wake.notify_one();
+        }
     }
 
     pub(crate) fn control(&self, control: Control) -> Result<(), Full> {
@@ -273,8 +275,8 @@ mod test {
         assert_eq!(inbox.proposal(proposal(1)), Ok(()));
         assert_eq!(inbox.proposal(proposal(1)), Err(Full::Overloaded));
         assert_eq!(inbox.messages(7, vec![Bytes::from_static(b"m"); 5]), 3);
-        inbox.persisted(4);
-        inbox.persisted(3);
+        inbox.persisted(4, true);
+        inbox.persisted(3, true);
         let taken = inbox.take(10, Instant::now());
         assert_eq!(taken.persisted, Some(4));
         assert_eq!((taken.proposals.len(), taken.messages.len()), (2, 2));

@@ -42,7 +42,8 @@ pub(crate) enum Task {
 }
 
 pub(crate) trait Outside: Send + 'static {
-    fn persisted(&self, number: u64);
+    /// Nothing waits for batches that needed no sync, so those need not wake the driver.
+    fn persisted(&self, number: u64, was_synced: bool);
     fn send(&self, messages: Vec<Outgoing>);
 }
 
@@ -176,7 +177,7 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
             self.must("write the log", LogStorage::flush)?;
         }
         if let Some(number) = newest {
-            self.outside.persisted(number);
+            self.outside.persisted(number, must_sync);
         }
         if !messages.is_empty() {
             self.outside.send(messages);
@@ -216,7 +217,7 @@ mod test {
     struct Loud;
 
     impl Outside for Loud {
-        fn persisted(&self, _number: u64) {
+        fn persisted(&self, _number: u64, _was_synced: bool) {
             println!("ACKNOWLEDGED");
         }
         fn send(&self, _messages: Vec<Outgoing>) {

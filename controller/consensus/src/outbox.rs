@@ -29,8 +29,8 @@ impl<R> Clone for Outbox<R> {
 }
 
 impl<R: Send + 'static> Outside for Outbox<R> {
-    fn persisted(&self, number: u64) {
-        self.inbox.persisted(number);
+    fn persisted(&self, number: u64, was_synced: bool) {
+        self.inbox.persisted(number, was_synced);
     }
 
     fn send(&self, messages: Vec<Outgoing>) {

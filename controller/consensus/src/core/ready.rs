@@ -14,6 +14,17 @@ use crate::wire;
 /// messages waiting.
 const READIES_MAX: usize = 8;
 
+/// The messages that wait for a batch. An append that only announced a commit gets no reply, which
+/// saves two of a write's eight messages. If the leader needed it, its next heartbeat repeats the
+/// append, and that one commits nothing.
+fn replies(ready: &mut Ready, batch: &PersistBatch) -> Vec<Message> {
+    let mut replies = ready.take_persisted_messages();
+    if batch.hard_state.is_some() && !batch.must_sync {
+        replies.retain(|it| it.reject || it.get_msg_type() != MessageType::MsgAppendResponse);
+    }
+    replies
+}
+
 impl Core {
     pub(super) fn take_readies(&mut self) {
         for _ in 0..READIES_MAX {
@@ -95,7 +106,7 @@ impl Core {
         if self.durable_batch >= self.change_batch {
             self.out.messages.append(&mut messages);
         }
-        messages.extend(self.encode_all(ready.take_persisted_messages()));
+        messages.extend(self.encode_all(replies(ready, &batch)));
         self.out.persist.push(Persist { batch, messages });
     }
 
