@@ -3,6 +3,8 @@
 //! be unreachable from the client. Certificates are verified in either case.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -101,15 +103,19 @@ impl Discovery {
         let text = format!("{}\n{}\n", members.join(","), removed.join(","));
         *known = Known { members, removed };
         let fresh = self.file.with_extension(std::process::id().to_string());
+        let mut private = std::fs::File::options();
+        private.write(true).create(true).truncate(true).mode(0o600);
         // A client whose directory is read-only keeps to its configuration.
         let _ = std::fs::create_dir_all(self.file.parent().unwrap_or(Path::new(".")))
-            .and_then(|()| std::fs::write(&fresh, text))
+            .and_then(|()| private.open(&fresh)?.write_all(text.as_bytes()))
             .and_then(|()| std::fs::rename(&fresh, &self.file));
     }
 }
 
 #[cfg(test)]
 mod test {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     #[test]
@@ -134,6 +140,8 @@ mod test {
         assert_eq!(after("b:1,c:1"), ("b:1 c:1 a:1".to_owned(), 2));
         assert_eq!(after(""), ("b:1 c:1 a:1".to_owned(), 2));
         assert_eq!(after("c:1,a:1"), ("a:1 c:1".to_owned(), 1));
+        let file = Discovery::open(dir.path(), &configured, "ca").file;
+        assert_eq!(file.metadata().expect("written").mode() & 0o777, 0o600);
         assert_eq!(
             Discovery::open(dir.path(), &configured, "other")
                 .addresses()
