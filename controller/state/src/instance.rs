@@ -369,7 +369,8 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     }
     state.derived.note_instance(&instance);
     if changes_room {
-        crate::node::settle(state, instance.node);
+        let hosts = before.iter().chain([&instance]);
+        hosts.for_each(|it| crate::node::settle(state, it.node));
     }
     let moving = before.filter(|_| moves::of_instance(state, instance.id).is_some());
     let moving = moving.map(|before| (before, instance.clone()));

@@ -423,9 +423,10 @@ pub(crate) fn leave(state: &mut State, volume: &Volume, destroy: bool) {
 }
 
 pub(crate) fn owe(state: &mut State, remnant: Remnant) {
-    forget_remnant(state, remnant.key());
     let node = remnant.node;
+    // Counted first, so that the host never seems to have more space than it has.
     state.derived.count_disk(node, remnant.local_size, true);
+    forget_remnant(state, remnant.key());
     state.derived.desired_revision.insert(node, state.index);
     state.remnants.put(remnant);
 }

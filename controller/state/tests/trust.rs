@@ -234,6 +234,25 @@ fn requests_for_guests_of_a_host_that_is_gone_end() {
 }
 
 #[test]
+fn a_removed_host_is_no_longer_oversold_once_its_instances_are_replaced() {
+    let mut cluster = TestCluster::with_nodes(&[ONE, TWO]);
+    let id = InstanceId(1);
+    cluster.done(fixture::launch_replaceable(id, ONE));
+    cluster.done(Command::RegisterNode(NodeFacts {
+        memory: Mib(64),
+        ..fixture::facts(ONE, 2)
+    }));
+    let is_oversold = |it: &TestCluster| it.state.nodes.get(&ONE).expect("a host").oversold;
+    cluster.done(fixture::remove_node(ONE, true));
+    cluster.done(fixture::reachable(ONE, false, at_ms(0)));
+    cluster.pass(65_000);
+    cluster.done(fixture::fence(ONE, 1));
+    assert!(is_oversold(&cluster));
+    cluster.done(fixture::replace(id, ONE, 1, TWO));
+    assert!(!is_oversold(&cluster));
+}
+
+#[test]
 fn a_host_bills_no_more_than_its_link_carries() {
     let mut cluster = TestCluster::with_nodes(&[ONE]);
     let id = InstanceId(1);
