@@ -8,8 +8,9 @@ use sha2::{Digest, Sha256};
 
 use super::process;
 
-/// Time limit for `qemu --version`.
-const VERSION_DEADLINE: Duration = Duration::from_secs(5);
+/// Time limit for `qemu --version`, which loads slowly on a busy host. A host without a version
+/// counts as the oldest, and no VM moves to it live.
+const VERSION_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Read once, when the agent starts.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -115,7 +115,10 @@ impl Runtime for Qemu {
             Accelerator::Kvm => 0,
             Accelerator::Tcg => command_line::translation_mib(spec.memory_mib),
         };
-        let memory_mib = spec.memory_mib + spec.memory_mib / 8 + translation_mib + OVERHEAD_MIB;
+        let mut memory_mib = spec.memory_mib + spec.memory_mib / 8 + translation_mib + OVERHEAD_MIB;
+        if self.read_mark(spec).exists() {
+            memory_mib += spec.memory_mib;
+        }
         Limits {
             memory_bytes: memory_mib << 20,
             vcpus: spec.vcpus,

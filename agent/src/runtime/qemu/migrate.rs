@@ -17,6 +17,7 @@ mod send;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use nube_proto::host::is_older_qemu;
@@ -28,7 +29,7 @@ use tokio::net::UnixStream;
 use super::boot_snapshot::StartMode;
 use super::{Qemu, volume};
 use crate::error::DriverError;
-use crate::guest::PortSpec;
+use crate::guest::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
 use crate::host::conntrack::{self, Flow};
 use crate::host::fingerprint;
@@ -49,6 +50,8 @@ const NBD_SOCKET: &str = "move.sock";
 const POLL: Duration = Duration::from_millis(200);
 /// From the source's last byte until the target has loaded it.
 const LOAD_MAX: Duration = Duration::from_secs(60);
+/// A source that fails closes the link. Its report has the cause, and should arrive first.
+const SOURCE_REPORT_WAIT: Duration = Duration::from_secs(5);
 
 /// What one run of QEMU was started with. It need not survive the host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -147,6 +150,13 @@ fn addresses(port: &PortSpec) -> Vec<IpAddr> {
 }
 
 impl Qemu {
+    /// This file exists once a move has begun to read the memory of a boot snapshot. That allocates
+    /// the holes of its memory file, which stay charged to the VM's cgroup, even after this run.
+    pub(super) fn read_mark(&self, spec: &GuestSpec) -> PathBuf {
+        let directory = self.host.directory(spec.instance);
+        directory.path().join("snapshot-read")
+    }
+
     /// Refuses a VM that could not continue on this host.
     pub(crate) async fn check_offer(&self, offer: &Offer) -> Result<(), DriverError> {
         let (config, machine) = (&self.host.config, &offer.machine);
@@ -216,7 +226,11 @@ impl Qemu {
         }
         relays.push(transfer::relay(source.take().await.map_err(fault)?, memory));
         // Only this message proves that the source will not resume its VM by itself.
-        let flows: Vec<Flow> = transfer::receive(&mut link).await.map_err(fault)?;
+        let flows = transfer::receive::<Vec<Flow>>(&mut link).await;
+        if flows.is_err() {
+            tokio::time::sleep(SOURCE_REPORT_WAIT).await;
+        }
+        let flows = flows.map_err(fault)?;
         let restoring = self.restore_flows(&record.spec.port, flows);
         let (loaded, ()) = tokio::join!(tokio::time::timeout(LOAD_MAX, load(&control)), restoring);
         loaded

@@ -67,14 +67,11 @@ impl Qemu {
         progress: &Progress,
     ) -> Result<(), DriverError> {
         let offer = self.offer((record, disks), live, id).await?;
-        if offer.machine.was_resumed {
-            // Reading the holes of the boot snapshot's memory file allocates them, in this cgroup.
-            let mut limits = self.limits(&record.spec);
-            limits.memory_bytes += record.spec.memory_mib << 20;
-            self.host
-                .cgroups
-                .ensure(&record.spec.instance.hex(), &limits)
-                .map_err(fault)?;
+        if live.run.resumed {
+            let (spec, cgroups) = (&record.spec, &self.host.cgroups);
+            std::fs::write(self.read_mark(spec), "").map_err(fault)?;
+            let raised = cgroups.ensure(&spec.instance.hex(), &self.limits(spec));
+            raised.map_err(fault)?;
         }
         let control = live.control().await.map_err(fault)?;
         let mut link = target.meet().await.map_err(fault)?;
