@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, ValueEnum};
+pub use nube_present::budget::{parse_percent, parse_positive_amount};
+pub use nube_present::expiry::parse_span;
 use nube_types::{Labels, Mib, Nanos, label};
 
 use crate::commands::Command;
@@ -121,15 +123,6 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The seconds of a whole number with the unit s, m, h or d.
-pub fn parse_span(text: &str) -> Option<u64> {
-    let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-    let (count, unit) = units
-        .into_iter()
-        .find_map(|(letter, unit)| Some((text.strip_suffix(letter)?, unit)))?;
-    count.parse::<u64>().ok()?.checked_mul(unit)
-}
-
 // No doc comment: clap would show it instead of the subcommand's help.
 #[derive(Debug, Args)]
 pub struct Filter {
@@ -155,22 +148,6 @@ pub fn size(unit: Mib, range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
 /// An amount of money, in nano-units.
 pub fn parse_amount(text: &str) -> Result<i64, String> {
     Nanos::parse(text).map(|Nanos(nanos)| nanos)
-}
-
-/// An amount above zero.
-pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
-    match parse_amount(text)? {
-        0 => Err("it must be above zero".to_owned()),
-        nanos => Ok(nanos),
-    }
-}
-
-/// A whole percentage, with or without its sign.
-pub fn parse_percent(text: &str) -> Result<u32, String> {
-    match text.trim().trim_end_matches('%').trim_end().parse() {
-        Ok(percent @ 1..) => Ok(percent),
-        _ => Err("a whole percentage above zero, such as 80 or 80%".to_owned()),
-    }
 }
 
 /// A port as the API's fields hold it.
@@ -215,7 +192,8 @@ mod test {
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
-        let listener = crate::commands::load_balancer::args::parse_listener("tcp:80:8080");
+        let listener = nube_present::load_balancer::parse_listener("tcp:80:8080");
+        let listener = listener.map(|it| (it.protocol, it.port, it.target_port));
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [
             "tcp",
@@ -227,7 +205,7 @@ mod test {
             "tcp:",
         ] {
             assert!(
-                crate::commands::load_balancer::args::parse_listener(bad).is_err(),
+                nube_present::load_balancer::parse_listener(bad).is_err(),
                 "{bad}"
             );
         }

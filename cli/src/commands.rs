@@ -1,34 +1,5 @@
 //! The list of commands and their dispatch. Each resource has its own module.
 
-/// One call of a generated client, with its retries.
-macro_rules! call {
-    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr )) => {{
-        let request = $request;
-        let attempt = |link| {
-            let request = request.clone();
-            async move { $service::new(link).$method(request).await }
-        };
-        $client.call($what, attempt).await
-    }};
-}
-
-/// Every page of a list, merged into one answer.
-macro_rules! pages {
-    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr ) -> $list:ident) => {{
-        let mut request = $request;
-        request.page_size = nube_types::limits::PAGE_SIZE_MAX;
-        let mut merged = call!($client, $what, $service.$method(request.clone()))?;
-        while !merged.next_page_token.is_empty() {
-            request.page_token = std::mem::take(&mut merged.next_page_token);
-            let page = call!($client, $what, $service.$method(request.clone()))?;
-            merged.$list.extend(page.$list);
-            merged.revision = page.revision;
-            merged.next_page_token = page.next_page_token;
-        }
-        merged
-    }};
-}
-
 mod access_key;
 mod address;
 mod backup;
@@ -84,6 +55,7 @@ mod up;
 mod update;
 mod volume;
 mod watch;
+mod web;
 mod webhook;
 mod whoami;
 mod why;
@@ -91,8 +63,8 @@ mod why;
 use clap::Subcommand;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
 
-use self::instance::PowerAction::{Delete, Reboot, Start, Stop};
 use crate::args::{Cli, Global};
 use crate::config::Locations;
 use crate::names;
@@ -122,7 +94,7 @@ pub const TOPICS: [(&str, &str); 11] = [
         "status doctor why explain events watch operation",
     ),
     ("Cluster", "init join up down node cluster"),
-    ("Client", "login context completion man"),
+    ("Client", "web login context completion man"),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -241,11 +213,8 @@ pub enum Command {
     /// Manage controllers, certificates and backups.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(cluster::args::Cluster),
-    /// Manage the clusters that this client knows.
-    #[command(subcommand, arg_required_else_help = true)]
-    Context(context::args::Context),
-    Completion(shell::args::Completion),
-    Man(shell::args::Man),
+    #[command(flatten)]
+    Local(Local),
     Doctor(doctor::args::Doctor),
     Join(join::args::Join),
     #[command(hide = true)]
@@ -265,6 +234,17 @@ pub enum Disks {
     /// Follow and cancel moves and backups.
     #[command(subcommand, arg_required_else_help = true)]
     Operation(operation::OperationCommand),
+}
+
+// The commands about this client itself.
+#[derive(Debug, Subcommand)]
+pub enum Local {
+    Web(web::Web),
+    /// Manage the clusters that this client knows.
+    #[command(subcommand, arg_required_else_help = true)]
+    Context(context::args::Context),
+    Completion(shell::args::Completion),
+    Man(shell::args::Man),
 }
 
 pub struct App {
@@ -378,13 +358,20 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Principal(verb) => principal::run(app, verb).await?,
         Command::AccessKey(verb) => access_key::run(app, verb).await?,
         Command::WhoAmI => whoami::run(app).await?,
-        Command::Context(verb) => context::run(app, verb)?,
-        Command::Completion(args) => shell::completion(&args)?,
-        Command::Man(args) => shell::man(&args)?,
+        Command::Local(command) => dispatch_local(app, command).await?,
         Command::Join(args) => join::run(app, args).await?,
         Command::Tunnel(args) => tunnel::run(app, args).await?,
     }
     Ok(0)
+}
+
+async fn dispatch_local(app: &App, command: Local) -> Result<()> {
+    match command {
+        Local::Web(args) => web::run(app, args).await,
+        Local::Context(verb) => context::run(app, verb),
+        Local::Completion(args) => shell::completion(&args),
+        Local::Man(args) => shell::man(&args),
+    }
 }
 
 async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {

@@ -1,8 +1,16 @@
-//! Entry points for fuzzing the file parsers. Used only by `tests/fuzz`.
+//! Entry points to the parsers. Used only by `tests/fuzz` and `tests/e2e`.
 
 use std::path::Path;
 
+use clap::CommandFactory;
+
 use crate::config::{Contexts, Profile};
+
+/// Parses a command line, and runs nothing.
+pub fn command_line(words: &[String]) -> Result<(), clap::Error> {
+    let command = crate::ignoring_case(crate::args::Cli::command());
+    command.try_get_matches_from(words).map(drop)
+}
 
 /// The keys that `ssh-key import` would send for this file.
 #[must_use]

@@ -11,8 +11,10 @@ pub mod renew;
 mod revocation;
 mod rules;
 pub mod secret;
+pub mod session;
 pub mod tls;
 
+use nube_state::session::Session;
 use nube_state::{AccessRole, Kind, PrincipalKind, Project, State, access_key, project};
 use nube_types::{AccessKeyId, Name, PrincipalId, ProjectId};
 use sha2::{Digest, Sha256};
@@ -40,6 +42,8 @@ pub struct Caller {
     pub source: Option<String>,
     /// `None` for a certificate.
     pub access_key: Option<AccessKeyId>,
+    /// Set if a session token stands for `access_key`.
+    pub session: Option<Session>,
     /// The number of the operator certificate, if one was used.
     pub certificate: Option<u64>,
     pub principal: Option<PrincipalId>,
@@ -80,6 +84,8 @@ pub enum Credentials {
     Certificate(Identity),
     /// An access key id and the hash of the presented secret.
     Token(AccessKeyId, [u8; 32]),
+    /// The same, from a session token that this cluster has sealed.
+    Session(AccessKeyId, [u8; 32], Session),
     /// An `authorization` header that is not a valid token.
     Malformed,
 }
@@ -131,7 +137,9 @@ impl Denied {
     }
 }
 
-const BAD_KEY: &str = "this access key is unknown, expired or deleted";
+/// The error text for a key that is not valid.
+pub const BAD_KEY: &str = "this access key is unknown, expired or deleted";
+const SESSION_ENDED: &str = "this session has ended; log in again";
 /// The error text for a revoked operator certificate.
 pub const REVOKED: &str = "this operator certificate was revoked; `cloud-controller \
                            certify-operator` on a controller's host issues a new one";
@@ -152,6 +160,7 @@ pub fn check(
         actor: String::new(),
         source,
         access_key: None,
+        session: None,
         certificate: None,
         principal: None,
         cell_role: None,
@@ -179,6 +188,13 @@ pub fn check(
             None
         }
         Credentials::Token(id, secret_hash) => {
+            key_holder(state, *id, secret_hash, &mut caller).map_err(Denied::Unauthenticated)?
+        }
+        Credentials::Session(id, secret_hash, session) => {
+            if !session.is_open(state, *id) {
+                return Err(Denied::Unauthenticated(SESSION_ENDED));
+            }
+            caller.session = Some(*session);
             key_holder(state, *id, secret_hash, &mut caller).map_err(Denied::Unauthenticated)?
         }
     };

@@ -27,6 +27,9 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Addresses to listen on, `host:port`, for clients, agents and peers alike.
     pub listen: Vec<String>,
+    /// Addresses of the web console, `host:port`. Without any, it is not served.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub console_listen: Vec<String>,
     /// Directory of image blobs, which controllers replicate to each other. Controllers on the same
     /// host may share it.
     pub image_dir: PathBuf,
@@ -124,6 +127,14 @@ impl Config {
                 rustls::pki_types::ServerName::try_from(host).is_ok(),
                 "api_names: `{}` is not a DNS name or an IP address; give it without scheme and port",
                 name.escape_debug()
+            );
+        }
+        for address in &config.console_listen {
+            let (host, port) = address.rsplit_once(':').unwrap_or_default();
+            anyhow::ensure!(
+                !host.is_empty() && !host.contains('/') && nube_types::port::parse(port).is_ok(),
+                "console_listen: `{}` is not HOST:PORT, such as 0.0.0.0:8101",
+                address.escape_debug()
             );
         }
         config.cluster_id_bytes()?;
@@ -242,6 +253,10 @@ mod test {
                 "snapshot_every_entries",
             ),
             (GOOD.replace("[\"127.0.0.1:7101\"]", "[]"), "listen"),
+            (
+                format!("console_listen = [\"https://a:8101\"]\n{GOOD}"),
+                "console_listen",
+            ),
         ];
         for (text, word) in cases {
             let error = format!("{:#}", load(&text).expect_err(word));

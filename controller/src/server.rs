@@ -1,6 +1,7 @@
 //! Starts a controller: recovers the state, starts consensus, and serves clients, agents and peers
 //! on the same ports, behind the authorization layer.
 
+mod console;
 pub mod listener;
 pub mod observe;
 
@@ -91,7 +92,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
     loops.spawn(reconcile::webhook::run(Arc::clone(&context)));
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
-    let server = serve(Arc::clone(&context), &tls, listeners)?;
+    let (limits, for_console) = console::limits(!context.config.console_listen.is_empty());
+    if let Some(limits) = for_console {
+        console::start(&context, &tls.console_acceptor(), limits).await?;
+    }
+    let server = serve(Arc::clone(&context), &tls, listeners, limits)?;
     metrics::collector::start(&context);
     tracing::info!(id = context.config.id, listen = ?context.config.listen, "controller is serving");
     let mut terminate = signal(SignalKind::terminate())?;
@@ -311,6 +316,7 @@ fn serve(
     context: SharedContext,
     tls: &Tls,
     listeners: Vec<TcpListener>,
+    limits: Limits,
 ) -> anyhow::Result<Serving> {
     use api::join;
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -346,7 +352,6 @@ fn serve(
             agents::service::Service
         ))
         .add_service(bounded!(context, PeerServiceServer, peer::service::Service));
-    let limits = Limits::default().fit_files();
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
     Ok(Box::pin(router.serve_with_incoming(incoming)))
 }

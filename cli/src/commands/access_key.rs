@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::text::{escape, role, time};
+use nube_present::text::{escape, role, scope, time};
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
@@ -129,14 +129,6 @@ fn usage(profile: &Profile, key: &AccessKey, file: &Path) -> String {
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
 
-fn place(key: &AccessKey) -> &str {
-    match (key.project_id.as_str(), key.project_name.as_str()) {
-        ("", _) => "cluster",
-        (id, "") => id,
-        (_, name) => name,
-    }
-}
-
 fn expires(key: &AccessKey, now_ms: u64) -> Value {
     match key.expires_at_ms {
         _ if key.asleep => Value::new("asleep", Tone::Bad),
@@ -153,7 +145,7 @@ fn table(style: Style, keys: &[AccessKey], now_ms: u64) -> String {
         table.row([
             key.id.as_str().into(),
             key.principal_name.as_str().into(),
-            place(key).into(),
+            scope(key).into(),
             role(key.role()).into(),
             expires(key, now_ms),
             time(key.created_at_ms).into(),
@@ -166,7 +158,7 @@ fn details(key: &AccessKey) -> String {
     let mut fields = Fields::default();
     fields.add("key", &key.id);
     fields.add("principal", &key.principal_name);
-    fields.add("project", place(key));
+    fields.add("project", scope(key));
     fields.add("role", role(key.role()));
     fields.add(
         "expires",

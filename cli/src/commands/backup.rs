@@ -284,7 +284,7 @@ fn details(backup: &Backup) -> String {
         "stored",
         format!("{stored}, {price} {} a month", backup.currency),
     );
-    fields.add("copy", snapshot::explained(backup.disk_use()));
+    fields.add("copy", nube_present::image::consistency(backup.disk_use()));
     fields.add(
         "bootable",
         if backup.image_id.is_empty() {

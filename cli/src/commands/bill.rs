@@ -9,15 +9,11 @@ use nube_client::error::{Exit, Result};
 use nube_proto::v1::billing_service_client::BillingServiceClient;
 use nube_proto::v1::{
     Bill, ExplainBillLineRequest, GetBillRequest, ListUsageRequest, ListUsageResponse,
-    VerifyBillRequest,
 };
 
 use self::args::{Bill as Args, BillVerb};
 use super::App;
 use crate::output;
-
-/// Replaying a long log takes longer than other requests.
-const VERIFY_MAX: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// Returns the exit code, which is 1 if `verify` finds a difference.
 pub async fn run(app: &App, args: Args) -> Result<u8> {
@@ -83,12 +79,7 @@ async fn explain(app: &App, client: &Client, line_id: String) -> Result<()> {
 }
 
 async fn verify(app: &App, client: &Client) -> Result<u8> {
-    let verify = |channel| async move {
-        BillingServiceClient::new(channel)
-            .verify_bill(VerifyBillRequest {})
-            .await
-    };
-    let verdict = client.call_slow("bill verify", VERIFY_MAX, verify).await?;
+    let verdict = nube_client::bill::verify(client).await?;
     app.output
         .message(&verdict, |_| view::verification(&verdict))?;
     if verdict.exact {

@@ -4,8 +4,7 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::budget::runway;
-use nube_present::text::enum_word;
+use nube_present::budget::{in_force, runway, threshold};
 use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
 use nube_proto::v1::{
     AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest,
@@ -98,10 +97,8 @@ fn view(style: Style, budget: &Budget) -> String {
         0 => fields.add("budget", "none"),
         monthly => fields.add("budget", money(monthly)),
     }
-    for threshold in &budget.thresholds {
-        let action = enum_word(threshold.action().as_str_name(), "BUDGET_ACTION");
-        let reached = if threshold.reached { ", reached" } else { "" };
-        fields.add("", format!("{action} at {}%{reached}", threshold.percent));
+    for one in &budget.thresholds {
+        fields.add("", threshold(one));
     }
     let (paid, granted) = (budget.paid_credit_nanos, budget.granted_credit_nanos);
     if budget.prepaid || (paid, granted) != (0, 0) {
@@ -114,11 +111,6 @@ fn view(style: Style, budget: &Budget) -> String {
         "funds",
         budget.runway.as_ref().map(runway).unwrap_or_default(),
     );
-    let in_force = match budget.in_force() {
-        BudgetAction::Stop => "instances were stopped; starts and new resources are refused",
-        BudgetAction::Refuse => "starts and new resources are refused",
-        BudgetAction::Warn | BudgetAction::Unspecified => "",
-    };
-    fields.add("limit", in_force);
+    fields.add("limit", in_force(budget));
     fields.render()
 }

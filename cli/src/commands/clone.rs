@@ -1,18 +1,14 @@
 //! `clone`: launches copies of an instance and waits for them like `launch`.
 
-use std::time::Duration;
-
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_present::text::escape;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 
 use super::{App, identity, image, launch};
 use crate::commands::instance::args::{Clone, Wait};
-
-/// The response arrives only after the disk is copied.
-const CLONE_MAX: Duration = Duration::from_secs(3600);
 
 pub async fn run(app: &App, args: Clone) -> Result<()> {
     app.output.refuse_csv()?;
@@ -33,7 +29,7 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
                 .await
         }
     };
-    let answer = client.call_slow("clone", CLONE_MAX, clone).await?;
+    let answer = client.call_slow("clone", COPY_ATTEMPT_MAX, clone).await?;
     let clones = answer.instances.clone();
     launch::follow_all(app, &client, answer, args.wait, args.wait_timeout).await?;
     if args.wait == Wait::Ssh {

@@ -6,11 +6,9 @@ mod certificate;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{enum_word, or_dash, time};
+use nube_present::text::{or_dash, time};
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
-use nube_proto::v1::{
-    Cluster, GetClusterRequest, JoinRole, Member, MemberRole, TransferLeadershipRequest,
-};
+use nube_proto::v1::{Cluster, GetClusterRequest, JoinRole, Member, TransferLeadershipRequest};
 
 use self::args::Cluster as Verb;
 use super::{App, member};
@@ -130,19 +128,12 @@ pub fn members(style: Style, cluster: &Cluster) -> String {
 }
 
 fn role(cluster: &Cluster, member: &Member) -> Value {
-    if member.id == cluster.leader_id && cluster.leader_id != 0 {
-        return Value::new("* leader", Tone::Good);
+    let word = nube_present::node::controller_role(cluster, member);
+    match word.as_str() {
+        "leader" => Value::new("* leader", Tone::Good),
+        "joining" | "leaving" => Value::new(format!("  {word}"), Tone::Busy),
+        _ => Value::new(format!("  {word}"), Tone::Plain),
     }
-    if member.joining || member.leaving {
-        let word = if member.joining { "joining" } else { "leaving" };
-        return Value::new(format!("  {word}"), Tone::Busy);
-    }
-    let word = match member.role() {
-        // The responding controller's view of the others may be stale.
-        MemberRole::Leader => "follower".to_owned(),
-        role => enum_word(role.as_str_name(), "MEMBER_ROLE"),
-    };
-    Value::new(format!("  {word}"), Tone::Plain)
 }
 
 fn view(style: Style, cluster: &Cluster) -> String {
@@ -175,6 +166,8 @@ fn view(style: Style, cluster: &Cluster) -> String {
 
 #[cfg(test)]
 pub mod test {
+    use nube_proto::v1::MemberRole;
+
     use super::*;
 
     /// Three controllers: the second is the leader and the third is unreachable.

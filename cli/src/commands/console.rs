@@ -4,40 +4,25 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
+use nube_client::guest::{self, Console as Open, KEYS_BYTES_MAX};
+use nube_present::serial_log::Plain;
 use nube_present::text::escape;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{
-    ConsoleOpen, ConsoleRequest, ConsoleResponse, console_request, console_response,
-};
+use nube_proto::v1::{ConsoleRequest, ConsoleResponse, console_request, console_response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 use super::App;
-use super::logs::plain::Plain;
 use super::terminal::{Raw, Signals};
 use crate::commands::instance::args::Console;
 
 /// Ctrl-], which shells and editors rarely use.
 const LEAVE: u8 = 0x1d;
-/// The API's limit for one message.
-const KEYS_BYTES_MAX: usize = 4 * 1024;
-/// Messages in flight; the stream's flow control does the rest.
-const QUEUE: usize = 4;
-/// Longer than the ten seconds that the host has to open the console.
-const WAY_MAX: Duration = Duration::from_secs(15);
-
-struct Open {
-    to_guest: mpsc::Sender<ConsoleRequest>,
-    from_guest: Streaming<ConsoleResponse>,
-}
 
 pub async fn run(app: &App, args: Console) -> Result<()> {
-    let open = open(&app.client()?, &args.instance).await?;
+    let open = guest::console(&app.client()?, &args.instance).await?;
     if !std::io::stdin().is_terminal() {
         return script(open, args.linger).await;
     }
@@ -48,41 +33,6 @@ pub async fn run(app: &App, args: Console) -> Result<()> {
     drop(raw);
     eprintln!("\nLeft the console of {name}.");
     ended
-}
-
-async fn open(client: &Client, instance: &str) -> Result<Open> {
-    let first = ConsoleRequest {
-        message: Some(console_request::Message::Open(ConsoleOpen {
-            instance: instance.to_owned(),
-        })),
-    };
-    // No input is sent until this succeeds, so retrying at another controller is safe.
-    let attempt = |channel| {
-        let first = first.clone();
-        async move { open_once(InstanceServiceClient::new(channel), first).await }
-    };
-    client.call_slow("console", WAY_MAX, attempt).await
-}
-
-async fn open_once(
-    mut client: InstanceServiceClient<nube_client::Link>,
-    first: ConsoleRequest,
-) -> std::result::Result<tonic::Response<Open>, Status> {
-    let (to_guest, queue) = mpsc::channel(QUEUE);
-    let closed = || Status::unavailable("the console was closed before it opened");
-    to_guest.send(first).await.map_err(|_| closed())?;
-    let response = client.open_console(ReceiverStream::new(queue)).await?;
-    let mut from_guest = response.into_inner();
-    match from_guest.message().await?.and_then(|m| m.message) {
-        Some(console_response::Message::Opened(_)) => Ok(tonic::Response::new(Open {
-            to_guest,
-            from_guest,
-        })),
-        Some(console_response::Message::Data(_)) => {
-            Err(Status::internal("the console sent data before it opened"))
-        }
-        None => Err(closed()),
-    }
 }
 
 /// Interactive mode. Runs until Ctrl-], a signal or the end of the stream.

@@ -270,13 +270,14 @@ fn remove(mut contexts: Contexts, name: &str) -> Result<(Contexts, bool)> {
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::commands::{Command, Local};
     use clap::Parser;
     use std::os::unix::fs::PermissionsExt;
 
     fn parsed(line: &str) -> (Add, Global) {
         let cli = crate::args::Cli::try_parse_from(line.split(' ')).expect("parses");
         match cli.command {
-            crate::commands::Command::Context(Verb::Add(args)) => (args, cli.global),
+            Command::Local(Local::Context(Verb::Add(args))) => (args, cli.global),
             other => panic!("{other:?}"),
         }
     }

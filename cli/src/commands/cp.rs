@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use nube_client::error::{Context, Error, Result};
+use nube_client::guest::{self, Exec as Open, QUEUE};
 use nube_present::text::escape;
 use nube_proto::files::split;
 use nube_proto::v1::exec_request::Message as Asked;
@@ -24,7 +25,7 @@ use tonic::Streaming;
 
 use self::args::Cp;
 use super::App;
-use super::exec::{self, Open, QUEUE, request};
+use super::exec::request;
 
 /// Limit on the error output kept from the instance.
 const COMPLAINTS_BYTES_MAX: usize = 4096;
@@ -58,7 +59,7 @@ fn remote(text: &str) -> Result<Option<Remote<'_>>> {
 }
 
 async fn open(app: &App, (name, path): Remote<'_>, into: bool) -> Result<Open> {
-    let open = exec::open(&app.client()?, name).await?;
+    let open = guest::exec(&app.client()?, name).await?;
     let path = path.to_owned();
     // If the send fails, the response stream reports the reason.
     let copy = request(Asked::Copy(CopyFiles { path, into }));

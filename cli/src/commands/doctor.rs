@@ -1,14 +1,13 @@
 //! `doctor`: checks this host and the cluster, and suggests fixes.
 //!
-//! `survey` and `machine` collect facts about the controllers and this host. Pure functions in
-//! `nube_present::health` and `host` turn them into checks.
+//! `nube_client::survey` and `machine` collect facts about the controllers and this host. Pure
+//! functions in `nube_present::health` and `host` turn them into checks.
 
 pub mod args;
 mod credentials;
 mod host;
 mod launch;
 mod machine;
-mod survey;
 
 /// Renders the table of checks, followed by the suggested fixes, worst first.
 pub fn view(style: Style, checks: &[Check]) -> String {
@@ -21,8 +20,7 @@ pub fn view(style: Style, checks: &[Check]) -> String {
         };
         table.row([
             Value::new(check.verdict.word(), tone),
-            // Programs read `cell` from the JSON.
-            check.area.replace("cell", "cluster").into(),
+            check.area_word().into(),
             check.name.as_str().into(),
             check.found.as_str().into(),
         ]);
@@ -60,8 +58,8 @@ pub fn view(style: Style, checks: &[Check]) -> String {
 #[cfg(test)]
 mod test;
 
-use nube_client::Client;
 use nube_client::error::Result;
+use nube_client::{Client, survey};
 use nube_os::firewall::FORWARDING;
 use nube_present::health::{Check, Verdict};
 use nube_present::text::{escape, plural};
@@ -139,13 +137,7 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
     let answers = survey::controllers(client).await;
     let mut checks = nube_present::health::cluster::check(&answers);
     if !nube_present::health::cluster::can_read(&answers) {
-        let todo = "bring the controllers back first";
-        checks.push(Check::warn(
-            "load",
-            "nodes, instances",
-            "not checked: no leader",
-            todo,
-        ));
+        checks.push(nube_present::health::load::unchecked());
         return checks;
     }
     // Launch first, because a successful start clears the problems that a node reports.
@@ -153,39 +145,12 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
         true => launch::check(client, &args.probe).await,
         false => Vec::new(),
     };
-    match survey::load(client).await {
-        Ok(mut load) => {
-            if repeats_node && rustix::process::geteuid().is_root() {
-                drop_own_problems(&mut load);
-            }
-            checks.extend(nube_present::health::load::check(&load));
+    let adjust = |load: &mut nube_present::health::load::Load| {
+        if repeats_node && rustix::process::geteuid().is_root() {
+            drop_own_problems(load);
         }
-        Err(error) => {
-            let text = error.render();
-            let found = text.lines().next().unwrap_or_default();
-            checks.push(Check::fail(
-                "load",
-                "nodes, instances",
-                found,
-                "run this again",
-            ));
-        }
-    }
-    checks.extend(of_billing(client).await);
+    };
+    checks.extend(survey::check_usage(client, adjust).await);
     checks.extend(launched);
     checks
-}
-
-async fn of_billing(client: &Client) -> Vec<Check> {
-    match tokio::try_join!(super::price::get(client), super::invoice::details(client)) {
-        Ok((book, details)) => nube_present::health::billing::check(&book, &details),
-        Err(error) => {
-            let (text, todo) = (
-                error.render(),
-                "upgrade all controllers, and run this again",
-            );
-            let found = text.lines().next().unwrap_or_default();
-            vec![Check::warn("bill", "prices", found, todo)]
-        }
-    }
 }

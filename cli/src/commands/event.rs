@@ -3,11 +3,11 @@
 pub mod args;
 
 use nube_client::error::Result;
+use nube_client::event::newest;
 use nube_client::{Changes, Client, News};
 use nube_present::json::{json_line, yaml};
 use nube_present::text::{escape, or_dash, time};
 use nube_proto::v1::change::Object;
-use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest};
 
 use self::args::Events;
@@ -35,36 +35,6 @@ pub async fn run(app: &App, args: Events) -> Result<()> {
         show(&app.output, event)?;
     }
     follow(app, &client, &args, known.revision).await
-}
-
-/// The newest events of a query, newest first.
-pub async fn newest(
-    client: &Client,
-    mut query: ListEventsRequest,
-    count: usize,
-) -> Result<ListEventsResponse> {
-    let mut merged = ListEventsResponse::default();
-    loop {
-        let left = count.saturating_sub(merged.events.len());
-        let page_max = nube_types::limits::PAGE_SIZE_MAX;
-        query.page_size = u32::try_from(left).unwrap_or(page_max).min(page_max);
-        let page = call!(
-            client,
-            "list events",
-            EventServiceClient.list_events(query.clone())
-        )?;
-        // Follow from the first page's revision, so that there is no gap.
-        if merged.revision == 0 {
-            merged.revision = page.revision;
-        }
-        merged.oldest_revision = page.oldest_revision;
-        merged.events.extend(page.events);
-        merged.events.truncate(count);
-        if page.next_page_token.is_empty() || merged.events.len() >= count {
-            return Ok(merged);
-        }
-        query.page_token = page.next_page_token;
-    }
 }
 
 /// Runs until the process is interrupted.

@@ -10,21 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nube_client::error::{Context, Error, Result};
-use nube_client::{Client, Link, is_lost};
+use nube_client::{Client, guest, is_lost};
 use nube_proto::v1::exec_request::Message as Asked;
 use nube_proto::v1::exec_response::Message as Answer;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{
-    ExecCommand, ExecExit, ExecOpen, ExecRequest, ExecResponse, ExecUser, TerminalSize,
-};
+use nube_proto::v1::{ExecCommand, ExecExit, ExecRequest, ExecResponse, ExecUser, TerminalSize};
 use rustix::termios::tcgetwinsize;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use self::args::Exec;
 use super::App;
@@ -32,10 +28,6 @@ use super::terminal::{Raw, Signals};
 
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
-/// Messages in flight; the stream's flow control does the rest.
-pub(super) const QUEUE: usize = 4;
-/// Longer than the ten seconds that the host has to open the stream.
-const WAY_MAX: Duration = Duration::from_secs(15);
 /// The exit code that shells report for SIGPIPE: 128 + 13.
 const UNREAD: u32 = 141;
 /// Used if the window size is unknown.
@@ -49,21 +41,14 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Without arguments, these programs are interactive.
 const SHELLS: [&str; 6] = ["sh", "bash", "ash", "dash", "zsh", "fish"];
 
-/// An exec stream on which no command has been sent yet.
-pub(super) struct Open {
-    pub is_machine: bool,
-    pub to_guest: mpsc::Sender<ExecRequest>,
-    pub from_guest: Streaming<ExecResponse>,
-}
-
 /// Returns the exit code of the command.
 pub async fn run(app: &App, args: Exec) -> Result<u8> {
     let at_terminal = std::io::stdin().is_terminal();
-    let Open {
+    let guest::Exec {
         is_machine,
         to_guest,
         mut from_guest,
-    } = open(&app.client()?, &args.instance).await?;
+    } = guest::exec(&app.client()?, &args.instance).await?;
     if is_machine && (args.tty || at_terminal && is_shell(&args.command)) {
         let text = format!(
             "`{}` is a virtual machine: commands in it have no terminal",
@@ -139,38 +124,6 @@ fn size() -> TerminalSize {
     }
 }
 
-pub(super) async fn open(client: &Client, instance: &str) -> Result<Open> {
-    let first = request(Asked::Open(ExecOpen {
-        instance: instance.to_owned(),
-    }));
-    // Nothing runs until this succeeds, so retrying at another controller is safe.
-    let attempt = |link| {
-        let first = first.clone();
-        async move { open_once(InstanceServiceClient::new(link), first).await }
-    };
-    client.call_slow("exec", WAY_MAX, attempt).await
-}
-
-async fn open_once(
-    mut client: InstanceServiceClient<Link>,
-    first: ExecRequest,
-) -> std::result::Result<Response<Open>, Status> {
-    let (to_guest, queue) = mpsc::channel(QUEUE);
-    let closed = || Status::unavailable("the exec stream was closed before it opened");
-    to_guest.send(first).await.map_err(|_| closed())?;
-    let response = client.exec(ReceiverStream::new(queue)).await?;
-    let mut from_guest = response.into_inner();
-    match from_guest.message().await?.and_then(|m| m.message) {
-        Some(Answer::Opened(opened)) => Ok(Response::new(Open {
-            is_machine: opened.is_machine,
-            to_guest,
-            from_guest,
-        })),
-        Some(_) => Err(Status::internal("exec sent data before it opened")),
-        None => Err(closed()),
-    }
-}
-
 /// The standard output of a command that needs no input.
 pub(super) async fn ask(client: &Client, instance: &str, command: &[&str]) -> Result<String> {
     Ok(capture(client, instance, command).await?.1)
@@ -182,7 +135,7 @@ pub(super) async fn capture(
     instance: &str,
     command: &[&str],
 ) -> Result<(u32, String)> {
-    let mut open = open(client, instance).await?;
+    let mut open = guest::exec(client, instance).await?;
     let command = ExecCommand {
         arguments: command.iter().map(|word| (*word).to_owned()).collect(),
         ..ExecCommand::default()

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_present::image::{boot, consistency, sharing};
 use nube_present::text::{amount_mib, enum_word, escape, mib, money, or_dash, time};
 use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
-    CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, Firmware, GetImageRequest,
-    Image, ListImagesRequest, ListImagesResponse, UserDataSupport,
+    CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, GetImageRequest, Image,
+    ListImagesRequest, ListImagesResponse, UserDataSupport,
 };
 use nube_types::Labels;
 
@@ -177,17 +178,6 @@ fn table(style: Style, images: &[Image]) -> String {
     table.render_or("no images; `cloudctl image import DIR` registers one")
 }
 
-fn boot(image: &Image) -> &'static str {
-    match (&image.kernel, &image.initrd) {
-        _ if image.disk_format() == DiskFormat::Rootfs => "container",
-        _ if image.disk_format() == DiskFormat::Application => "application",
-        _ if image.disk_format() == DiskFormat::Cd => "installer",
-        (Some(_), Some(_)) => "direct",
-        _ if image.firmware() == Firmware::Uefi => "uefi",
-        _ => "bios",
-    }
-}
-
 /// An older controller leaves the field unset; its guests read the seed.
 fn datasource(image: &Image) -> &'static str {
     match image.datasource() {
@@ -248,13 +238,13 @@ fn details(i: &Image) -> String {
         UserDataSupport::CloudInit => "cloud-init",
     };
     fields.add("user-data", user_data);
-    fields.add("copy", snapshot::explained(i.disk_use()));
+    fields.add("copy", consistency(i.disk_use()));
     let mut stored = amount_mib(i.stored_mib);
     if i.offered_by.is_empty() {
         stored = format!("{stored}, {} a month", money(i.price_nanos_per_month, 4));
     }
     fields.add("stored", stored);
-    fields.add("shared", offer::details(i));
+    fields.add("shared", sharing(i));
     fields.add("labels", super::label::text(&i.labels));
     fields.add("created", time(i.created_at_ms));
     fields.render()

@@ -281,5 +281,11 @@ fn next_steps(app: &App, cluster_id: &str, node: &Node) -> Result<()> {
         "accelerator": node.accelerator,
         "config": home("client.toml"),
     });
-    app.output.value(&answer, |_| super::up::first_steps(app))
+    let console = match system::Addresses::read().console_listen.first() {
+        Some(address) => format!("https://{address} with an access key, or `cloudctl web`"),
+        None => "`cloudctl web`".to_owned(),
+    };
+    let steps = super::up::first_steps(app);
+    app.output
+        .value(&answer, |_| format!("{steps}Web console: {console}\n"))
 }

@@ -5,15 +5,15 @@ pub mod args;
 use std::time::Duration;
 
 use nube_client::error::Result;
+use nube_client::instance::{PowerAction, ask};
 use nube_client::{Client, wait};
-use nube_present::instance::is_paused;
+use nube_present::instance::{is_paused, key_state, size_line, state_line, user_data_line};
 use nube_present::text::{age, enum_word, kind_word, mib, money, or_dash, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
-    ChangeInstanceRequest, DesiredState, GetInstanceRequest, HostFailurePolicy, Instance,
-    InstanceStage, InstanceState, ListInstancesRequest, ListInstancesResponse, ListVolumesRequest,
-    SshKeyState, Volume,
+    ChangeInstanceRequest, GetInstanceRequest, HostFailurePolicy, Instance, InstanceState,
+    ListInstancesRequest, ListInstancesResponse, ListVolumesRequest, SshKeyState, Volume,
 };
 
 use self::args::{Change, List, Order, Show};
@@ -21,42 +21,17 @@ use super::{App, label};
 use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PowerAction {
-    Start,
-    Stop,
-    Reboot,
-    Delete,
-}
-
-impl PowerAction {
-    fn verb(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Stop => "stop",
-            Self::Reboot => "reboot",
-            Self::Delete => "delete",
-        }
-    }
-
-    /// The state that `--wait` waits for.
-    pub fn goal(self) -> InstanceState {
-        match self {
-            Self::Start | Self::Reboot => InstanceState::Running,
-            Self::Stop => InstanceState::Stopped,
-            Self::Delete => InstanceState::Deleted,
-        }
-    }
-}
-
 pub async fn list(app: &App, args: List) -> Result<()> {
     let client = app.client()?;
-    let mut all = list_all(
-        &client,
-        args.labels.into_iter().flatten().collect(),
-        args.all,
-    )
-    .await?;
+    let request = ListInstancesRequest {
+        labels: args.labels.into_iter().flatten().collect(),
+        include_deleted: args.all,
+        search: args.search.unwrap_or_default(),
+        state: args.state.unwrap_or_default().into(),
+        ..Default::default()
+    };
+    let mut all =
+        pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances);
     sort(&mut all.instances, args.sort);
     let table = |style| list_table(style, &all.instances, now_ms());
     app.output.message(&all, table)
@@ -156,26 +131,6 @@ pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -
     }
 }
 
-pub async fn ask(
-    client: &Client,
-    action: PowerAction,
-    request: ChangeInstanceRequest,
-) -> Result<Instance> {
-    let change = |channel| {
-        let request = request.clone();
-        async move {
-            let mut client = InstanceServiceClient::new(channel);
-            match action {
-                PowerAction::Start => client.start_instance(request).await,
-                PowerAction::Stop => client.stop_instance(request).await,
-                PowerAction::Reboot => client.reboot_instance(request).await,
-                PowerAction::Delete => client.delete_instance(request).await,
-            }
-        }
-    };
-    client.call(action.verb(), change).await
-}
-
 pub async fn settle(
     client: &Client,
     action: PowerAction,
@@ -250,17 +205,6 @@ pub fn list_table(style: Style, instances: &[Instance], now_ms: u64) -> String {
     text
 }
 
-fn user_data_line(i: &Instance) -> String {
-    use nube_proto::v1::UserDataState::{Failed, Unspecified};
-    let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
-    match (i.user_data_state(), i.user_data_detail.as_str()) {
-        (Unspecified, _) => String::new(),
-        (Failed, detail) => format!("{word}: {detail}; see `cloudctl logs {}`", i.name),
-        (_, "") => word,
-        (_, detail) => format!("{word}: {detail}"),
-    }
-}
-
 pub fn details(i: &Instance) -> String {
     details_with(i, &[])
 }
@@ -331,7 +275,7 @@ fn details_with(i: &Instance, volumes: &[Volume]) -> String {
         i.ssh_key_state(),
         SshKeyState::Unspecified | SshKeyState::Current
     ) {
-        fields.add("key update", super::ssh_key::installed::state(i));
+        fields.add("key update", key_state(i));
     }
     fields.add("host key", &i.ssh_host_key_fingerprint);
     fields.add("user-data", user_data_line(i));
@@ -354,43 +298,6 @@ fn details_with(i: &Instance, volumes: &[Volume]) -> String {
     fields.render()
 }
 
-fn state_line(i: &Instance) -> String {
-    if is_paused(i) {
-        return "paused".to_owned();
-    }
-    let mut line = enum_word(i.state().as_str_name(), "INSTANCE_STATE");
-    let moving = matches!(i.state(), InstanceState::Pending | InstanceState::Starting);
-    if moving && i.stage() != InstanceStage::Unspecified {
-        let stage = enum_word(i.stage().as_str_name(), "INSTANCE_STAGE");
-        line.push_str(&format!(" (stage {stage})"));
-    }
-    let desired = enum_word(i.desired_state().as_str_name(), "DESIRED_STATE");
-    if i.desired_state() != DesiredState::Unspecified && desired != line {
-        line.push_str(&format!(", desired {desired}"));
-    }
-    if i.state() == InstanceState::Running && i.stage() == InstanceStage::Continued {
-        line.push_str(", instant start");
-    }
-    if !i.node_reachable && i.state() == InstanceState::Running {
-        line.push_str("; unconfirmed, its host is unreachable");
-    }
-    line
-}
-
-fn size_line(i: &Instance) -> String {
-    let next = match i.next_instance_type.as_str() {
-        "" => String::new(),
-        next => format!("; {next} from its next start on"),
-    };
-    format!(
-        "{}: {} vCPU, {} memory, {} disk{next}",
-        i.instance_type,
-        i.vcpus,
-        mib(i.memory_mib),
-        mib(i.disk_mib)
-    )
-}
-
 fn node_line(i: &Instance) -> String {
     let silent = if i.node_reachable { "" } else { ", silent" };
     let placed = i.placement_epoch;
@@ -403,6 +310,8 @@ fn node_line(i: &Instance) -> String {
 
 #[cfg(test)]
 pub mod test {
+    use nube_proto::v1::{DesiredState, InstanceStage};
+
     use super::*;
 
     pub fn sample(name: &str, state: InstanceState) -> Instance {

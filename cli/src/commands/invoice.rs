@@ -152,23 +152,15 @@ async fn download(client: &Client, args: Download) -> Result<()> {
             ((json::json(&usage)? + "\n").into(), "-usage.json")
         }
     };
-    let name = match invoice.kind() {
-        InvoiceKind::Draft => format!("draft-{}", invoice.month),
-        _ => invoice.number,
-    };
-    // The server's text must not choose a directory.
-    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-") + ending;
+    let name = document::file_name(&invoice) + ending;
     files::save(&args.file.unwrap_or_else(|| name.into()), &bytes)
 }
 
 fn status(invoice: &Invoice) -> Value {
-    let is_credited = invoice.credited_nanos > 0;
-    match invoice.kind() {
-        InvoiceKind::Draft => "draft".into(),
-        InvoiceKind::CreditNote => format!("credits {}", invoice.corrects).into(),
-        _ if is_credited && invoice.credited_nanos == invoice.net_nanos => "credited".into(),
-        _ if invoice.paid_at_ms > 0 || invoice.due_nanos == 0 => Value::new("paid", Tone::Good),
-        _ => Value::new(format!("due {}", invoice.due_day), Tone::Busy),
+    match document::status(invoice) {
+        (text, None) => text.into(),
+        (text, Some(true)) => Value::new(text, Tone::Good),
+        (text, Some(false)) => Value::new(text, Tone::Busy),
     }
 }
 
@@ -178,12 +170,7 @@ fn table(style: Style, invoices: &[Invoice]) -> String {
     ];
     let mut table = Table::new(style, &header);
     for invoice in invoices {
-        let sign = if invoice.kind() == InvoiceKind::CreditNote {
-            -1
-        } else {
-            1
-        };
-        let money = |nanos: i64| document::rounded(invoice, nanos.saturating_mul(sign)).into();
+        let money = |nanos: i64| document::signed(invoice, nanos).into();
         table.row([
             or_dash(&invoice.number).into(),
             invoice.month.as_str().into(),

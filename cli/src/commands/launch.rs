@@ -10,6 +10,7 @@ pub mod user_data;
 use std::time::Duration;
 
 use nube_client::error::{Error, Result};
+use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::text::{money, plural};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
@@ -25,10 +26,6 @@ use crate::commands::instance::args::{
 };
 use crate::output::now_ms;
 use crate::output::progress::{Progress, Track, warn};
-
-/// Placing a hundred instances takes one log entry, but a new leader may have
-/// to be elected first.
-const LAUNCH_ATTEMPT_MAX: Duration = Duration::from_secs(15);
 
 pub async fn run(app: &App, args: Launch) -> Result<()> {
     app.output.refuse_csv()?;

@@ -4,11 +4,12 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_present::load_balancer::{health_check, healthy, listeners};
 use nube_present::text::{escape, or_dash, time};
 use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
-    ListLoadBalancersRequest, Listener, LoadBalancer, SetTargetDrainingRequest,
+    ListLoadBalancersRequest, LoadBalancer, SetTargetDrainingRequest,
 };
 
 use self::args::{Create, LoadBalancer as Verb, Target};
@@ -65,17 +66,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
-    let listeners = args.listeners.into_iter();
-    let listeners = listeners.map(|(protocol, port, target_port)| Listener {
-        protocol,
-        port,
-        target_port,
-    });
     CreateLoadBalancerRequest {
         request_id: client.request_id(),
         name: args.name,
         network: args.network.unwrap_or_default(),
-        listeners: listeners.collect(),
+        listeners: args.listeners,
         target_labels: args.target_labels.into_iter().flatten().collect(),
         health_check: Some(HealthCheck {
             port: args.health_port.unwrap_or_default(),
@@ -98,19 +93,6 @@ async fn drain(client: &Client, target: Target, draining: bool) -> Result<LoadBa
         "drain target",
         LoadBalancerServiceClient.set_target_draining(request)
     )
-}
-
-fn healthy(balancer: &LoadBalancer) -> String {
-    let good = balancer.targets.iter().filter(|t| t.state == "healthy");
-    format!("{}/{}", good.count(), balancer.targets.len())
-}
-
-fn listeners(balancer: &LoadBalancer) -> String {
-    let listeners = balancer
-        .listeners
-        .iter()
-        .map(|one| format!("{}:{}:{}", one.protocol, one.port, one.target_port));
-    listeners.collect::<Vec<_>>().join(",")
 }
 
 fn table(style: Style, balancers: &[LoadBalancer]) -> String {
@@ -148,14 +130,7 @@ fn details(style: Style, one: &LoadBalancer) -> String {
     fields.add("listeners", listeners(one));
     let labels = one.target_labels.iter().map(|(k, v)| format!("{k}={v}"));
     fields.add("targets", labels.collect::<Vec<_>>().join(","));
-    let check = one.health_check.unwrap_or_default();
-    fields.add(
-        "health",
-        format!(
-            "tcp {} every {} s, {} in a row",
-            check.port, check.interval_seconds, check.threshold
-        ),
-    );
+    fields.add("health", health_check(one));
     fields.add("labels", super::label::text(&one.labels));
     fields.add("created", time(one.created_at_ms));
     let mut table = Table::new(style, &["TARGET", "ADDRESS", "STATE", "REASON", "+ID"]);
@@ -179,6 +154,8 @@ fn details(style: Style, one: &LoadBalancer) -> String {
 
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::Listener;
+
     use super::*;
 
     #[test]

@@ -4,11 +4,13 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{enum_word, escape, gib_of, or_dash, plural, time};
+use nube_present::health::Verdict;
+use nube_present::node::vcpus;
+use nube_present::text::{enum_word, escape, gib_of, or_dash};
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
-    NodeCeiling, NodeState, RemoveNodeRequest, SetNodeLabelsRequest, SetNodeOvercommitRequest,
+    NodeCeiling, RemoveNodeRequest, SetNodeLabelsRequest, SetNodeOvercommitRequest,
 };
 
 use self::args::Node as Verb;
@@ -158,23 +160,19 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
 }
 
 pub fn state_value(node: &Node) -> Value {
-    let word = enum_word(node.state().as_str_name(), "NODE_STATE");
-    match node.state() {
-        NodeState::Ready if node.drained => Value::new("drained", Tone::Busy),
-        NodeState::Ready if node.evictions > 0 => Value::new("clearing", Tone::Busy),
-        NodeState::Ready => Value::new(word, Tone::Good),
-        _ if node.fenced && node.drained => Value::new("fenced, drained", Tone::Bad),
-        _ if node.fenced => Value::new("fenced", Tone::Bad),
-        _ if node.drained => Value::new(format!("{word}, drained"), Tone::Bad),
-        _ => Value::new(word, Tone::Bad),
+    match nube_present::node::state(node) {
+        (text, Verdict::Ok) => Value::new(text, Tone::Good),
+        (text, Verdict::Warn) => Value::new(text, Tone::Busy),
+        (text, Verdict::Fail) => Value::new(text, Tone::Bad),
     }
 }
 
-/// Virtual CPUs in use, out of the capacity with overcommit.
-fn vcpus(node: &Node) -> String {
-    let percent = u64::from(node.vcpu_overcommit_percent.max(100));
-    let rentable = u64::from(node.vcpus_total) * percent / 100;
-    format!("{}/{rentable}", node.vcpus_used)
+fn details(node: &Node) -> String {
+    let mut fields = Fields::default();
+    for (name, value) in nube_present::node::details(node) {
+        fields.add(name, value);
+    }
+    fields.render()
 }
 
 pub fn table(style: Style, nodes: &[Node]) -> String {
@@ -215,70 +213,10 @@ pub fn table(style: Style, nodes: &[Node]) -> String {
     table.render_or("no nodes; an agent joins with its first session")
 }
 
-fn times(count: u64) -> String {
-    match count {
-        1 => "once".to_owned(),
-        _ => format!("{count} times"),
-    }
-}
-
-fn details(n: &Node) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &n.name);
-    fields.add("id", &n.id);
-    fields.add("zone", &n.zone);
-    let drained = if n.drained { ", drained" } else { "" };
-    let state = enum_word(n.state().as_str_name(), "NODE_STATE");
-    let fenced = if n.fenced { ", fenced" } else { "" };
-    fields.add("state", format!("{state}{fenced}{drained}"));
-    if n.evictions > 0 {
-        let left = plural(n.evictions as usize, "instance");
-        fields.add("to evict", format!("{left} replaced on other hosts"));
-    }
-    if n.fence_epoch > 0 {
-        fields.add("declared lost", times(n.fence_epoch));
-    }
-    fields.add("last seen", time(n.last_seen_at_ms));
-    let cores = n.vcpus_total;
-    let percent = n.vcpu_overcommit_percent;
-    fields.add(
-        "vcpus",
-        format!("{} used ({cores} cores at {percent} %)", vcpus(n)),
-    );
-    let gib = |used, total| format!("{} GiB used", gib_of(used, total));
-    fields.add("memory", gib(n.memory_mib_used, n.memory_mib_total));
-    let overcommit = match n.disk_overcommit_percent {
-        0..=100 => String::new(),
-        percent => format!(" (at {percent} %)"),
-    };
-    fields.add("disk", gib(n.disk_mib_used, n.disk_mib_total) + &overcommit);
-    fields.add("instances", n.instances.to_string());
-    let why = match n.accelerator_reason.as_str() {
-        "" => String::new(),
-        reason => format!(": {reason}"),
-    };
-    fields.add("accelerator", format!("{}{why}", n.accelerator));
-    let isolation = enum_word(n.isolation().as_str_name(), "ISOLATION_CLASS_OFFERED");
-    fields.add("isolation", isolation);
-    fields.add("drivers", n.drivers.join(", "));
-    let labels: Vec<_> = n.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    fields.add("labels", labels.join(","));
-    fields.add("agent", &n.agent_version);
-    fields.add("hypervisor", &n.hypervisor_version);
-    fields.add("kernel", &n.kernel_version);
-    fields.add("boot id", &n.boot_id);
-    fields.add("unknown", n.unknown_resources.join(", "));
-    for problem in &n.problems {
-        fields.add("problem", &problem.cause);
-    }
-    fields.add("revision", n.revision.to_string());
-    fields.render()
-}
-
 #[cfg(test)]
 pub mod test {
     use super::*;
-    use nube_proto::v1::IsolationClassOffered;
+    use nube_proto::v1::{IsolationClassOffered, NodeState};
 
     pub fn sample(name: &str, state: NodeState) -> Node {
         Node {

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::text::{age, amount_mib, enum_word, or_dash, time};
+use nube_present::operation::{copied, hosts, is_running, stage, summary};
+use nube_present::text::{age, enum_word, or_dash, time};
 use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::{
     CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationState,
@@ -195,10 +196,6 @@ fn outcome(ended: &[Operation]) -> Result<()> {
     }
 }
 
-fn is_running(one: &Operation) -> bool {
-    one.state() == OperationState::Running
-}
-
 fn name(one: &Operation) -> &str {
     match one.resource_name.as_str() {
         "" => &one.resource_id,
@@ -212,39 +209,6 @@ fn kind(one: &Operation) -> String {
 
 fn subject(one: &Operation) -> String {
     format!("the {} of `{}`", kind(one), name(one))
-}
-
-/// The step of a running operation, or else how it ended.
-fn stage(one: &Operation) -> String {
-    match one.step() {
-        step if is_running(one) && step != OperationStep::Unspecified => {
-            enum_word(step.as_str_name(), "OPERATION_STEP")
-        }
-        _ => enum_word(one.state().as_str_name(), "OPERATION_STATE"),
-    }
-}
-
-fn copied(one: &Operation) -> String {
-    if !is_running(one) || one.total_bytes == 0 {
-        return String::new();
-    }
-    let (done, total) = (one.done_bytes >> 20, one.total_bytes >> 20);
-    format!("{} of {}", amount_mib(done), amount_mib(total))
-}
-
-fn hosts(one: &Operation) -> String {
-    match (one.source_node_name.as_str(), one.target_node_name.as_str()) {
-        ("", "") => String::new(),
-        (from, "") => format!("from {from}"),
-        (from, to) => format!("{} to {to}", or_dash(from)),
-    }
-}
-
-/// For example `copying, 64 MiB of 256 MiB, node-1 to node-2`.
-pub fn summary(one: &Operation) -> String {
-    let mut parts = vec![stage(one), copied(one), hosts(one)];
-    parts.retain(|part| !part.is_empty());
-    parts.join(", ")
 }
 
 pub fn tone(one: &Operation) -> Tone {

@@ -4,7 +4,8 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
-use nube_present::text::{amount_mib, escape, gib_of, shell_word, time};
+use nube_present::quota::{Usage, usage};
+use nube_present::text::{escape, gib_of, shell_word, time};
 use nube_proto::v1::project_service_client::ProjectServiceClient;
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
@@ -275,10 +276,14 @@ fn table(style: Style, projects: &[Project]) -> String {
 }
 
 fn quota_table(style: Style, project: &Project) -> String {
-    let limit = project.quota.unwrap_or_default();
-    let used = project.used.unwrap_or_default();
     let mut table = Table::new(style, &["QUOTA", ">USED", ">LIMIT", ">LEFT"]);
-    let mut row = |name: &str, used: u64, limit: u64, text: fn(u64) -> String| {
+    for Usage {
+        name,
+        used,
+        limit,
+        text,
+    } in usage(project)
+    {
         let left = limit.saturating_sub(used);
         let tone = match left {
             0 if used > limit => Tone::Bad,
@@ -295,16 +300,7 @@ fn quota_table(style: Style, project: &Project) -> String {
             limit.into(),
             Value::new(left, tone),
         ]);
-    };
-    row("instances", used.instances, limit.instances, |n| {
-        n.to_string()
-    });
-    row("vcpus", used.vcpus, limit.vcpus, |n| n.to_string());
-    row("memory", used.memory_mib, limit.memory_mib, amount_mib);
-    row("disk", used.disk_mib, limit.disk_mib, amount_mib);
-    row("ssh keys", used.ssh_keys, limit.ssh_keys, |n| n.to_string());
-    row("images", used.images, limit.images, |n| n.to_string());
-    row("image files", used.image_mib, limit.image_mib, amount_mib);
+    }
     table.render()
 }
 

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::text::{age, enum_word, escape, mib, or_dash, plural, time};
+use nube_present::scaling_group::{cpu_target, member_count, member_state, state, summary, timing};
+use nube_present::text::{age, escape, mib, or_dash, plural, time};
 use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
 use nube_proto::v1::{
     CreateScalingGroupRequest, DeleteScalingGroupRequest, GetScalingGroupRequest,
@@ -139,8 +140,8 @@ pub async fn scale(app: &App, args: Scale) -> Result<()> {
 
 async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Result<()> {
     let group = get(client, name).await?;
-    let count = group.starting + group.healthy + group.unhealthy + group.leaving;
-    let members = plural(count as usize, "member");
+    let count = member_count(&group);
+    let members = plural(count, "member");
     if count > 0 {
         let loss = format!(
             "scaling group {} and the disks of its {members}",
@@ -201,24 +202,6 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
         .message(&group, |style| table(style, std::slice::from_ref(&group)))
 }
 
-fn summary(group: &ScalingGroup) -> String {
-    let others = [
-        (group.starting, "starting"),
-        (group.unhealthy, "unhealthy"),
-        (group.leaving, "leaving"),
-        (group.outdated, "outdated"),
-    ];
-    let others = others.into_iter().filter(|(count, _)| *count > 0);
-    let healthy = format!("{} of {} healthy", group.healthy, group.desired);
-    others.fold(healthy, |text, (count, word)| {
-        format!("{text}, {count} {word}")
-    })
-}
-
-fn state(group: &ScalingGroup) -> String {
-    enum_word(group.state().as_str_name(), "SCALING_GROUP_STATE")
-}
-
 fn table(style: Style, groups: &[ScalingGroup]) -> String {
     let header = [
         "NAME", "STATE", ">HEALTHY", ">SIZE", "RANGE", ">CPU", "IMAGE", "TYPE", "+ID",
@@ -252,7 +235,7 @@ fn members(style: Style, members: &[ScalingGroupMember], now_ms: u64) -> String 
     for member in members {
         table.row([
             member.instance_name.as_str().into(),
-            enum_word(member.state().as_str_name(), "SCALING_MEMBER_STATE").into(),
+            member_state(member).into(),
             age(member.since_ms, now_ms).into(),
             if member.outdated {
                 "outdated"
@@ -279,16 +262,8 @@ fn details(group: &ScalingGroup) -> String {
     fields.add("members", summary(group));
     let (min, max) = (policy.min.unwrap_or(0), policy.max.unwrap_or(0));
     fields.add("range", format!("{min} to {max}"));
-    if let percent @ 1.. = policy.cpu_target_percent() {
-        let cooldown = policy.cooldown_seconds();
-        fields.add("CPU target", format!("{percent}%, cooldown {cooldown} s"));
-    }
-    let (warmup, grace) = (policy.warmup_seconds(), policy.grace_seconds());
-    let drain = policy.drain_seconds();
-    fields.add(
-        "timing",
-        format!("warm-up {warmup} s, grace {grace} s, drain {drain} s"),
-    );
+    fields.add("CPU target", cpu_target(&policy));
+    fields.add("timing", timing(&policy));
     fields.add("load balancer", &group.load_balancer_id);
     fields.add(
         "image",

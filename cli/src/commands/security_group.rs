@@ -2,16 +2,15 @@
 
 pub mod args;
 
-use std::ops::RangeInclusive;
-
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_client::security_group::{add_rules, get, remove_rule};
+use nube_present::security_group::{peer, ports, rules};
 use nube_present::text::{enum_word, escape, time};
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
-    AddSecurityRuleRequest, CreateSecurityGroupRequest, DeleteSecurityGroupRequest,
-    GetSecurityGroupRequest, ListSecurityGroupsRequest, RemoveSecurityRuleRequest, SecurityGroup,
-    SecurityRule, SetInstanceSecurityGroupsRequest, TrafficDirection,
+    CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
+    SecurityGroup, SetInstanceSecurityGroupsRequest, TrafficDirection,
 };
 
 use self::args::{AddRule, Members, SecurityGroup as Verb};
@@ -44,7 +43,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Show { group } => get(&client, group).await?,
         Verb::AddRule(args) => add(&client, args).await?,
-        Verb::RemoveRule { group, rule } => remove(&client, group, rule).await?,
+        Verb::RemoveRule { group, rule } => {
+            remove_rule(&client, client.request_id(), group, rule).await?
+        }
         Verb::Attach(members) => return change(app, &client, members, true).await,
         Verb::Detach(members) => return change(app, &client, members, false).await,
         Verb::Delete { group } => {
@@ -64,96 +65,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.message(&group, |style| details(style, &group))
 }
 
-async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
-    let request = GetSecurityGroupRequest { security_group };
-    call!(
-        client,
-        "show security group",
-        SecurityGroupServiceClient.get_security_group(request)
-    )
-}
-
-/// Treats anything that looks like an address as one, so that a typo gives an address error. A
-/// group with such a name must be given by id.
-fn is_range(peer: &str) -> bool {
-    let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
-    peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
-}
-
-fn rule(args: &AddRule, ports: &RangeInclusive<u16>) -> SecurityRule {
-    let (direction, peer) = match (&args.from, &args.to) {
-        (Some(from), _) => (TrafficDirection::Ingress, from.clone()),
-        (None, to) => (TrafficDirection::Egress, to.clone().unwrap_or_default()),
-    };
-    let (cidr, group) = match is_range(&peer) {
-        true => (peer, String::new()),
-        false => (String::new(), peer),
-    };
-    SecurityRule {
-        direction: direction.into(),
-        protocol: args.protocol.word().to_owned(),
-        port_min: (*ports.start()).into(),
-        port_max: (*ports.end()).into(),
-        cidr,
-        group,
-        ..SecurityRule::default()
-    }
-}
-
-/// Adds a rule for each port range, all or none.
 async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
-    let ranges = args.port.clone().map_or(vec![0..=0], |ports| ports.0);
-    client.allow_mutations(ranges.len())?;
-    let add_one = async |ports| {
-        let request = AddSecurityRuleRequest {
-            request_id: client.request_id(),
-            rule: Some(rule(&args, ports)),
-            security_group: args.group.clone(),
-        };
-        call!(
-            client,
-            "add rule",
-            SecurityGroupServiceClient.add_security_rule(request)
-        )
+    let (direction, peer) = match args.from {
+        Some(from) => (TrafficDirection::Ingress, from),
+        None => (TrafficDirection::Egress, args.to.unwrap_or_default()),
     };
-    if let [ports] = &ranges[..] {
-        return add_one(ports).await;
-    }
-    let before = get(client, args.group.clone()).await?;
-    let mut now = before.clone();
-    for ports in &ranges {
-        let error = match add_one(ports).await {
-            Ok(group) => {
-                now = group;
-                continue;
-            }
-            Err(error) => error,
-        };
-        let is_ours = |it: &&SecurityRule| {
-            let mut ranges = ranges.iter().map(|ports| rule(&args, ports));
-            let has_ports =
-                ranges.any(|ours| (ours.port_min, ours.port_max) == (it.port_min, it.port_max));
-            has_ports && !before.rules.contains(it)
-        };
-        for added in now.rules.iter().filter(is_ours) {
-            remove(client, now.id.clone(), added.id.clone()).await?;
-        }
-        return Err(error);
-    }
-    Ok(now)
-}
-
-async fn remove(client: &Client, security_group: String, rule_id: String) -> Result<SecurityGroup> {
-    let request = RemoveSecurityRuleRequest {
-        request_id: client.request_id(),
-        security_group,
-        rule_id,
-    };
-    call!(
-        client,
-        "remove rule",
-        SecurityGroupServiceClient.remove_security_rule(request)
-    )
+    let ranges = args.port.map(|ports| ports.0);
+    let rules = rules(direction, args.protocol.word(), ranges, &peer);
+    client.allow_mutations(rules.len())?;
+    add_rules(client, &args.group, &rules, |_| client.request_id()).await
 }
 
 /// Resolves each group to its name first, because the instance lists its groups by name.
@@ -199,14 +119,6 @@ fn table(style: Style, groups: &[SecurityGroup]) -> String {
     table.render_or("no security groups")
 }
 
-fn ports(rule: &SecurityRule) -> String {
-    match (rule.port_min, rule.port_max) {
-        (0, 0) => "all".to_owned(),
-        (min, max) if min == max => min.to_string(),
-        (min, max) => format!("{min}-{max}"),
-    }
-}
-
 fn details(style: Style, group: &SecurityGroup) -> String {
     let mut fields = Fields::default();
     fields.add("name", &group.name);
@@ -218,13 +130,12 @@ fn details(style: Style, group: &SecurityGroup) -> String {
     let mut table = Table::new(style, &header);
     for rule in &group.rules {
         let direction = rule.direction().as_str_name();
-        let peer = [rule.cidr.as_str(), rule.group.as_str()].concat();
         table.row([
             rule.id.as_str().into(),
             enum_word(direction, "TRAFFIC_DIRECTION").into(),
             rule.protocol.as_str().into(),
             ports(rule).into(),
-            peer.into(),
+            peer(rule).into(),
         ]);
     }
     let rules = table.render_or("no rules: nothing passes");
@@ -233,6 +144,8 @@ fn details(style: Style, group: &SecurityGroup) -> String {
 
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::SecurityRule;
+
     use super::*;
 
     #[test]
@@ -262,15 +175,5 @@ mod test {
             "security_group",
             &(text + &details(Style::default(), &group)),
         );
-    }
-
-    #[test]
-    fn ranges_and_groups_are_told_apart() {
-        for range in ["0.0.0.0/0", "::/0", "192.0.2.7", "300.1.1.1", "fd00::1"] {
-            assert!(is_range(range), "{range}");
-        }
-        for group in ["web", "default", "sg-0000000000000001"] {
-            assert!(!is_range(group), "{group}");
-        }
     }
 }

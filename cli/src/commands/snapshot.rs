@@ -5,7 +5,9 @@ pub mod args;
 use std::time::Duration;
 
 use nube_client::error::Result;
+use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
+use nube_present::image::{consistency, file_mib};
 use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
 use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use nube_proto::v1::{
@@ -16,9 +18,6 @@ use nube_proto::v1::{
 use self::args::Snapshot as Verb;
 use super::App;
 use crate::output::table::{Fields, Style, Table};
-
-/// `create` responds once the disk is copied, and `restore` once the host has the file.
-const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -76,7 +75,7 @@ async fn create(client: &Client, name: String, instance: String) -> Result<Snaps
         }
     };
     client
-        .call_slow("create snapshot", ANSWER_MAX, create)
+        .call_slow("create snapshot", COPY_ATTEMPT_MAX, create)
         .await
 }
 
@@ -94,7 +93,7 @@ async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
         }
     };
     client
-        .call_slow("restore snapshot", ANSWER_MAX, restore)
+        .call_slow("restore snapshot", COPY_ATTEMPT_MAX, restore)
         .await
 }
 
@@ -129,11 +128,6 @@ async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
         SnapshotServiceClient.delete_snapshot(request)
     )?;
     app.output.message(&done, |_| say)
-}
-
-fn file_mib(snapshot: &Snapshot) -> u64 {
-    let bytes = snapshot.disk.as_ref().map_or(0, |disk| disk.size_bytes);
-    bytes.div_ceil(1 << 20)
 }
 
 fn table(style: Style, snapshots: &[Snapshot]) -> String {
@@ -175,16 +169,6 @@ pub fn warn_if_crash_consistent(of: DiskUse) {
     }
 }
 
-/// Describes the consistency of a disk copy.
-pub fn explained(of: DiskUse) -> &'static str {
-    match of {
-        DiskUse::Unspecified => "",
-        DiskUse::AtRest => "made while the disk was at rest",
-        DiskUse::WrittenTo => "as a power cut would have left the disk",
-        DiskUse::Off => "made while the instance was off",
-    }
-}
-
 fn details(snapshot: &Snapshot) -> String {
     let mut fields = Fields::default();
     fields.add("name", &snapshot.name);
@@ -199,7 +183,7 @@ fn details(snapshot: &Snapshot) -> String {
     let price = money(snapshot.price_nanos_per_month, 4);
     let stored = format!("{}, {price} a month", amount_mib(file_mib(snapshot)));
     fields.add("stored", stored);
-    fields.add("copy", explained(snapshot.disk_use()));
+    fields.add("copy", consistency(snapshot.disk_use()));
     fields.add("labels", super::label::text(&snapshot.labels));
     fields.add("created", time(snapshot.created_at_ms));
     fields.render()

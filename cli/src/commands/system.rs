@@ -118,7 +118,9 @@ pub fn check(has_agent: bool, listen: &[String]) -> Result<Vec<Problem>> {
     } else if has_agent {
         problems.extend(agent_check()?);
     }
-    problems.extend(firewall_for(has_agent, listen));
+    let console = console_beside(listen);
+    problems.extend(console.iter().filter_map(|address| console_taken(address)));
+    problems.extend(firewall_for(has_agent, listen, &console));
     let (warnings, fatal): (Vec<_>, Vec<_>) = problems.into_iter().partition(is_warning);
     if fatal.is_empty() {
         return Ok(warnings);
@@ -170,25 +172,41 @@ pub fn firewall(links: Option<&str>, ports: &[(&str, u16)]) -> Vec<Problem> {
     }
 }
 
-/// [`firewall`] for an agent, and for the packaged controller if this host has one.
-pub fn firewall_of_services() -> Vec<Problem> {
-    #[derive(serde::Deserialize)]
-    struct Config {
-        listen: Vec<String>,
-    }
-    // A controller whose file cannot be read does not run, which other checks report.
-    let text = fs::read_to_string(Service::Controller.config()).ok();
-    let config = text.and_then(|text| toml::from_str::<Config>(&text).ok());
-    firewall_for(
-        true,
-        &config.map(|config| config.listen).unwrap_or_default(),
-    )
+/// The addresses in the packaged controller's configuration.
+#[derive(Default, serde::Deserialize)]
+pub struct Addresses {
+    listen: Vec<String>,
+    #[serde(default)]
+    pub console_listen: Vec<String>,
 }
 
-fn firewall_for(has_agent: bool, listen: &[String]) -> Vec<Problem> {
+impl Addresses {
+    /// A controller whose file cannot be read does not run, which other checks report.
+    pub fn read() -> Self {
+        let text = fs::read_to_string(Service::Controller.config()).ok();
+        text.and_then(|text| toml::from_str(&text).ok())
+            .unwrap_or_default()
+    }
+}
+
+/// The console's addresses for a new controller that listens on these.
+pub fn console_beside(listen: &[String]) -> Vec<String> {
+    let beside = |address: &String| nube_console::address_beside(address);
+    listen.iter().filter_map(beside).collect()
+}
+
+/// [`firewall`] for an agent, and for the packaged controller if this host has one.
+pub fn firewall_of_services() -> Vec<Problem> {
+    let own = Addresses::read();
+    firewall_for(true, &own.listen, &own.console_listen)
+}
+
+fn firewall_for(has_agent: bool, listen: &[String], console: &[String]) -> Vec<Problem> {
     let port = |address: &String| address.rsplit(':').next()?.parse().ok();
+    let is_local = |it: &str| it.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
     let mut ports: Vec<_> = listen
         .iter()
+        .chain(console.iter().filter(|address| !is_local(address)))
         .filter_map(port)
         .map(|port| ("tcp", port))
         .collect();
@@ -212,6 +230,15 @@ fn taken(address: &str) -> Option<Problem> {
         ),
     };
     Some(Problem::new("port", Effect::NoGuests, cause).advise(advice, []))
+}
+
+/// Only a warning, because the controller runs without its console.
+pub fn console_taken(address: &str) -> Option<Problem> {
+    let error = TcpListener::bind(address).err()?;
+    let cause = format!("another program listens on {address}, so the web console is not there");
+    let advice = "change `console_listen` in controller.toml, and restart the controller";
+    let problem = Problem::new("console port", Effect::Degraded, cause).advise(advice, []);
+    (error.kind() == ErrorKind::AddrInUse).then_some(problem)
 }
 
 /// Formats the cause and advice, followed by the indented commands.

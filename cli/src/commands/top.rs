@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_present::metrics::percent;
 use nube_present::text::{amount_mib, escape};
 use nube_proto::v1::metrics_service_client::MetricsServiceClient;
 use nube_proto::v1::{
@@ -137,10 +138,6 @@ fn bytes(amount: u64) -> String {
         (tenths @ ..100, unit) if unit != "B" => format!("{}.{}{unit}", tenths / 10, tenths % 10),
         (tenths, unit) => format!("{}{unit}", tenths / 10),
     }
-}
-
-fn percent(millicores: u64, vcpus: u32) -> String {
-    format!("{}%", (millicores / u64::from(vcpus.max(1)) + 5) / 10)
 }
 
 fn problems(instances: &[InstanceMetrics]) -> String {

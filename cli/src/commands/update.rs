@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use nube_client::error::Result;
+use nube_present::expiry::Expiry;
 use nube_present::text::escape;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
@@ -13,7 +14,7 @@ use nube_proto::v1::{
 
 use super::instance::args::Wait;
 use super::{App, instance, launch};
-use crate::args::{Confirm, parse_seconds, parse_span};
+use crate::args::{Confirm, parse_seconds};
 use crate::{complete, confirm};
 
 /// Change an instance's name, delete protection or expiry time.
@@ -82,35 +83,6 @@ pub struct Rebuild {
     /// Stop waiting after this long, 1 to 86400.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "300")]
     pub wait_timeout: Duration,
-}
-
-/// At most one field is set; none for `never`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Expiry {
-    pub at_ms: u64,
-    pub in_seconds: u64,
-}
-
-impl Expiry {
-    pub fn parse(text: &str) -> std::result::Result<Self, &'static str> {
-        let (text, never) = (text.trim(), Self::default());
-        let span = parse_span(&text.to_ascii_lowercase().replace(' ', ""));
-        let at = text
-            .parse::<jiff::Timestamp>()
-            .map(|at| u64::try_from(at.as_millisecond()));
-        match (span, at) {
-            _ if text.eq_ignore_ascii_case("never") => Ok(never),
-            (Some(in_seconds @ 1..), _) => Ok(Self {
-                in_seconds,
-                ..never
-            }),
-            (_, Ok(Ok(at_ms @ 1..))) => Ok(Self { at_ms, ..never }),
-            _ => Err(
-                "a duration such as 90m, 8h or 7d, a time with its zone such as \
-                      2027-01-31T18:00Z, or `never`",
-            ),
-        }
-    }
 }
 
 pub async fn update(app: &App, args: Update) -> Result<()> {
@@ -191,25 +163,4 @@ pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
         runway: None,
     };
     launch::follow_all(app, &client, answer, goal, args.wait_timeout).await
-}
-
-#[cfg(test)]
-mod test {
-    use super::Expiry;
-
-    #[test]
-    fn an_expiry_is_a_duration_or_a_time_with_a_zone() {
-        let read = |text| Expiry::parse(text).map(|it| (it.in_seconds, it.at_ms));
-        assert_eq!(read("90m"), Ok((5400, 0)));
-        assert_eq!(read(" 8 H"), Ok((28_800, 0)));
-        assert_eq!(read("Never"), Ok((0, 0)));
-        assert_eq!(read("2027-01-31T18:00Z"), Ok((0, 1_801_418_400_000)));
-        assert_eq!(
-            read("2027-01-31 19:00:00+01:00"),
-            Ok((0, 1_801_418_400_000))
-        );
-        for bad in ["", "0h", "8", "-1d", "2027-01-31", "1969-01-01T00:00Z"] {
-            assert!(read(bad).is_err(), "{bad}");
-        }
-    }
 }

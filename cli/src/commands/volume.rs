@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::text::{enum_word, escape, mib, money, or_dash, time};
+use nube_present::text::{escape, mib, money, or_dash, time};
+use nube_present::volume::{backend, content, limits, state};
 use nube_proto::v1::label_service_client::LabelServiceClient;
 use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
-    SetLabelsRequest, UpdateVolumeRequest, Volume, VolumeBackend, VolumeContent, VolumeState,
+    SetLabelsRequest, UpdateVolumeRequest, Volume, VolumeBackend, VolumeState,
 };
 use nube_types::Labels;
 
@@ -287,14 +288,6 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
     Ok(volume)
 }
 
-fn state(volume: &Volume) -> String {
-    enum_word(volume.state().as_str_name(), "VOLUME_STATE")
-}
-
-fn backend(volume: &Volume) -> String {
-    enum_word(volume.backend().as_str_name(), "VOLUME_BACKEND")
-}
-
 fn table(style: Style, volumes: &[Volume]) -> String {
     let header = [
         "NAME", "STATE", ">SIZE", "BACKEND", "INSTANCE", ">MONTH", "+PATH", "+>IOPS", "+>MIB/S",
@@ -333,13 +326,7 @@ fn details(volume: &Volume) -> String {
     fields.add("problem", &volume.problem);
     fields.add("size", mib(volume.size_mib));
     fields.add("backend", backend(volume));
-    let content = match volume.content() {
-        VolumeContent::Unspecified => "",
-        VolumeContent::Block => "block device, for VMs",
-        VolumeContent::Filesystem => "file system, for containers",
-        VolumeContent::ContainerRoot => "root of a container",
-    };
-    fields.add("content", content);
+    fields.add("content", content(volume));
     fields.add(
         "bootable",
         if volume.image_id.is_empty() {
@@ -356,8 +343,7 @@ fn details(volume: &Volume) -> String {
     };
     fields.add(role, &volume.instance_name);
     fields.add("path", &volume.path);
-    let (iops, rate) = (volume.iops, volume.mib_per_second);
-    fields.add("limits", format!("{iops} IOPS, {rate} MiB/s"));
+    fields.add("limits", limits(volume));
     fields.add("zone", &volume.zone);
     fields.add("host", &volume.node_name);
     let price = money(volume.price_nanos_per_month, 2);

@@ -2,12 +2,14 @@
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::event;
+use nube_client::instance::timeline;
 use nube_present::instance::{Timeline, render};
 use nube_present::json::value;
 use nube_proto::v1::{Event, ListEventsRequest};
 use serde_json::json;
 
-use super::{App, event, explain, instance};
+use super::{App, instance};
 use crate::commands::event::args::Why;
 
 /// More than an instance normally has; the newest are kept.
@@ -36,26 +38,7 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
         }
         Err(error) => return Err(error),
     };
-    let query = ListEventsRequest {
-        resource: id.clone(),
-        ..ListEventsRequest::default()
-    };
-    let mut known = event::newest(client, query, EVENTS_MAX).await?;
-    known.events.reverse();
-    let placement = match explain::get(client, id.clone()).await {
-        Ok(placement) => Some(placement),
-        // The placement is deleted with the instance's record.
-        Err(error) if error.exit() == Exit::NotFound => None,
-        Err(error) => return Err(error),
-    };
-    Ok(Timeline {
-        name,
-        id,
-        instance,
-        events: known.events,
-        placement,
-        oldest_revision: known.oldest_revision,
-    })
+    timeline(client, name, id, instance, EVENTS_MAX).await
 }
 
 /// Finds the newest instance with this name or id in the events.
@@ -75,6 +58,7 @@ async fn remembered(client: &Client, typed: &str, absent: Error) -> Result<(Stri
 #[cfg(test)]
 mod test {
     use super::super::event::test::sample as happened;
+    use super::super::explain;
     use nube_proto::v1::InstanceState;
 
     use super::*;

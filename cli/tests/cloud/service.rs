@@ -126,6 +126,18 @@ impl AccessKeyService for Notes {
     ) -> Answer<nube_proto::v1::AccessKey> {
         ok(nube_proto::v1::AccessKey::default())
     }
+    async fn create_session(
+        &self,
+        _: Request<nube_proto::v1::CreateSessionRequest>,
+    ) -> Answer<nube_proto::v1::CreateSessionResponse> {
+        ok(nube_proto::v1::CreateSessionResponse::default())
+    }
+    async fn end_session(
+        &self,
+        _: Request<nube_proto::v1::EndSessionRequest>,
+    ) -> Answer<nube_proto::v1::EndSessionResponse> {
+        ok(nube_proto::v1::EndSessionResponse {})
+    }
     async fn who_am_i(&self, _: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
         ok(WhoAmIResponse {
             actor: "user/alice".into(),

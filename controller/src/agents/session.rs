@@ -102,11 +102,13 @@ impl Session {
             for output in outputs {
                 self.perform(output, number, &mut under_way)?;
             }
+            // A follower sends no desired state, and Raft's status wakes it within a tick of a view.
+            let is_leader = raft.borrow().is_leader();
             event = tokio::select! {
                 message = up.message() => message?.map_or(Event::Over, |m| Event::Received(Box::new(m))),
                 proposed = ended(&mut under_way.proposal) => Event::Proposed(proposed),
                 confirmed = ended(&mut under_way.confirmation) => Event::Confirmed(confirmed),
-                goes_on = views.changed() => or_over(goes_on),
+                goes_on = views.changed(), if is_leader => or_over(goes_on),
                 changed = raft.changed() => or_over(changed.is_ok()),
                 () = self.down.closed() => Event::Over,
             };

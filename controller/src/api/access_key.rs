@@ -3,7 +3,8 @@
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_server::AccessKeyService;
 use nube_state::command::CreateAccessKey;
-use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, State};
+use nube_state::session::Session;
+use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, State, version};
 use nube_types::limits::{ACCESS_KEY_TTL_SECONDS_MAX, ACCESS_KEY_TTL_SECONDS_MIN};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
@@ -183,12 +184,52 @@ impl AccessKeyService for Service {
         Ok(Response::new(convert::access_key(&done.state, key)))
     }
 
+    async fn create_session(
+        &self,
+        request: Request<v1::CreateSessionRequest>,
+    ) -> Result<Response<v1::CreateSessionResponse>, Status> {
+        let (caller, _) = auth::take(request)?;
+        let (Some(id), None) = (caller.access_key, caller.session) else {
+            let text = "only an access key can start a session".to_owned();
+            return Err(status::precondition("ACCESS_KEY_NEEDED", text));
+        };
+        let state = self.0.read().await?;
+        if version::of(&state) < version::SESSIONS {
+            let text = "logins are possible once every controller has been upgraded".to_owned();
+            return Err(status::precondition("UPGRADE_PENDING", text));
+        }
+        let key = state.access_keys.get(&id);
+        let key = key.filter(|_| caller.still_holds(&state));
+        let key = key.ok_or_else(|| status::unauthenticated(auth::BAD_KEY))?;
+        let session = Session::new(&state, key, rand::random());
+        Ok(Response::new(v1::CreateSessionResponse {
+            token: auth::session::token(&self.0.secret, &self.0.config.cluster_id, key, session),
+            expires_at_ms: session.expires_at.0,
+            ttl_seconds: session.expires_at.since_ms(state.time) / 1000,
+        }))
+    }
+
+    async fn end_session(
+        &self,
+        request: Request<v1::EndSessionRequest>,
+    ) -> Result<Response<v1::EndSessionResponse>, Status> {
+        let (caller, change) = mutate::ask(request)?;
+        let (permit, command) = KeyPermissions::of(&caller).logs_out()?;
+        // The stored outcome of the same request id could be the logout of another session.
+        mutate(&self.0, &change.aside(), &permit, |_| Ok(command.clone())).await?;
+        Ok(Response::new(v1::EndSessionResponse {}))
+    }
+
     async fn who_am_i(
         &self,
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let (caller, _) = auth::take(request)?;
-        let state = self.0.read().await?;
+        // Clients wait for a quorum with this call, but the console must be able to show its loss.
+        let state = match caller.session {
+            Some(_) => self.0.views.now(),
+            None => self.0.read().await?,
+        };
         let project = state.projects.get(&caller.project);
         let number = |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());
         Ok(Response::new(v1::WhoAmIResponse {
@@ -201,6 +242,7 @@ impl AccessKeyService for Service {
                 .unwrap_or_default(),
             project_id: caller.project.to_string(),
             project_name: project.map(|p| p.name.to_string()).unwrap_or_default(),
+            revision: state.index,
         }))
     }
 }

@@ -1,5 +1,7 @@
 //! The instance service.
 
+mod filter;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use nube_proto::v1;
 use nube_proto::v1::instance_service_server::InstanceService;
 use nube_state::command::{ChangeInstance, PowerAction};
 use nube_state::{Command, InstanceState, Outcome, State};
-use nube_types::{InstanceId, label};
+use nube_types::InstanceId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::mutate::{self, Done, mutate};
@@ -188,12 +190,12 @@ impl InstanceService for Service {
         request: Request<v1::ListInstancesRequest>,
     ) -> Result<Response<v1::ListInstancesResponse>, Status> {
         let (caller, message) = auth::take(request)?;
+        let mut is_wanted = filter::of(&message)?;
         let state = self.0.read().await?;
         let after = page::after(&message.page_token)?;
         let wanted = state
             .instances_of(caller.project, after)
-            .filter(|it| message.include_deleted || it.state != InstanceState::Deleted)
-            .filter(|it| label::matches(&it.labels, &message.labels));
+            .filter(|it| is_wanted(it));
         let show = |it: &_| convert::instance(&state, it, caller.sees_hosts());
         let (instances, next_page_token) = page::messages(
             wanted,

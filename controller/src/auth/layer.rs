@@ -15,7 +15,10 @@ use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 
 use super::revocation::Lasting;
-use super::{Caller, Credentials, Denied, PROJECT_METADATA, Permit, Rule, check, revocation};
+use super::{
+    Caller, Credentials, Denied, PROJECT_METADATA, Permit, Rule, SESSION_ENDED, check, revocation,
+    session,
+};
 use crate::auth::identity;
 use crate::auth::identity::Identity;
 use crate::context::{Context, SharedContext};
@@ -29,6 +32,14 @@ const REST_WAIT: Duration = Duration::from_secs(2);
 
 /// The only method that an expired certificate may call.
 const RENEWAL: &str = "/nube.v1.JoinService/RenewCertificate";
+
+/// The methods that a session may call without a quorum, so that the console can show its loss.
+const WITHOUT_QUORUM: [&str; 2] = [
+    "/nube.v1.AccessKeyService/WhoAmI",
+    "/nube.v1.ClusterService/GetCluster",
+];
+/// How long these wait to learn of a logout. A shorter wait would miss one on a slow network.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Authorise(pub SharedContext);
@@ -172,11 +183,15 @@ impl Asked {
             Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
         };
         let info = request.extensions().get::<TlsConnectInfo<Connection>>();
-        let certificate = info
-            .and_then(TlsConnectInfo::peer_certs)
-            .and_then(|chain| identity::from_chain(&chain, &context.config.cluster_id));
+        let certificate = info.and_then(|info| {
+            let parse = || identity::from_chain(&info.peer_certs()?, &context.config.cluster_id);
+            info.get_ref().identity(parse)
+        });
         let credentials = match (text("authorization"), certificate) {
-            (Some(header), _) => Credentials::from_header(&header),
+            (Some(header), _) => {
+                session::from_header(&context.secret, &context.config.cluster_id, &header)
+                    .unwrap_or_else(|| Credentials::from_header(&header))
+            }
             (None, Some(identity)) => Credentials::Certificate(identity),
             (None, None) => Credentials::None,
         };
@@ -229,8 +244,17 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
         by_address().map_err(status::too_fast)?;
         checked = look(&*context.read().await?);
     }
-    let caller = checked.map_err(|denied| denied.status())?;
+    let mut caller = checked.map_err(|denied| denied.status())?;
     rates.of_caller(&caller).map_err(status::too_fast)?;
+    if caller.session.is_some() {
+        // Another controller may just have acknowledged the logout.
+        if WITHOUT_QUORUM.contains(&path) {
+            let _ = tokio::time::timeout(QUORUM_WAIT, context.read()).await;
+        } else {
+            context.read().await?;
+        }
+        caller = look(&context.views.now()).map_err(|denied| denied.status())?;
+    }
     let permit = Permit::by_rule(&caller, rule);
     Ok(Passed::Caller(Box::new(caller), permit))
 }
@@ -239,7 +263,11 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
 /// created the key or the project.
 fn may_be_late(denied: &Denied, credentials: &Credentials) -> bool {
     match denied {
-        Denied::Unauthenticated(_) => matches!(credentials, Credentials::Token(..)),
+        Denied::Unauthenticated(text) => match credentials {
+            Credentials::Token(..) => true,
+            Credentials::Session(..) => *text != SESSION_ENDED,
+            _ => false,
+        },
         Denied::NoProject(_) | Denied::Forbidden(_) | Denied::NotReady => {
             *credentials != Credentials::None
         }

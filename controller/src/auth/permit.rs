@@ -6,7 +6,7 @@
 
 use std::ops::Deref;
 
-use nube_state::{AccessKey, AccessRole};
+use nube_state::{AccessKey, AccessRole, Command};
 use nube_types::{PrincipalId, ProjectId};
 use tonic::{Request, Status};
 
@@ -82,6 +82,15 @@ impl<'a> KeyPermissions<'a> {
             return Err(status::forbidden(text));
         }
         Ok(Permit(self.0.clone()))
+    }
+
+    /// Authorizes ending the caller's own session, and returns the command that does so.
+    pub fn logs_out(&self) -> Result<(Permit, Command), Status> {
+        let Some((key, session)) = self.0.access_key.zip(self.0.session) else {
+            let text = "only a session token can be logged out".to_owned();
+            return Err(status::precondition("NO_SESSION", text));
+        };
+        Ok((Permit(self.0.clone()), Command::EndSession(key, session)))
     }
 
     /// Authorizes creating a key. Only a cluster admin may do so for another principal, because a

@@ -31,7 +31,7 @@ pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
 }
 
 impl Caller {
-    /// Whether the project and the role that authorized the call are still valid.
+    /// Whether the project, the session and the role that authorized the call are still valid.
     #[must_use]
     pub fn still_holds(&self, state: &State) -> bool {
         if state.projects.get(&self.project).is_none() {
@@ -42,6 +42,9 @@ impl Caller {
             let is_valid = |number| nube_state::operator::is_valid(state, number);
             return self.certificate.is_none_or(is_valid);
         };
+        if self.session.is_some_and(|it| !it.is_open(state, id)) {
+            return false;
+        }
         let key = state.access_keys.get(&id);
         let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
         // A key without a project has cluster scope.

@@ -123,34 +123,13 @@ impl Secret {
         self.derive("webhook", &id.0.to_be_bytes())
     }
 
-    fn sealing_key(&self) -> aead::LessSafeKey {
-        let key = self.derive("user-data", b"");
-        let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, &key)
-            .expect("the key has the cipher's length");
-        aead::LessSafeKey::new(key)
-    }
-
-    /// Encrypts bytes for the log. Empty input stays empty. Random 96-bit nonces suffice for far
-    /// more launches than a cluster sees.
+    /// Encrypts bytes for the log. Empty input stays empty.
     #[must_use]
     pub fn seal(&self, project: ProjectId, clear: &[u8]) -> Vec<u8> {
         if clear.is_empty() {
             return Vec::new();
         }
-        let mut nonce = [0; NONCE_BYTES];
-        rand::SystemRandom::new()
-            .fill(&mut nonce)
-            .expect("the kernel gives random bytes");
-        let mut body = clear.to_vec();
-        let context = aead::Aad::from(project.0.to_be_bytes());
-        self.sealing_key()
-            .seal_in_place_append_tag(
-                aead::Nonce::assume_unique_for_key(nonce),
-                context,
-                &mut body,
-            )
-            .expect("user-data is far below the cipher's limit");
-        [nonce.as_slice(), &body].concat()
+        self.encrypt("user-data", &project.0.to_be_bytes(), clear)
     }
 
     /// Decrypts the output of [`Secret::seal`]. Returns `None` for another secret or project.
@@ -159,13 +138,48 @@ impl Secret {
         if sealed.is_empty() {
             return Some(Vec::new());
         }
+        self.decrypt("user-data", &project.0.to_be_bytes(), sealed)
+    }
+
+    pub(super) fn seal_session(&self, cluster: &str, clear: &[u8]) -> Vec<u8> {
+        self.encrypt("session", cluster.as_bytes(), clear)
+    }
+
+    pub(super) fn open_session(&self, cluster: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.decrypt("session", cluster.as_bytes(), sealed)
+    }
+
+    fn sealing_key(&self, purpose: &str) -> aead::LessSafeKey {
+        let key = self.derive(purpose, b"");
+        let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, &key)
+            .expect("the key has the cipher's length");
+        aead::LessSafeKey::new(key)
+    }
+
+    /// Random 96-bit nonces suffice for far more launches and logins than a cluster sees.
+    fn encrypt(&self, purpose: &str, context: &[u8], clear: &[u8]) -> Vec<u8> {
+        let mut nonce = [0; NONCE_BYTES];
+        rand::SystemRandom::new()
+            .fill(&mut nonce)
+            .expect("the kernel gives random bytes");
+        let mut body = clear.to_vec();
+        self.sealing_key(purpose)
+            .seal_in_place_append_tag(
+                aead::Nonce::assume_unique_for_key(nonce),
+                aead::Aad::from(context),
+                &mut body,
+            )
+            .expect("a request is far below the cipher's limit");
+        [nonce.as_slice(), &body].concat()
+    }
+
+    fn decrypt(&self, purpose: &str, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, body) = sealed.split_at_checked(NONCE_BYTES)?;
         let nonce = aead::Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut body = body.to_vec();
-        let context = aead::Aad::from(project.0.to_be_bytes());
         let clear = self
-            .sealing_key()
-            .open_in_place(nonce, context, &mut body)
+            .sealing_key(purpose)
+            .open_in_place(nonce, aead::Aad::from(context), &mut body)
             .ok()?;
         Some(clear.to_vec())
     }

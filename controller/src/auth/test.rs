@@ -4,6 +4,7 @@ use nube_state::command::{CreateAccessKey, CreatePrincipal, CreateProject, InitC
 use nube_state::{Command, Envelope, Outcome, apply};
 use nube_types::{NetworkId, TimestampMs};
 
+use super::secret::Secret;
 use super::*;
 
 const DEFAULT: ProjectId = ProjectId(1);
@@ -191,4 +192,82 @@ fn revoking_a_role_ends_open_streams() {
     assert!(!caller.still_holds(&state));
     apply(&mut state, 91, &envelope(take(None)));
     assert!(!caller.still_holds(&state));
+}
+
+const CLUSTER: &str = "one";
+
+/// Logs in with the member's key. Returns the session and its header.
+fn log_in(state: &State, secret: &Secret) -> (Session, String) {
+    let key = state.access_keys.get(&AccessKeyId(4)).expect("created");
+    let opened = Session {
+        expires_at: TimestampMs(30_000),
+        ..Session::new(state, key, rand::random())
+    };
+    let token = session::token(secret, CLUSTER, key, opened);
+    let is_safe = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    assert!(token.chars().all(is_safe), "{token}");
+    (opened, format!("Bearer {token}"))
+}
+
+#[test]
+fn a_session_token_opens_only_unchanged_and_in_its_own_cluster() {
+    let secret = Secret::new([1; 32]);
+    let (_, header) = log_in(&context(), &secret);
+    let read = |header: &str| session::from_header(&secret, CLUSTER, header);
+    assert!(read(&header).is_some());
+    assert_eq!(session::from_header(&secret, "restored", &header), None);
+    let other = Secret::new([2; 32]);
+    assert_eq!(session::from_header(&other, CLUSTER, &header), None);
+    for at in 0..header.len() {
+        let (before, rest) = header.split_at(at);
+        let letter = if rest.starts_with('A') { 'Q' } else { 'A' };
+        assert_eq!(read(&format!("{before}{letter}{}", &rest[1..])), None);
+        assert_eq!(read(before), None);
+    }
+}
+
+#[test]
+fn a_session_acts_as_its_key_until_either_ends_and_then_its_streams_close() {
+    let (state, secret, id) = (context(), Secret::new([1; 32]), AccessKeyId(4));
+    let (opened, header) = log_in(&state, &secret);
+    let credentials = session::from_header(&secret, CLUSTER, &header).expect("its own");
+    let rule = Rule::Project(AccessRole::Member);
+    let look = |state: &State| check(state, rule, &credentials, None, None);
+    let caller = look(&state).expect("a member");
+    let mut expected = ask(rule, &key(4), None).expect("a member");
+    expected.session = Some(opened);
+    assert_eq!(caller, expected);
+
+    let after = |command| {
+        let mut state = state.clone();
+        let envelope = Envelope {
+            request: None,
+            at: TimestampMs(1_000),
+            actor: String::new(),
+            source: None,
+            command,
+        };
+        apply(&mut state, 90, &envelope);
+        state
+    };
+    let unrelated = after(Command::EndSession(id, log_in(&state, &secret).0));
+    assert!(look(&unrelated).is_ok() && caller.still_holds(&unrelated));
+    let logged_out = after(Command::EndSession(id, opened));
+    assert!(check(&logged_out, rule, &key(4), None, None).is_ok());
+    let demoted = after(Command::SetRole(SetRole {
+        principal: PrincipalId(4),
+        project: Some(OTHER),
+        role: Some(AccessRole::Viewer),
+    }));
+    let (mut expired, mut suspended) = (state.clone(), state.clone());
+    expired.time = opened.expires_at;
+    suspended.cluster.as_mut().expect("initialised").restored_at = Some(state.index);
+    let deleted = after(Command::DeleteAccessKey(id));
+    for ended in [logged_out, demoted, expired, suspended, deleted] {
+        assert!(look(&ended).is_err() && !caller.still_holds(&ended));
+    }
+    let mut replaced = state;
+    let other_secret = |key: &mut nube_state::AccessKey| key.secret_hash = hash("another");
+    replaced.access_keys.update(&id, other_secret);
+    assert_eq!(look(&replaced), Err(Denied::Unauthenticated(BAD_KEY)));
 }

@@ -17,10 +17,14 @@ use tonic::transport::Channel;
 use self::late::LateAgents;
 use crate::config::Config;
 
+/// The ALPN name of HTTP/1.1, which only the console offers.
+pub const HTTP1: &[u8] = b"http/1.1";
+
 #[derive(Clone)]
 pub struct Tls {
     identity: Arc<Identity>,
     acceptor: TlsAcceptor,
+    console: TlsAcceptor,
     dialer: Dialer,
 }
 
@@ -32,8 +36,10 @@ impl Tls {
             certificate: config.certificate.clone(),
             key: config.key.clone(),
         })?;
+        let api = server(&identity, config)?;
         Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(server(&identity, config)?)),
+            console: TlsAcceptor::from(Arc::new(console(&api)?)),
+            acceptor: TlsAcceptor::from(Arc::new(api)),
             dialer: Dialer::new(&identity)?,
             identity,
         })
@@ -50,6 +56,11 @@ impl Tls {
         self.acceptor.clone()
     }
 
+    #[must_use]
+    pub fn console_acceptor(&self) -> TlsAcceptor {
+        self.console.clone()
+    }
+
     /// A channel to another controller; connects when it is first used.
     pub fn channel(&self, address: &str) -> anyhow::Result<Channel> {
         let endpoint = Dialer::endpoint(address)
@@ -60,6 +71,16 @@ impl Tls {
             .keep_alive_while_idle(true);
         Ok(self.dialer.lazy(&endpoint))
     }
+}
+
+/// The API's certificates, without its request for a client certificate, at which browsers prompt.
+fn console(api: &ServerConfig) -> anyhow::Result<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::clone(&api.cert_resolver));
+    config.alpn_protocols = vec![ALPN.to_vec(), HTTP1.to_vec()];
+    Ok(config)
 }
 
 /// Client certificates are optional, because joining hosts and access key users have none. The

@@ -21,6 +21,8 @@ const ATTEMPTS: usize = 20;
 pub struct Proofs {
     newest: Mutex<Option<Arc<Proof>>>,
     waiting: AtomicUsize,
+    /// Held by the replay itself, which outlives a caller that gives up.
+    replaying: Arc<Mutex<()>>,
 }
 
 /// The result of a replay.
@@ -61,9 +63,10 @@ pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
     }
     // Retry if a snapshot has passed the view, or if a committed entry is not on this disk yet.
     for _ in 0..ATTEMPTS {
+        let turn = Arc::clone(&proofs.replaying).lock_owned().await;
         let state = context.read().await?;
         let dir = context.raft.dir().to_owned();
-        let replayed = tokio::task::spawn_blocking(move || replay(state, &dir)).await;
+        let replayed = tokio::task::spawn_blocking(move || (replay(state, &dir), turn).0).await;
         let replayed = replayed.map_err(|e| status::fault("verifying the bill", &e))?;
         if let Some(proof) = replayed.map_err(|e| status::fault("replaying the log", &e))? {
             let proof = Arc::new(proof);

@@ -128,9 +128,9 @@ impl StateMachine for Machine {
         self.clock.observe(self.state.time);
         let entries = std::mem::take(&mut self.entries);
         let changes = entries.iter().flat_map(|(_, _, changes)| changes);
-        self.store.write(changes.cloned(), &self.state);
         // Publish the view first, so that a watcher woken by the history finds it.
-        self.publisher.publish(self.state.clone());
+        let view = self.publisher.publish(self.state.clone());
+        self.store.write(changes.cloned(), view);
         self.recorder.record(entries, &self.state);
         if let Some(batch) = self.batch.take() {
             let events = metrics::events();

@@ -16,6 +16,7 @@ use nube_state::{Change, State, codec};
 use sled::IVec;
 
 use crate::metrics;
+use crate::replica::view::View;
 
 /// Longer: more of the log is replayed after a crash. Shorter: sled's cost of
 /// about 25 µs per key is paid more often for keys that change often.
@@ -29,7 +30,7 @@ const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Default)]
 struct Pending {
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    newest: Option<State>,
+    newest: Option<View>,
     replace: Option<Arc<State>>,
     stop: bool,
 }
@@ -40,12 +41,12 @@ pub struct Writer(Arc<(Mutex<Pending>, Condvar)>);
 impl Writer {
     /// Queues the changes that led to `state`. Several changes of a row become
     /// one write.
-    pub fn write(&self, changes: impl Iterator<Item = Change>, state: &State) {
+    pub fn write(&self, changes: impl Iterator<Item = Change>, state: View) {
         let mut pending = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         pending
             .rows
             .extend(changes.map(|change| (change.key, change.value)));
-        pending.newest = Some(state.clone());
+        pending.newest = Some(state);
         self.0.1.notify_one();
     }
 

@@ -56,9 +56,10 @@ pub fn channel(first: State) -> (Publisher, Views) {
 
 impl Publisher {
     /// Publishes a state and wakes the waiters for its entries.
-    pub fn publish(&self, state: State) {
+    pub fn publish(&self, state: State) -> View {
         let index = state.index;
-        self.views.send_replace(share(state));
+        let view = share(state);
+        self.views.send_replace(Arc::clone(&view));
         // Lock after publishing: a waiter that checks under this lock either sees the entry or is
         // woken here.
         let mut waiting = self.waiting.lock();
@@ -70,6 +71,7 @@ impl Publisher {
                 let _ = one.send(());
             }
         }
+        view
     }
 }
 

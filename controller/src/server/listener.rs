@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use nube_types::Shares;
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
@@ -32,6 +33,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 pub use connection::{Connection, Guarded};
 use connection::{Lobby, Slot};
+
+use crate::auth::tls::HTTP1;
 
 /// The limits of one controller.
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +77,8 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 /// TCP keepalive detects dead peers during the handshake, before HTTP/2 pings start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 3;
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
+    connection: close\r\n\r\nThis port serves HTTPS. Start the address with https://\n";
 
 pub type Incoming = BoxStream<'static, io::Result<TlsStream<Guarded>>>;
 
@@ -87,7 +92,7 @@ impl Limits {
     /// Raises the limit for open files of this process as far as allowed, and lowers these limits
     /// if they still exceed it.
     #[must_use]
-    pub fn fit_files(mut self) -> Self {
+    pub fn fit_files(self) -> Self {
         let now = getrlimit(Resource::Nofile);
         let raised = Rlimit {
             current: now.maximum,
@@ -101,13 +106,18 @@ impl Limits {
         }
         if let Some(files) = getrlimit(Resource::Nofile).current {
             let room = files.saturating_sub(FILES_RESERVED).max(files / 2);
-            self.connections = self
-                .connections
-                .min(usize::try_from(room).unwrap_or(usize::MAX));
-            self.unproven = self.unproven.min(self.connections / 8);
-            self.per_address = self.per_address.min(self.connections / 4);
-            self.per_holder = self.per_holder.min(self.connections / 16);
+            return self.at_most(usize::try_from(room).unwrap_or(usize::MAX));
         }
+        self
+    }
+
+    /// Lowers the total, and the other limits in proportion.
+    #[must_use]
+    pub fn at_most(mut self, connections: usize) -> Self {
+        self.connections = self.connections.min(connections);
+        self.unproven = self.unproven.min(self.connections / 8);
+        self.per_address = self.per_address.min(self.connections / 4);
+        self.per_holder = self.per_holder.min(self.connections / 16);
         self
     }
 }
@@ -221,10 +231,23 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// A browser sends plain HTTP when an address is typed without its scheme, and gets a hint.
+async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<Guarded>> {
+    let is_for_browsers = tls.config().alpn_protocols.iter().any(|it| it == HTTP1);
+    if is_for_browsers && io.peek().await?.is_ascii_uppercase() {
+        io.write_all(USE_HTTPS).await?;
+        io.shutdown().await?;
+        // Closing with unread data would reset the connection, and discard the hint.
+        tokio::io::copy(&mut io.take(64 << 10), &mut tokio::io::sink()).await?;
+        return Err(io::Error::other("the client sent plain HTTP"));
+    }
+    tls.accept(io).await
+}
+
 /// Runs in its own task, so a slow handshake does not delay others.
 async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
     let remote = io.connection().remote();
-    let accepting = endpoint.tls.accept(io);
+    let accepting = start_tls(io, &endpoint.tls);
     let stream = match tokio::time::timeout(endpoint.limits.handshake, accepting).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return tracing::debug!(%remote, "TLS handshake failed: {error}"),

@@ -264,6 +264,7 @@ fn write_controller(args: &Args, cluster: &Cluster, id: u64) -> anyhow::Result<(
         cluster_id: cluster.id.clone(),
         data_dir: "data".into(),
         listen: listen(args, id)?,
+        console_listen: Vec::from_iter(nube_console::address_beside(&address(args, id)?)),
         image_dir: "../images".into(),
         ca: "ca.pem".into(),
         certificate: "tls.pem".into(),
@@ -391,6 +392,7 @@ mod test {
             Config::load(&args.dir.join("controller-2/controller.toml")).expect("readable");
         assert_eq!((config.id, config.members.len()), (2, 3));
         assert_eq!(config.listen, ["127.0.0.1:7102", "10.213.0.1:7102"]);
+        assert_eq!(config.console_listen, ["127.0.0.1:8102"]);
         crate::auth::secret::Secret::load(&config.cluster_secret).expect("a secret");
         crate::auth::tls::Tls::load(&config).expect("certificates");
         let metrics = config.metrics_listen.expect("an address");

@@ -17,7 +17,7 @@ use nube_state::{DesiredState, Kind, Reason, State};
 use nube_types::{Labels, Mib, ProjectId, TimestampMs};
 
 pub use image::{blob, disk_format, disk_use, image, image_for, image_name, priced_image};
-pub use instance::{desired, host_failure, instance, kind};
+pub use instance::{desired, host_failure, instance, instance_state, kind};
 pub use network::{
     address, address_pool, elastic_of, load_balancer, network, protocol_word, security_group,
     subnet, subnet_of, subnet_record,

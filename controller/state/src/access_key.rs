@@ -155,6 +155,7 @@ pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refu
 fn end(state: &mut State, mut ending: Vec<AccessKeyId>) {
     while let Some(id) = ending.pop() {
         state.access_keys.remove(&id);
+        state.ended_sessions.remove(&id);
         let made_with_it = |key: &&AccessKey| key.made_with == Some(id);
         let more = state.access_keys.iter().filter(made_with_it);
         ending.extend(more.map(|key| key.id));
@@ -214,7 +215,7 @@ pub(crate) fn note_confirm(state: &State, id: AccessKeyId) -> Note {
     note("access_key.confirm", state, id)
 }
 
-fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note {
+pub(crate) fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note {
     let project = state.access_keys.get(&id).and_then(|key| key.project);
     Note::new(action, Kind::AccessKey, id, id).of(project)
 }

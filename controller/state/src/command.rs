@@ -58,6 +58,7 @@ pub use crate::scaling_group::autoscale::AutoscaleGroup;
 pub use crate::scaling_group::change::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
 pub use crate::scaling_group::step::StepScalingGroup;
 pub use crate::security_group::command::{AddSecurityRule, CreateSecurityGroup};
+use crate::session::{self, Session};
 use crate::snapshot::CreateSnapshot;
 pub use crate::ssh_key::ImportSshKey;
 pub use crate::state::InitCluster;
@@ -387,4 +388,6 @@ commands! {
     113 SetBackupSchedule(c: SetBackupSchedule)
         => backup::schedule::set, After backup::schedule::note_set;
     114 RunBackupSchedule { 0 origin: Origin, 1 operation: OperationId } => backup::schedule::run;
+    /// Revokes a session token.
+    115 EndSession { 0 key: AccessKeyId, 1 login: Session } => session::end, After session::note_end;
 }

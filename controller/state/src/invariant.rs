@@ -15,7 +15,7 @@ use crate::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
 use crate::join_token::{JoinRole, Joined};
 use crate::project::Project;
 use crate::state::{Derived, State};
-use crate::{budget, codec, invoice, label, ledger, overlay};
+use crate::{budget, codec, invoice, label, ledger, overlay, session};
 
 /// Every broken invariant as a sentence that starts with its number.
 #[must_use]
@@ -41,6 +41,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     snapshots(state, &mut found);
     settings(state, &mut found);
     groups(state, &mut found);
+    sessions(state, &mut found);
     networks::broken(state, &mut found);
     storage::broken(state, &mut found);
     found
@@ -90,6 +91,16 @@ fn groups(state: &State, found: &mut Vec<String>) {
     for group in state.scaling_groups.iter() {
         if !(group.policy.min..=group.policy.max).contains(&group.desired) {
             found.push(format!("C14: the size of {} is out of range", group.id));
+        }
+    }
+}
+
+/// C17: the ended sessions of an access key are bounded, and do not outlive it.
+fn sessions(state: &State, found: &mut Vec<String>) {
+    for ended in state.ended_sessions.iter() {
+        let fits = (1..=session::ENDED_PER_KEY_MAX).contains(&ended.sessions.len());
+        if !fits || state.access_keys.get(&ended.key).is_none() {
+            found.push(format!("C17: the logouts of {} are invalid", ended.key));
         }
     }
 }

@@ -58,6 +58,7 @@ pub mod resource;
 pub mod ring;
 pub mod scaling_group;
 pub mod security_group;
+pub mod session;
 pub mod snapshot;
 pub mod ssh_key;
 pub mod state;

@@ -40,6 +40,7 @@ use crate::project::Project;
 use crate::request::RememberedRequest;
 use crate::scaling_group::{GroupMember, ScalingGroup};
 use crate::security_group::SecurityGroup;
+use crate::session::EndedSessions;
 use crate::snapshot::Snapshot;
 use crate::ssh_key::SshKey;
 use crate::state::{Cluster, Derived};
@@ -236,6 +237,7 @@ tables! {
     43: backups: Backup, watched;
     44: backup_schedules: BackupSchedule;
     45: operations: Operation, watched;
+    46: ended_sessions: EndedSessions;
 }
 
 impl State {

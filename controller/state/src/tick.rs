@@ -4,7 +4,8 @@ use minicbor::{Decode, Encode};
 use nube_types::{NodeId, TimestampMs};
 
 use crate::{
-    Outcome, Refusal, State, image, instance, join_token, network, operation, request, volume,
+    Outcome, Refusal, State, image, instance, join_token, network, operation, request, session,
+    volume,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -41,5 +42,6 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
     request::expire(state);
     join_token::expire(state);
     image::expire(state);
+    session::expire(state);
     Ok(Outcome::Done)
 }

@@ -4,7 +4,7 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions |
 
 use minicbor::{Decode, Encode};
 
@@ -20,6 +20,8 @@ pub const MAX: u32 = 1;
 pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
 pub const IMAGE_HINTS: u32 = 1;
+/// The version that enables logouts. No session starts before it.
+pub const SESSIONS: u32 = 1;
 
 /// The version that enables commands from 62 on, and keeps the names of deleted resources for bills.
 pub const BILLING: u32 = 1;
@@ -43,6 +45,7 @@ pub fn of(state: &State) -> u32 {
 pub fn needed(command: &Command) -> u32 {
     match command {
         Command::RevokeOperatorCertificates(_) => 1,
+        Command::EndSession(..) => SESSIONS,
         _ if command.number() >= 62 => BILLING,
         Command::LaunchInstances(launch) if launch.options.is_some() => 1,
         // Version 0 applies the rules for hosts' labels to these too.

@@ -128,6 +128,7 @@ fn listed() -> Vec<(&'static str, Command)> {
     let all = all.chain(fixture::billing::all()).chain(settings::all());
     let all = all.chain(groups::all()).chain(storage::all());
     let all = all.chain([Command::RegisterImage(storage::layered())]);
+    let all = all.chain([fixture::end_session(AccessKeyId(1), 2, at_ms(1_234))]);
     let named = |command: Command| {
         let name = match &command {
             Command::InitCluster(_) => "init_cluster",
@@ -204,6 +205,7 @@ fn listed() -> Vec<(&'static str, Command)> {
             Command::DeleteScalingGroup(..) => "delete_scaling_group",
             Command::StepScalingGroup(_) => "step_scaling_group",
             Command::AutoscaleGroup(_) => "autoscale_group",
+            Command::EndSession(..) => "end_session",
             other if other.number() >= 96 => "storage",
             other if other.number() >= 62 => "billing",
             other => panic!("{other:?} has no name here"),

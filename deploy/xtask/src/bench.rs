@@ -66,9 +66,11 @@ enum Name {
     ScalingGroup,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
     Billing,
+    /// The web console's instance list, compared with the API call, and the size of its assets
+    Console,
 }
 
-const ALL: [Name; 16] = [
+const ALL: [Name; 17] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -85,6 +87,7 @@ const ALL: [Name; 16] = [
     Name::Scale,
     Name::ScalingGroup,
     Name::Billing,
+    Name::Console,
 ];
 
 impl Name {
@@ -106,6 +109,7 @@ impl Name {
             Self::Scale => "scale",
             Self::ScalingGroup => "scaling-group",
             Self::Billing => "billing",
+            Self::Console => "console",
         }
     }
 }
@@ -172,6 +176,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Mutations,
         Name::Scale,
         Name::ScalingGroup,
+        Name::Console,
     ];
     let systems = [Name::Images, Name::Debian, Name::Clones];
     let contains = [Name::Containers, Name::Migration, Name::Network];

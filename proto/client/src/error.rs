@@ -47,6 +47,8 @@ pub struct Error {
 /// Structured details of a controller's error.
 #[derive(Debug)]
 struct Refusal {
+    code: Code,
+    field: String,
     reason: String,
     subject: Option<Subject>,
 }
@@ -79,6 +81,20 @@ impl Error {
     /// An error with exit code 2.
     pub fn usage(message: impl Display) -> Self {
         Self::new(Exit::Usage, message)
+    }
+
+    /// An invalid field that the client found by itself.
+    pub fn invalid(field: &str, message: impl Display) -> Self {
+        let refusal = Refusal {
+            code: Code::InvalidArgument,
+            field: field.to_owned(),
+            reason: String::new(),
+            subject: None,
+        };
+        Self {
+            refusal: Some(Box::new(refusal)),
+            ..Self::usage(message)
+        }
     }
 
     /// Adds the next step.
@@ -119,6 +135,10 @@ impl Error {
         }
         // The first violation often repeats the message.
         lines.retain(|line| !message.contains(line.as_str()));
+        let violation = details
+            .bad_request()
+            .and_then(|it| it.field_violations.first());
+        let field = violation.map(|it| it.field.clone()).unwrap_or_default();
         let reason = reason_of(status);
         let server_hint = details.help().and_then(|help| help.links.first());
         let hint = match server_hint {
@@ -134,7 +154,12 @@ impl Error {
             message,
             details: lines,
             hint,
-            refusal: Some(Box::new(Refusal { reason, subject })),
+            refusal: Some(Box::new(Refusal {
+                code: status.code(),
+                field,
+                reason,
+                subject,
+            })),
         }
     }
 
@@ -147,6 +172,30 @@ impl Error {
     #[must_use]
     pub fn reason(&self) -> &str {
         self.refusal.as_ref().map_or("", |refusal| &refusal.reason)
+    }
+
+    /// Whether the controller does not accept the credentials at all.
+    #[must_use]
+    pub fn is_unauthenticated(&self) -> bool {
+        let refusal = self.refusal.as_ref();
+        refusal.is_some_and(|it| it.code == Code::Unauthenticated)
+    }
+
+    /// The request's invalid field; empty if there is none.
+    #[must_use]
+    pub fn field(&self) -> &str {
+        self.refusal.as_ref().map_or("", |refusal| &refusal.field)
+    }
+
+    /// The message and its details. The text is untrusted.
+    pub fn lines(&self) -> impl Iterator<Item = &str> {
+        let details = self.details.iter().map(String::as_str);
+        self.message.trim_end().lines().chain(details)
+    }
+
+    #[must_use]
+    pub fn next_step(&self) -> Option<&str> {
+        self.hint.as_deref()
     }
 
     /// The resource that was not found, if the controller reported it.

@@ -3,14 +3,22 @@
 //! the client authenticates with a certificate or an access key. A controller is identified by a
 //! fixed name in its certificate, not by its address.
 
+pub mod bill;
+mod call;
 mod changes;
 pub mod discovery;
 pub mod error;
+pub mod event;
+pub mod guest;
+pub mod instance;
 mod link;
 mod retry;
+pub mod security_group;
+pub mod survey;
 pub mod wait;
 mod watch;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -19,11 +27,11 @@ use tonic::{Code, Response, Status};
 
 use self::error::{Context, Error, Exit, Result};
 use discovery::Discovery;
-use link::Stamp;
+use link::{Stamp, Transport};
 use retry::Verdict;
 
 pub use changes::{Changes, News};
-pub use link::Link;
+pub use link::{InProcess, Link};
 pub use watch::Watch;
 
 /// This name is in the certificate of every controller: clients trust the role, not the
@@ -58,17 +66,19 @@ pub enum Credentials {
 #[derive(Debug, Clone)]
 struct Target {
     address: String,
-    link: Link,
+    transport: Transport,
 }
 
-#[derive(Debug)]
+/// Clones share the connections.
+#[derive(Debug, Clone)]
 pub struct Client {
-    targets: Vec<Target>,
-    discovery: Option<Discovery>,
+    targets: Arc<[Target]>,
+    stamp: Stamp,
+    discovery: Option<Arc<Discovery>>,
     /// Index of the controller that answered last.
-    current: AtomicUsize,
+    current: Arc<AtomicUsize>,
     /// Whether any attempt has succeeded, which shows that there is a cluster worth waiting for.
-    reached: AtomicBool,
+    reached: Arc<AtomicBool>,
     deadline: Option<Duration>,
     request_id: Option<String>,
     notify: fn(&str),
@@ -84,21 +94,60 @@ impl Client {
             None => (options.endpoints.to_vec(), options.endpoints.len()),
         };
         let targets = targets(&options, &addresses)?;
+        let token = match &options.credentials {
+            Credentials::Certificate { .. } => None,
+            Credentials::AccessKey(token) => Some(token.as_str()),
+        };
         Ok(Self {
+            stamp: Stamp::new(token, options.project)?,
             notify: options.notify,
-            discovery,
+            discovery: discovery.map(Arc::new),
             // Start with a random controller to spread the load; the leader is not known.
-            current: AtomicUsize::new(rand::random_range(0..preferred.max(1))),
+            current: Arc::new(rand::random_range(0..preferred.max(1)).into()),
             ..Self::new(targets, options.deadline, options.request_id)
         })
     }
 
+    /// A client inside a controller.
+    pub fn in_process(services: InProcess, token: &str, deadline: Duration) -> Result<Self> {
+        let target = Target {
+            address: "this controller".to_owned(),
+            transport: Transport::InProcess(services),
+        };
+        Ok(Self {
+            stamp: Stamp::new(Some(token), None)?,
+            ..Self::new(vec![target], Some(deadline), None)
+        })
+    }
+
+    /// The same caller in another project. `None` keeps the project.
+    pub fn in_project(&self, project: Option<&str>) -> Result<Self> {
+        Ok(Self {
+            stamp: self.stamp.clone().with_project(project)?,
+            ..self.clone()
+        })
+    }
+
+    /// For a slow call that the client's own deadline would cut short.
+    #[must_use]
+    pub fn without_deadline(&self) -> Self {
+        Self {
+            deadline: None,
+            ..self.clone()
+        }
+    }
+
+    fn link(&self, target: &Target) -> Link {
+        Link::new(target.transport.clone(), self.stamp.clone())
+    }
+
     fn new(targets: Vec<Target>, deadline: Option<Duration>, request_id: Option<String>) -> Self {
         Self {
-            targets,
+            targets: targets.into(),
+            stamp: Stamp::default(),
             discovery: None,
-            current: AtomicUsize::new(0),
-            reached: AtomicBool::new(false),
+            current: Arc::default(),
+            reached: Arc::default(),
             deadline,
             request_id,
             notify: |_| {},
@@ -134,12 +183,11 @@ impl Client {
 
     /// The address and link of each configured controller, for commands that query all of them.
     pub fn each(&self) -> impl Iterator<Item = (&str, Link)> {
-        let pair = |target: &Target| target.link.clone();
         let discovery = self.discovery.as_ref();
         self.targets
             .iter()
             .filter(move |t| discovery.is_none_or(|it| it.is_configured(&t.address)))
-            .map(move |t| (t.address.as_str(), pair(t)))
+            .map(move |t| (t.address.as_str(), self.link(t)))
     }
 
     /// Repeats a call until it is answered or the deadline has passed. `what` names the
@@ -164,7 +212,7 @@ impl Client {
         let mut tries = Tries::new(self, attempt_max);
         loop {
             let target = self.target()?;
-            let answer = attempt(target.link.clone());
+            let answer = attempt(self.link(&target));
             let status = match tokio::time::timeout(tries.attempt_max(), answer).await {
                 Ok(Ok(response)) => {
                     self.reached.store(true, Ordering::Relaxed);
@@ -320,17 +368,15 @@ fn by_controller(status: &Status) -> bool {
 }
 
 fn targets(options: &Options<'_>, addresses: &[String]) -> Result<Vec<Target>> {
-    let project = options.project;
     let tls = ClientTlsConfig::new()
         .domain_name(SERVER_NAME)
         .ca_certificate(Certificate::from_pem(&options.ca_pem))
         .timeout(Duration::from_secs(5));
-    let (tls, stamp) = match &options.credentials {
+    let tls = match &options.credentials {
         Credentials::Certificate { cert_pem, key_pem } => {
-            let identity = Identity::from_pem(cert_pem, key_pem);
-            (tls.identity(identity), Stamp::new(None, project)?)
+            tls.identity(Identity::from_pem(cert_pem, key_pem))
         }
-        Credentials::AccessKey(token) => (tls, Stamp::new(Some(token), project)?),
+        Credentials::AccessKey(_) => tls,
     };
     let target = |address: &String| {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
@@ -338,7 +384,7 @@ fn targets(options: &Options<'_>, addresses: &[String]) -> Result<Vec<Target>> {
             .context(format!("endpoint `{address}`"))?;
         Ok(Target {
             address: address.clone(),
-            link: Link::new(endpoint.connect_lazy(), stamp.clone()),
+            transport: Transport::Remote(endpoint.connect_lazy()),
         })
     };
     addresses.iter().map(target).collect()

@@ -20,7 +20,7 @@ use tonic::transport::server::Router;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status};
 
-use super::{Client, Link, Stamp, Target, tuned};
+use super::{Client, Stamp, Target, Transport, tuned};
 use crate::error::Exit;
 
 /// A server that answers the first calls with the errors in `fail`, and remembers the
@@ -175,10 +175,11 @@ fn stamped(addresses: &[SocketAddr], timeout: Option<Duration>, stamp: &Stamp) -
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
         Target {
             address: address.to_string(),
-            link: Link::new(tuned(endpoint).connect_lazy(), stamp.clone()),
+            transport: Transport::Remote(tuned(endpoint).connect_lazy()),
         }
     };
-    let client = Client::new(addresses.iter().map(target).collect(), timeout, None);
+    let mut client = Client::new(addresses.iter().map(target).collect(), timeout, None);
+    client.stamp = stamp.clone();
     client.current.store(0, Ordering::Relaxed);
     client
 }

@@ -1,8 +1,11 @@
-//! Totals of bill lines. The controllers round each line once, so these are plain sums.
+//! Totals and wording of bill lines. The controllers round each line once, so totals are plain
+//! sums.
 
 use std::collections::BTreeMap;
 
-use nube_proto::v1::{Bill, BillLine};
+use nube_proto::v1::{Bill, BillLine, BillLineExplanation, BillVerification, InstanceKind};
+
+use crate::text::{bytes, escape, hms, money, time};
 
 /// Lines added up under one key.
 pub struct Sum<'a> {
@@ -52,4 +55,93 @@ pub fn thing(line: &BillLine) -> String {
 /// Only traffic has a price per GiB, and nothing but traffic has none per hour.
 pub fn is_traffic(line: &BillLine) -> bool {
     line.price_nanos_per_gib != 0 || line.bytes_out != 0
+}
+
+pub fn price(line: &BillLine) -> String {
+    if is_traffic(line) {
+        return format!("{}/GiB", money(line.price_nanos_per_gib, 4));
+    }
+    let hour = line.price_nanos_per_hour;
+    match line.mib_seconds {
+        0 => format!("{}/h", money(hour, 4)),
+        _ => format!("{}/GiB/h", money(hour, 6)),
+    }
+}
+
+/// Traffic in bytes, storage in GiB × hours, and all else in time.
+pub fn used(sum: &Sum<'_>) -> String {
+    if is_traffic(sum.last) {
+        return bytes(sum.bytes_out);
+    }
+    match sum.mib_seconds {
+        0 => hms(sum.seconds),
+        mib_seconds => {
+            let thousandths = u128::from(mib_seconds) * 1000 / (1024 * 3600);
+            format!("{}.{:03} GiB h", thousandths / 1000, thousandths % 1000)
+        }
+    }
+}
+
+/// The month's first day.
+pub fn parse_month(text: &str) -> Result<jiff::civil::Date, String> {
+    let first = format!("{}-01", text.trim()).parse();
+    first.map_err(|_| "a month has the form 2026-11".to_owned())
+}
+
+/// What a verification compared, as names and values.
+pub fn compared(v: &BillVerification) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
+    let mut add = |name, value: String| fields.push((name, value));
+    add("compared at", format!("log index {}", v.index));
+    let replayed = format!(
+        "{} entries from snapshot {}",
+        v.entries_replayed, v.snapshot_index
+    );
+    add("replayed", replayed);
+    add("intervals", v.intervals.to_string());
+    add("transitions", v.transitions.to_string());
+    if v.invoices > 0 {
+        add("invoices", v.invoices.to_string());
+    }
+    let (ledger, again) = (v.seconds_ledger, v.seconds_recomputed);
+    add(
+        "seconds",
+        format!("{ledger} in the ledger, {again} recomputed"),
+    );
+    let (ledger, again) = (v.bytes_ledger, v.bytes_recomputed);
+    add(
+        "bytes out",
+        format!("{ledger} in the ledger, {again} as hosts counted"),
+    );
+    add("live state", v.state_hash.clone());
+    add("rebuilt", v.replayed_state_hash.clone());
+    fields
+}
+
+/// The line that is explained, as names and values.
+pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static str, String); 5] {
+    let of = match (line.resource.as_str(), line.kind()) {
+        ("address", _) => "address",
+        ("image", _) => "image",
+        ("snapshot", _) => "snapshot",
+        (_, InstanceKind::Machine) => "machine",
+        (_, InstanceKind::Container) => "container",
+        _ => "instance",
+    };
+    let (version, since) = (line.price_version, time(price_effective_from_ms));
+    let price = format!("{}, version {version} in effect since {since}", price(line));
+    [
+        ("line", line.id.clone()),
+        (of, format!("{} ({})", line.resource_name, line.resource_id)),
+        ("resource", line.resource.clone()),
+        ("price", price),
+        ("amount", money(line.amount_nanos, 9)),
+    ]
+}
+
+/// The last step of an explanation. The result is escaped.
+pub fn formula(explanation: &BillLineExplanation) -> String {
+    let top = escape(&explanation.numerator);
+    let bottom = escape(&explanation.denominator);
+    format!("amount = round_half_even({top} / {bottom}) nano-units")
 }

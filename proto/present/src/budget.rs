@@ -1,8 +1,9 @@
-//! Describes how long a project's money lasts.
+//! Reads and describes budgets, and how long a project's money lasts.
 
-use nube_proto::v1::{BudgetAction, Runway};
+use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, Runway};
+use nube_types::Nanos;
 
-use crate::text::{amount, escape, plural};
+use crate::text::{amount, enum_word, escape, plural};
 
 /// One sentence, without a full stop.
 #[must_use]
@@ -33,6 +34,40 @@ fn roughly(seconds: u64) -> String {
         _ => (86_400, "day"),
     };
     plural(usize::try_from(seconds / unit).unwrap_or(usize::MAX), name)
+}
+
+/// As `stop at 100%, reached`.
+#[must_use]
+pub fn threshold(threshold: &BudgetThreshold) -> String {
+    let action = enum_word(threshold.action().as_str_name(), "BUDGET_ACTION");
+    let reached = if threshold.reached { ", reached" } else { "" };
+    format!("{action} at {}%{reached}", threshold.percent)
+}
+
+/// What a spending limit prevents now; empty if nothing.
+#[must_use]
+pub fn in_force(budget: &Budget) -> &'static str {
+    match budget.in_force() {
+        BudgetAction::Stop => "instances were stopped; starts and new resources are refused",
+        BudgetAction::Refuse => "starts and new resources are refused",
+        BudgetAction::Warn | BudgetAction::Unspecified => "",
+    }
+}
+
+/// An amount above zero.
+pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
+    match Nanos::parse(text)?.0 {
+        0 => Err("it must be above zero".to_owned()),
+        nanos => Ok(nanos),
+    }
+}
+
+/// A whole percentage, with or without its sign.
+pub fn parse_percent(text: &str) -> Result<u32, String> {
+    match text.trim().trim_end_matches('%').trim_end().parse() {
+        Ok(percent @ 1..) => Ok(percent),
+        _ => Err("a whole percentage above zero, such as 80 or 80%".to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -61,6 +61,12 @@ impl Check {
         }
     }
 
+    /// The area for people. Programs read `cell` from the JSON.
+    #[must_use]
+    pub fn area_word(&self) -> String {
+        self.area.replace("cell", "cluster")
+    }
+
     /// Converts a problem that a host's own checks found.
     pub fn problem(area: &'static str, name: impl Into<String>, problem: &HostProblem) -> Self {
         let verdict = match problem.effect() {

@@ -1,15 +1,73 @@
-//! An instance's timeline, from its events and its placement explanation.
+//! An instance's state in words, and its timeline from its events and its placement explanation.
 
 use nube_proto::v1::{
-    Event, Instance, InstanceStage, InstanceState, PlacementExplanation, ReasonCode,
+    DesiredState, Event, Instance, InstanceStage, InstanceState, PlacementExplanation, ReasonCode,
+    SshKeyState,
 };
 
 use crate::placement;
-use crate::text::{enum_word, escape, time};
+use crate::text::{enum_word, escape, mib, time};
 
 /// The API reports a paused VM as running, with a stage of its own.
 pub fn is_paused(instance: &Instance) -> bool {
     instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
+}
+
+pub fn state_line(i: &Instance) -> String {
+    if is_paused(i) {
+        return "paused".to_owned();
+    }
+    let mut line = enum_word(i.state().as_str_name(), "INSTANCE_STATE");
+    let moving = matches!(i.state(), InstanceState::Pending | InstanceState::Starting);
+    if moving && i.stage() != InstanceStage::Unspecified {
+        let stage = enum_word(i.stage().as_str_name(), "INSTANCE_STAGE");
+        line.push_str(&format!(" (stage {stage})"));
+    }
+    let desired = enum_word(i.desired_state().as_str_name(), "DESIRED_STATE");
+    if i.desired_state() != DesiredState::Unspecified && desired != line {
+        line.push_str(&format!(", desired {desired}"));
+    }
+    if i.state() == InstanceState::Running && i.stage() == InstanceStage::Continued {
+        line.push_str(", instant start");
+    }
+    if !i.node_reachable && i.state() == InstanceState::Running {
+        line.push_str("; unconfirmed, its host is unreachable");
+    }
+    line
+}
+
+pub fn size_line(i: &Instance) -> String {
+    let next = match i.next_instance_type.as_str() {
+        "" => String::new(),
+        next => format!("; {next} from its next start on"),
+    };
+    format!(
+        "{}: {} vCPU, {} memory, {} disk{next}",
+        i.instance_type,
+        i.vcpus,
+        mib(i.memory_mib),
+        mib(i.disk_mib)
+    )
+}
+
+pub fn user_data_line(i: &Instance) -> String {
+    use nube_proto::v1::UserDataState::{Failed, Unspecified};
+    let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
+    match (i.user_data_state(), i.user_data_detail.as_str()) {
+        (Unspecified, _) => String::new(),
+        (Failed, detail) => format!("{word}: {detail}; see `cloudctl logs {}`", i.name),
+        (_, "") => word,
+        (_, detail) => format!("{word}: {detail}"),
+    }
+}
+
+pub fn key_state(instance: &Instance) -> String {
+    match instance.ssh_key_state() {
+        SshKeyState::Unspecified | SshKeyState::Current => "up to date".to_owned(),
+        SshKeyState::Pending => "pending: its host has not reported yet".to_owned(),
+        SshKeyState::AtNextStart => "at its next start".to_owned(),
+        SshKeyState::Failed => format!("failed: {}", instance.ssh_key_problem),
+    }
 }
 
 /// Indents further events of the same log entry below its timestamp.

@@ -12,6 +12,7 @@ mod ubl;
 use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLine, InvoiceLineKind, PriceUnit};
 use nube_types::Nanos;
 
+pub use self::document::Document;
 pub use self::pdf::pdf;
 pub use self::plain::text;
 pub use self::ubl::ubl;
@@ -31,6 +32,40 @@ pub fn title(invoice: &Invoice) -> &'static str {
 #[must_use]
 pub fn rounded(invoice: &Invoice, nanos: i64) -> String {
     decimal(nanos.into(), Nanos::PER_UNIT, invoice.decimals.min(9))
+}
+
+/// Like [`rounded`], but negative for a credit note, as lists show it.
+#[must_use]
+pub fn signed(invoice: &Invoice, nanos: i64) -> String {
+    match invoice.kind() {
+        InvoiceKind::CreditNote => rounded(invoice, nanos.saturating_neg()),
+        _ => rounded(invoice, nanos),
+    }
+}
+
+/// The status, and whether it is paid; `None` if there is nothing to pay.
+#[must_use]
+pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
+    let is_credited = invoice.credited_nanos > 0;
+    match invoice.kind() {
+        InvoiceKind::Draft => ("draft".into(), None),
+        InvoiceKind::CreditNote => (format!("credits {}", invoice.corrects), None),
+        _ if is_credited && invoice.credited_nanos == invoice.net_nanos => {
+            ("credited".into(), None)
+        }
+        _ if invoice.paid_at_ms > 0 || invoice.due_nanos == 0 => ("paid".into(), Some(true)),
+        _ => (format!("due {}", invoice.due_day), Some(false)),
+    }
+}
+
+/// Without an extension. The server's text must not choose a directory.
+#[must_use]
+pub fn file_name(invoice: &Invoice) -> String {
+    let name = match invoice.kind() {
+        InvoiceKind::Draft => format!("draft-{}", invoice.month),
+        _ => invoice.number.clone(),
+    };
+    name.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
 /// What a line charges or deducts. The result is escaped.

@@ -161,6 +161,43 @@ pub fn shell_word(text: &str) -> String {
     }
 }
 
+/// As `512 B` or `1.50 GiB`.
+#[must_use]
+pub fn bytes(count: u64) -> String {
+    let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"]
+        .into_iter()
+        .zip(1..7_i32);
+    match units.rev().find(|(_, power)| count >> (10 * power) > 0) {
+        Some((unit, power)) => format!("{:.2} {unit}", count as f64 / 1024_f64.powi(power)),
+        None => format!("{count} B"),
+    }
+}
+
+/// The project of an access key, or `cluster`.
+#[must_use]
+pub fn scope(key: &nube_proto::v1::AccessKey) -> &str {
+    match (key.project_id.as_str(), key.project_name.as_str()) {
+        ("", _) => "cluster",
+        (id, "") => id,
+        (_, name) => name,
+    }
+}
+
+/// The CLI's lower-case wording as a label or the start of a sentence.
+#[must_use]
+pub fn capitalized(text: &str) -> String {
+    match text {
+        "id" => "ID".to_owned(),
+        "vcpus" => "vCPUs".to_owned(),
+        "ssh keys" => "SSH keys".to_owned(),
+        _ => {
+            let mut letters = text.chars();
+            let first = letters.next().map(|it| it.to_ascii_uppercase());
+            first.into_iter().chain(letters).collect()
+        }
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

@@ -10,6 +10,7 @@ mod billing;
 mod clones;
 mod cluster;
 mod compressed;
+mod console;
 mod containers;
 mod debian;
 mod endpoints;
@@ -69,6 +70,7 @@ enum Part {
     Scale,
     ScalingGroup,
     Billing,
+    Console,
 }
 
 fn main() -> anyhow::Result<()> {
@@ -93,6 +95,7 @@ fn main() -> anyhow::Result<()> {
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
+        Part::Console => runtime.block_on(console::run(args.quick))?,
     };
     measurement::write(&measurements, args.json.as_deref())
 }

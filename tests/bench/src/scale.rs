@@ -135,7 +135,7 @@ async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
 }
 
 /// Waits until all instances are running, and returns the token of a page in the middle.
-async fn settle(channel: &Channel) -> anyhow::Result<String> {
+pub async fn settle(channel: &Channel) -> anyhow::Result<String> {
     let begun = Instant::now();
     loop {
         let (tokens, starting) = walk(channel).await?;

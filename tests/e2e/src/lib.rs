@@ -1,6 +1,7 @@
 //! Helpers shared by the end-to-end tests.
 
 pub mod boot_snapshot;
+pub mod browser;
 pub mod disk;
 pub mod doctor;
 pub mod keys;
@@ -9,8 +10,8 @@ pub mod mirror;
 pub mod openssh;
 pub mod outsider;
 pub mod registry;
-pub mod storage;
 pub mod user_data;
+pub mod web;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

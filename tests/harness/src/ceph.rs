@@ -65,6 +65,27 @@ impl Ceph {
         self.dir.join("nube.conf")
     }
 
+    /// Kills the daemons. Their data stays.
+    pub fn stop(&mut self) -> anyhow::Result<()> {
+        while let Some(mut daemon) = self.daemons.pop() {
+            daemon.kill()?;
+            daemon.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Starts the daemons after [`Self::stop`], and returns when they answer.
+    pub fn restart(&mut self) -> anyhow::Result<()> {
+        self.spawn("ceph-mon", "a")?;
+        self.spawn("ceph-osd", "0")?;
+        self.images().map(drop)
+    }
+
+    /// The names of the pool's images, one on each line.
+    pub fn images(&self) -> anyhow::Result<String> {
+        self.script("rbd ls")
+    }
+
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.dir);
@@ -73,11 +94,9 @@ impl Ceph {
     }
 
     /// Ceph's tools wait forever for a daemon that has failed.
-    fn script(&self, script: &str) -> anyhow::Result<()> {
+    fn script(&self, script: &str) -> anyhow::Result<String> {
         let mut command = self.command("timeout");
-        run(command.args(["180", "sh", "-ec", script]))?
-            .ok()
-            .map(drop)
+        run(command.args(["180", "sh", "-ec", script]))?.ok()
     }
 
     fn spawn(&mut self, program: &str, id: &str) -> anyhow::Result<()> {
@@ -91,10 +110,8 @@ impl Ceph {
 
 impl Drop for Ceph {
     fn drop(&mut self) {
-        for daemon in &mut self.daemons {
-            if let Err(error) = daemon.kill().and_then(|()| daemon.wait()) {
-                eprintln!("a Ceph daemon was not killed: {error}");
-            }
+        if let Err(error) = self.stop() {
+            eprintln!("a Ceph daemon was not killed: {error}");
         }
     }
 }

@@ -3,7 +3,7 @@
 mod shared;
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use serde_json::Value;
 
 use crate::host::Process;
 use crate::run::{Finished, eventually, run};
+use crate::storage::text;
+use crate::{Cloudctl, lab, shell};
 
 /// Fits a dozen micro guests, but not an n1.large.
 const NODE_MEMORY_MIB: &str = "3072";
@@ -61,14 +63,17 @@ pub(crate) fn bin(name: &str) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// Picks a random unused port range. Controllers serve the API from the base port up, and metrics
-/// from the base port plus 101.
+/// Picks a random unused port range. Controllers serve the API from the base port up, metrics
+/// from the base port plus 101, and the console from the base port plus 1000. The candidates are
+/// spaced so that two clusters share a port only if they have the same base.
 fn free_base_port() -> anyhow::Result<u16> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let candidates = std::iter::repeat_with(|| 20_000 + rand::random::<u16>() % 1_000 * 10);
-    candidates
+    let below = |end: u16| rand::random::<u16>() % end;
+    let candidate = || 20_000 + below(6) * 2_000 + below(5) * 200 + below(10) * 10;
+    let offsets = || (0..7).chain(101..108).chain(1_000..1_007);
+    std::iter::repeat_with(candidate)
         .take(100)
-        .find(|base| (0..7).chain(101..108).all(|offset| is_free(base + offset)))
+        .find(|base| offsets().all(|offset| is_free(base + offset)))
         .context("no free port range after 100 attempts")
 }
 
@@ -217,6 +222,12 @@ impl Cloud {
         self.base_port
     }
 
+    /// Where `controller-NUMBER` serves the web console. The first controller is number 1.
+    #[must_use]
+    pub fn console_address(&self, number: u16) -> SocketAddr {
+        ([127, 0, 0, 1], self.base_port + 999 + number).into()
+    }
+
     /// Builds a `cloudctl` command without running it.
     pub fn command(&self, args: &[&str]) -> anyhow::Result<Command> {
         let mut command = Command::new(bin("cloudctl")?);
@@ -239,10 +250,7 @@ impl Cloud {
 
     /// Runs `cloudctl -o json` and parses the output.
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
-        let mut all = args.to_vec();
-        all.extend(["-o", "json"]);
-        let text = self.ctl(&all)?;
-        serde_json::from_str(&text).with_context(|| format!("{args:?} printed: {text}"))
+        Cloudctl::json(self, args)
     }
 
     /// Imports an image that `cargo xtask image NAME` built.
@@ -260,10 +268,7 @@ impl Cloud {
 
     /// Runs a command in a guest and returns its trimmed output.
     pub fn ssh(&self, name: &str, command: &[&str]) -> anyhow::Result<String> {
-        // An emulated guest on a busy host can boot for long without console output.
-        let mut args = vec!["ssh", "--boot-wait", "180", name, "--"];
-        args.extend(command);
-        Ok(self.ctl(&args)?.trim().to_owned())
+        Cloudctl::ssh(self, name, command)
     }
 
     /// Waits until an instance reaches a state, such as `INSTANCE_STATE_RUNNING`.
@@ -329,12 +334,7 @@ impl Cloud {
 
     /// Checks that replaying the log gives exactly the same bill.
     pub fn verify_bill(&self) -> anyhow::Result<()> {
-        let verified = self.json(&["bill", "verify"])?;
-        anyhow::ensure!(
-            verified["exact"] == true,
-            "the bill is not exact: {verified:#}"
-        );
-        Ok(())
+        Cloudctl::verify_bill(self)
     }
 
     /// Strings that identify this cluster's resources on the host: its directory, its id and its
@@ -358,6 +358,20 @@ impl Cloud {
             marks.push(id.trim_start_matches("n-").to_owned());
         }
         Ok(marks)
+    }
+
+    /// Drops or passes all packets between the first two nodes. Both still reach the controllers.
+    pub fn cut_nodes_apart(&self, is_cut: bool) -> anyhow::Result<()> {
+        let id = self.marks()?.swap_remove(1);
+        for (index, other) in ["node-2", "node-1"].into_iter().enumerate() {
+            let address = text(&self.json(&["node", "show", other])?, "overlay_address")?;
+            let senders = Vec::from_iter(is_cut.then_some(address));
+            let rules = lab::cuts::rules(&senders, 0);
+            shell(&format!(
+                "ip netns exec nube-{id}-{index} nft -f - <<'END'\n{rules}END"
+            ))?;
+        }
+        Ok(())
     }
 
     /// Runs `down --purge --yes`, which fails if anything remains.
@@ -384,7 +398,7 @@ impl Drop for Cloud {
 
 impl Cloud {
     /// Prints the tail of each log, so that a failure can be diagnosed from the test output.
-    fn print_logs(&self) {
+    pub fn print_logs(&self) {
         const LINES: usize = 25;
         for member in self.members() {
             let text = fs::read(self.dir().join(&member).join("log")).unwrap_or_default();

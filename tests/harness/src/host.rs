@@ -39,6 +39,13 @@ impl Process {
         !zombie && Self::find(self.pid).is_ok_and(|now| now == *self)
     }
 
+    /// Whether a signal has stopped the process.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid));
+        status.is_ok_and(|status| status.contains("\nState:\tT"))
+    }
+
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&self) -> anyhow::Result<()> {
         self.signal(rustix::process::Signal::KILL)?;

@@ -3,7 +3,7 @@
 //! Each controller and agent runs in its own network namespace and is set up as in
 //! `docs/operations/install.md`: bootstrap, then join tokens. Only the network is emulated.
 
-mod cuts;
+pub(crate) mod cuts;
 mod daemon;
 mod network;
 mod slow;
@@ -325,8 +325,7 @@ impl Lab {
 
     /// Runs `cloudctl -o json` and parses the output.
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
-        let text = self.ctl(&[args, &["-o", "json"]].concat())?;
-        serde_json::from_str(&text).with_context(|| format!("{args:?} printed: {text}"))
+        crate::Cloudctl::json(self, args)
     }
 
     /// Starts a member unless it is running.

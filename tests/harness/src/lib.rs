@@ -3,17 +3,22 @@
 
 mod ceph;
 mod cloud;
+mod cloudctl;
 mod host;
 mod internet;
 mod isolated;
 pub mod lab;
 mod run;
 mod scratch;
+pub mod storage;
+mod workload;
 
 pub use ceph::Ceph;
 pub use cloud::{Cloud, Size, image, micro_image};
+pub use cloudctl::{Cloudctl, PATIENCE};
 pub use host::{Leftovers, Process, guest_of, machines, shim_of};
 pub use internet::Internet;
 pub use isolated::{isolated, shell};
 pub use run::{Finished, eventually, run};
 pub use scratch::Scratch;
+pub use workload::Workload;

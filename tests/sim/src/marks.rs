@@ -73,6 +73,7 @@ pub const SOMETIMES: &[&str] = &[
     "an SSH key was revoked",
     "a host reported on SSH keys",
     "a project was onboarded",
+    "a login session was ended",
     "a group replaced a member",
     "a new member of a group failed",
     "a group was scaled automatically",

@@ -5,4 +5,5 @@ pub mod firewall;
 pub mod guests;
 pub mod init;
 pub mod join;
+pub mod moves;
 pub mod power;

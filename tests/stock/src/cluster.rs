@@ -26,6 +26,13 @@ pub fn cgroup(host: &Host, instance: &str) -> Result<String> {
     host.run(&format!("ls -d /sys/fs/cgroup/nube/*/*{hex}"))
 }
 
+/// The file descriptors of a cgroup's processes, as `ls -l` lists them.
+pub fn open_files(host: &Host, cgroup: &str) -> Result<String> {
+    host.run(&format!(
+        "for pid in $(cat {cgroup}/cgroup.procs); do ls -l /proc/$pid/fd; done"
+    ))
+}
+
 /// Waits until the cluster has exactly `count` nodes, all ready with this accelerator.
 pub fn wait_for_nodes(host: &Host, count: usize, accelerator: &str) -> Result<()> {
     let is_ready =

@@ -1,7 +1,7 @@
 //! The scenarios: from the package to running guests, on stock Debian hosts.
 
 use anyhow::Result;
-use nube_stock_tests::checks::{containers, firewall, guests, init, join, power};
+use nube_stock_tests::checks::{containers, firewall, guests, init, join, moves, power};
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
 
 const ONLINE: Hardware = Hardware {
@@ -54,6 +54,38 @@ fn debian_13_builds_and_boots_the_debian_image() -> Result<()> {
     let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
     test.require("guide: the first host", host, guide::first_host)?;
     test.check("debian-12", host, guests::debian_builds_and_boots);
+    test.finish()
+}
+
+#[test]
+#[ignore = "long: moves a nested VM under emulation"]
+fn debian_12_moves_a_vm_live_under_kvm() -> Result<()> {
+    live_move(Release::Debian12, Hardware::default())
+}
+
+#[test]
+#[ignore = "long: moves a nested VM under emulation"]
+fn debian_13_moves_a_vm_live_under_kvm() -> Result<()> {
+    live_move(Release::Debian13, ONLINE)
+}
+
+fn live_move(release: Release, hardware: Hardware) -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut test.host("h1", release, hardware)?;
+    test.require("copy the images", host, guide::seed_images)?;
+    test.require("install", host, guide::install_package)?;
+    test.require("two nodes with KVM", host, |host| {
+        moves::diagnosed(host, moves::start_two_nodes)
+    })?;
+    let workload = test.require("start the workload", host, |host| {
+        moves::diagnosed(host, moves::start_workload)
+    })?;
+    test.require("live move", host, |host| {
+        moves::diagnosed(host, moves::vm_moves_live)
+    })?;
+    test.require("nothing is lost", host, |host| {
+        moves::diagnosed(host, |host| workload.finish(host))
+    })?;
     test.finish()
 }
 

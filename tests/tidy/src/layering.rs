@@ -105,6 +105,12 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
+        // Can do only what the API allows its caller.
+        package: "nube-console",
+        may_know: &["nube-client", "nube-present", "nube-types", "nube-proto"],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
         package: "nube-image",
         may_know: &[
             "nube-client",
@@ -129,6 +135,8 @@ pub const CRATES: &[Crate] = &[
     Crate {
         package: "nube-controller",
         may_know: &[
+            "nube-client",
+            "nube-console",
             "nube-os",
             "nube-types",
             "nube-proto",
@@ -158,6 +166,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         package: "nube-cli",
         may_know: &[
+            "nube-console",
             "nube-client",
             "nube-present",
             "nube-types",
@@ -228,7 +237,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         package: "nube-e2e",
-        may_know: &["nube-types", "nube-proto", "nube-harness"],
+        may_know: &["nube-types", "nube-proto", "nube-harness", "nube-cli"],
         must_not_reach: NO_REPLICA,
     },
     Crate {
@@ -277,7 +286,7 @@ pub const CRATES: &[Crate] = &[
     Crate {
         // Sees Nube only as an operator does: through the package and a shell.
         package: "nube-stock-tests",
-        may_know: &[],
+        may_know: &["nube-harness"],
         must_not_reach: NO_REPLICA,
     },
     Crate {

@@ -36,6 +36,7 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "cli/src/commands/identity.rs",
         "as above, with nothing that a user names",
     ),
+    ("controller/console/src/terminal.rs", "as above"),
     (
         "proto/os/tests/firewall.rs",
         "the advice is printed for a shell, so the test gives it to one",

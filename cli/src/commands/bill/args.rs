@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use nube_present::bill::parse_month;
 use nube_proto::v1::ReportGrouping;
 
 /// Show usage and its cost so far.
@@ -125,12 +126,6 @@ fn parse_grouping(text: &str) -> Result<(ReportGrouping, String), String> {
         _ => return Err("type, project, day, or label:KEY as in label:team".to_owned()),
     };
     Ok((grouping, key.to_owned()))
-}
-
-/// The month's first day.
-fn parse_month(text: &str) -> Result<jiff::civil::Date, String> {
-    let first = format!("{}-01", text.trim()).parse();
-    first.map_err(|_| "a month has the form 2026-11".to_owned())
 }
 
 fn parse_day(text: &str) -> Result<String, String> {

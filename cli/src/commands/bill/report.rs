@@ -1,7 +1,5 @@
 //! `bill report`, `bill export` and `bill feed`.
 
-use std::time::Duration;
-
 use jiff::civil::Date;
 use nube_client::Client;
 use nube_client::error::{Context, Result};
@@ -19,8 +17,6 @@ use crate::output::progress::Progress;
 use crate::output::table::{Style, Table};
 use crate::{files, output};
 
-/// A report over all projects and months reads the whole archive.
-const REPORT_MAX: Duration = Duration::from_secs(300);
 const CHART_WIDTH: usize = 80;
 const BAR_WIDTH: usize = 24;
 
@@ -33,11 +29,7 @@ pub async fn report(app: &App, client: &Client, args: Args) -> Result<()> {
         label,
         all_projects: args.all_projects,
     };
-    let get = |link| {
-        let request = request.clone();
-        async move { Service::new(link).get_report(request).await }
-    };
-    let report = client.call_slow("bill report", REPORT_MAX, get).await?;
+    let report = nube_client::bill::report(client, request).await?;
     if let Some(path) = args.svg {
         return files::save(&path, chart::svg(&report).as_bytes());
     }

@@ -1,12 +1,10 @@
 //! Formats bills as tables and CSV. It only sums lines: the controllers have already rated and
 //! rounded each amount.
 
-use indicatif::BinaryBytes;
-use nube_present::bill::{Sum, is_traffic, sums, thing};
+use nube_present::bill::{Sum, compared, explained, formula, is_traffic, price, sums, thing, used};
 use nube_present::text::{amount, escape, hms, kind_word, money, or_dash, time};
 use nube_proto::v1::{
-    Bill, BillLine, BillLineExplanation, BillVerification, InstanceKind, ListUsageResponse,
-    UsageInterval,
+    Bill, BillLineExplanation, BillVerification, ListUsageResponse, UsageInterval,
 };
 
 use crate::commands::bill::args::By;
@@ -104,31 +102,6 @@ fn by_line(style: Style, bill: &Bill) -> String {
         ]);
     }
     table.render_or(NOTHING)
-}
-
-fn price(line: &BillLine) -> String {
-    if is_traffic(line) {
-        return format!("{}/GiB", money(line.price_nanos_per_gib, 4));
-    }
-    let hour = line.price_nanos_per_hour;
-    match line.mib_seconds {
-        0 => format!("{}/h", money(hour, 4)),
-        _ => format!("{}/GiB/h", money(hour, 6)),
-    }
-}
-
-/// Traffic in bytes, storage in GiB × hours, and all else in time.
-fn used(sum: &Sum<'_>) -> String {
-    if is_traffic(sum.last) {
-        return BinaryBytes(sum.bytes_out).to_string();
-    }
-    match sum.mib_seconds {
-        0 => hms(sum.seconds),
-        mib_seconds => {
-            let thousandths = u128::from(mib_seconds) * 1000 / (1024 * 3600);
-            format!("{}.{:03} GiB h", thousandths / 1000, thousandths % 1000)
-        }
-    }
 }
 
 /// Time added by the minimum charge per run.
@@ -230,28 +203,9 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     let mut text = String::new();
     if let Some(line) = &explanation.line {
         let mut fields = Fields::default();
-        fields.add("line", &line.id);
-        let of = match (line.resource.as_str(), line.kind()) {
-            ("address", _) => "address",
-            ("image", _) => "image",
-            ("snapshot", _) => "snapshot",
-            (_, InstanceKind::Machine) => "machine",
-            (_, InstanceKind::Container) => "container",
-            _ => "instance",
-        };
-        let name = format!("{} ({})", line.resource_name, line.resource_id);
-        fields.add(of, name);
-        fields.add("resource", &line.resource);
-        fields.add(
-            "price",
-            format!(
-                "{}, version {} in effect since {}",
-                price(line),
-                line.price_version,
-                time(explanation.price_effective_from_ms)
-            ),
-        );
-        fields.add("amount", money(line.amount_nanos, 9));
+        for (name, value) in explained(line, explanation.price_effective_from_ms) {
+            fields.add(name, value);
+        }
         text.push_str(&fields.render());
         text.push('\n');
     }
@@ -281,41 +235,14 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     for (n, step) in (1..).zip(&explanation.steps) {
         text.push_str(&format!("{n}. {}\n", escape(step)));
     }
-    let (top, bottom) = (
-        escape(&explanation.numerator),
-        escape(&explanation.denominator),
-    );
-    text.push_str(&format!(
-        "amount = round_half_even({top} / {bottom}) nano-units\n"
-    ));
-    text
+    text + &formula(explanation) + "\n"
 }
 
 pub fn verification(v: &BillVerification) -> String {
     let mut fields = Fields::default();
-    fields.add("compared at", format!("log index {}", v.index));
-    let replayed = format!(
-        "{} entries from snapshot {}",
-        v.entries_replayed, v.snapshot_index
-    );
-    fields.add("replayed", replayed);
-    fields.add("intervals", v.intervals.to_string());
-    fields.add("transitions", v.transitions.to_string());
-    if v.invoices > 0 {
-        fields.add("invoices", v.invoices.to_string());
+    for (name, value) in compared(v) {
+        fields.add(name, value);
     }
-    let (ledger, again) = (v.seconds_ledger, v.seconds_recomputed);
-    fields.add(
-        "seconds",
-        format!("{ledger} in the ledger, {again} recomputed"),
-    );
-    let (ledger, again) = (v.bytes_ledger, v.bytes_recomputed);
-    fields.add(
-        "bytes out",
-        format!("{ledger} in the ledger, {again} as hosts counted"),
-    );
-    fields.add("live state", &v.state_hash);
-    fields.add("rebuilt", &v.replayed_state_hash);
     let mut text = fields.render();
     for finding in &v.findings {
         text.push_str(&format!("differs: {}\n", escape(finding)));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::instance::{PowerAction, ask};
 use nube_client::{Client, wait};
 use nube_present::health::Check;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
@@ -12,7 +13,7 @@ use nube_proto::v1::{
     ChangeInstanceRequest, Instance, InstanceState, LaunchInstancesRequest, Node, NodeState,
 };
 
-use crate::commands::instance::{self, PowerAction};
+use crate::commands::instance;
 use crate::commands::{exec, image, node};
 use crate::output::progress::Progress;
 
@@ -198,7 +199,7 @@ async fn delete(client: &Client, guest: &Instance) -> Result<()> {
         instance: guest.id.clone(),
         force: true,
     };
-    let deleting = instance::ask(client, PowerAction::Delete, request).await?;
+    let deleting = ask(client, PowerAction::Delete, request).await?;
     let deleted = wait::until(client, &deleting, InstanceState::Deleted, |_| {});
     wait::limited(START, guest.name.clone(), deleted)
         .await

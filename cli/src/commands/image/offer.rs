@@ -70,14 +70,3 @@ pub fn summary(image: &Image) -> String {
         (owner, _) => format!("from {owner}"),
     }
 }
-
-/// Long form of [`summary`]; empty for a private image.
-pub fn details(image: &Image) -> String {
-    let public = image.public.then(|| "with all projects".to_owned());
-    let some = image.shared_with.join(", ");
-    let some = (!some.is_empty()).then(|| format!("with {some}"));
-    let from = &image.offered_by;
-    let from = (!from.is_empty()).then(|| format!("from {from}"));
-    let all: Vec<String> = [from, public, some].into_iter().flatten().collect();
-    all.join(", ")
-}

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-use nube_proto::v1::VolumeAttachment;
+use nube_present::expiry::Expiry;
+use nube_proto::v1::{InstanceState, VolumeAttachment};
 use nube_types::{Labels, Mib, label};
 
 use crate::args::{parse_seconds, size};
-use crate::commands::update::Expiry;
 use crate::complete;
 
 /// Launch instances from an image and wait until SSH responds.
@@ -335,6 +336,14 @@ pub struct List {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
     pub labels: Vec<Labels>,
 
+    /// Only instances whose name, id or private address contains this text.
+    #[arg(long, value_name = "TEXT")]
+    pub search: Option<String>,
+
+    /// Only instances in this state.
+    #[arg(long, value_parser = state())]
+    pub state: Option<InstanceState>,
+
     /// Include instances deleted within the last hour.
     #[arg(short, long)]
     pub all: bool,
@@ -342,6 +351,14 @@ pub struct List {
     /// Sort order.
     #[arg(long, value_enum, default_value_t = Order::Name)]
     pub sort: Order,
+}
+
+fn state() -> impl TypedValueParser<Value = InstanceState> {
+    let words = "pending starting running stopping stopped deleting deleted failed";
+    PossibleValuesParser::new(words.split(' ')).try_map(|word| {
+        let name = format!("INSTANCE_STATE_{}", word.to_uppercase());
+        InstanceState::from_str_name(&name).ok_or("not a state")
+    })
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -10,6 +10,7 @@ use nube_tls::KeyRequest;
 use serde::Serialize;
 
 use crate::commands::join::args::Join;
+use crate::commands::system;
 
 pub const CONFIG_CONTROLLER: &str = "controller.toml";
 pub const CONFIG_AGENT: &str = "agent.toml";
@@ -21,6 +22,7 @@ struct Controller<'a> {
     cluster_id: &'a str,
     data_dir: &'static str,
     listen: Vec<String>,
+    console_listen: Vec<String>,
     image_dir: String,
     ca: &'static str,
     certificate: &'static str,
@@ -102,6 +104,7 @@ fn controller(args: &Join, address: &str, answer: &JoinResponse) -> Result<Strin
         id: answer.member_id,
         cluster_id: &answer.cluster_id,
         data_dir: "data",
+        console_listen: system::console_beside(&listen),
         listen,
         image_dir: args.image_dir.clone().unwrap_or("images".to_owned()),
         ca: "ca.pem",

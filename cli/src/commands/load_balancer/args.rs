@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand};
 
+use nube_present::load_balancer::parse_listener;
+use nube_proto::v1::Listener;
 use nube_types::{Labels, label};
 
 use crate::args::parse_port;
@@ -50,7 +52,7 @@ pub struct Create {
     /// most.
     #[arg(long = "listener", value_name = "LISTENER", value_parser = parse_listener)]
     #[arg(required = true)]
-    pub listeners: Vec<(String, u32, u32)>,
+    pub listeners: Vec<Listener>,
 
     /// Label that targets must have, such as app=web; repeat to require several.
     #[arg(long = "target-label", value_name = "KEY=VALUE", value_parser = label::parse)]
@@ -90,19 +92,4 @@ pub struct Target {
     /// Name or id of the instance.
     #[arg(add = complete::names("instance"))]
     pub instance: String,
-}
-
-/// `tcp:80` or `tcp:80:8080`.
-pub fn parse_listener(text: &str) -> Result<(String, u32, u32), String> {
-    let refuse = || "PROTOCOL:PORT[:TARGET-PORT], as tcp:80:8080; tcp or udp".to_owned();
-    let port = |text: &str| parse_port(text).map_err(|_| refuse());
-    let text = text.to_ascii_lowercase();
-    let parts: Vec<&str> = text.split(':').collect();
-    match parts.as_slice() {
-        [protocol @ ("tcp" | "udp"), own] => Ok(((*protocol).to_owned(), port(own)?, 0)),
-        [protocol @ ("tcp" | "udp"), own, target] => {
-            Ok(((*protocol).to_owned(), port(own)?, port(target)?))
-        }
-        _ => Err(refuse()),
-    }
 }

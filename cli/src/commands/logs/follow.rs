@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_client::{Client, is_lost};
+use nube_present::serial_log::Plain;
 use nube_proto::v1::ReadSerialLogRequest;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
-use super::plain::Plain;
 use crate::commands::instance::args::Logs;
 
 /// Bytes to read again after a lost connection. They arrive in one message.

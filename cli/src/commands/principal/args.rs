@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+pub use nube_present::expiry::parse_ttl;
 
 use crate::complete;
 
@@ -131,19 +132,6 @@ pub enum KeyRole {
     Member,
     Operator,
     Admin,
-}
-
-/// Returns zero for a key that never expires.
-pub fn parse_ttl(text: &str) -> Result<Duration, String> {
-    const YEAR_SECONDS: u64 = 365 * 86_400;
-    let rule = || "a minute to a year, as 3600s, 30m, 12h or 90d; or `never`".to_owned();
-    if text == "never" {
-        return Ok(Duration::ZERO);
-    }
-    match crate::args::parse_span(text) {
-        Some(seconds @ 60..=YEAR_SECONDS) => Ok(Duration::from_secs(seconds)),
-        _ => Err(rule()),
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Arguments of `project`.
 
 use clap::{Args, Subcommand, ValueEnum};
-use nube_types::Mib;
+pub use nube_present::quota::UNLIMITED;
+use nube_present::quota::{parse_count, parse_size};
 
 use crate::commands::principal::args::parse_ttl;
 use crate::complete;
@@ -117,11 +118,11 @@ pub enum Isolation {
 #[command(next_help_heading = "Quota (a number, or `unlimited`)")]
 pub struct Quota {
     /// Instances that are not deleted.
-    #[arg(long, value_name = "N", value_parser = parse_amount)]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
     pub instances: Option<u64>,
 
     /// Total virtual CPUs of those instances.
-    #[arg(long, value_name = "N", value_parser = parse_amount)]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
     pub vcpus: Option<u64>,
 
     /// Total memory of those instances.
@@ -133,33 +134,14 @@ pub struct Quota {
     pub disk_mib: Option<u64>,
 
     /// Registered SSH keys.
-    #[arg(long, value_name = "N", value_parser = parse_amount)]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
     pub ssh_keys: Option<u64>,
 
     /// Images.
-    #[arg(long, value_name = "N", value_parser = parse_amount)]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
     pub images: Option<u64>,
 
     /// Total size of image files, including uploads in progress.
     #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub image_mib: Option<u64>,
-}
-
-/// The API's value for no limit.
-pub const UNLIMITED: u64 = u64::MAX;
-
-fn parse_size(text: &str) -> Result<u64, String> {
-    match text {
-        "unlimited" => Ok(UNLIMITED),
-        _ => Mib::parse(text, Mib(1)).map(|size| size.0),
-    }
-}
-
-fn parse_amount(text: &str) -> Result<u64, String> {
-    match text {
-        "unlimited" => Ok(UNLIMITED),
-        _ => text
-            .parse()
-            .map_err(|_| "a whole number, or `unlimited`".to_owned()),
-    }
 }

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use nube_present::scaling_group::{parse_target, parse_time};
 
-use crate::args::{Confirm, parse_seconds, parse_span};
+use crate::args::{Confirm, parse_seconds};
 use crate::commands::instance::args::Template;
 use crate::complete;
 
@@ -148,52 +149,4 @@ pub struct Wait {
     /// Stop waiting after this long, 1 to 86400. The group continues.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "900")]
     pub wait_timeout: Duration,
-}
-
-fn parse_target(text: &str) -> Result<u32, &'static str> {
-    match text.trim().trim_end_matches('%').trim_end() {
-        word if word.eq_ignore_ascii_case("off") => Ok(0),
-        number => (number.parse().ok())
-            .filter(|percent| *percent <= 90)
-            .ok_or("a whole percentage from 1 to 90, such as 60, or `off`"),
-    }
-}
-
-/// In seconds.
-fn parse_time(text: &str) -> Result<u32, &'static str> {
-    let text = text.to_ascii_lowercase().replace(' ', "");
-    let seconds = text.parse().ok().or_else(|| parse_span(&text));
-    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
-    seconds.ok_or("a time such as 45s, 5m or 1h; a bare number is seconds")
-}
-
-#[cfg(test)]
-mod test {
-    use super::*;
-
-    #[test]
-    fn a_target_is_a_percentage_or_off() {
-        for (text, percent) in [("60", 60), ("60%", 60), (" 90 % ", 90), ("Off", 0)] {
-            assert_eq!(parse_target(text), Ok(percent), "{text}");
-        }
-        for text in ["", "%", "101", "-1", "0.6", "high"] {
-            assert!(parse_target(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_time_is_seconds_or_has_a_unit() {
-        for (text, seconds) in [
-            ("0", 0),
-            ("45", 45),
-            ("45s", 45),
-            ("5 M", 300),
-            ("1h", 3_600),
-        ] {
-            assert_eq!(parse_time(text), Ok(seconds), "{text}");
-        }
-        for text in ["", "s", "-1", "1.5m", "5ms", "4294967296", "50000d"] {
-            assert!(parse_time(text).is_err(), "{text}");
-        }
-    }
 }

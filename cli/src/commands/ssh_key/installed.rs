@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_present::instance::key_state;
 use nube_present::text::{escape, or_dash, plural};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
@@ -114,15 +115,6 @@ async fn follow(
     ))
 }
 
-pub fn state(instance: &Instance) -> String {
-    match instance.ssh_key_state() {
-        SshKeyState::Unspecified | SshKeyState::Current => "up to date".to_owned(),
-        SshKeyState::Pending => "pending: its host has not reported yet".to_owned(),
-        SshKeyState::AtNextStart => "at its next start".to_owned(),
-        SshKeyState::Failed => format!("failed: {}", instance.ssh_key_problem),
-    }
-}
-
 async fn show(app: &App, client: &Client, all: &ListInstancesResponse) -> Result<()> {
     let keys = super::list_all(client, Labels::new()).await?.ssh_keys;
     let names: BTreeMap<_, _> = keys.iter().map(|key| (&key.id, &key.name)).collect();
@@ -141,7 +133,7 @@ async fn show(app: &App, client: &Client, all: &ListInstancesResponse) -> Result
             table.row([
                 instance.name.as_str().into(),
                 or_dash(&keys.join(", ")).into(),
-                Value::new(state(instance), tone),
+                Value::new(key_state(instance), tone),
             ]);
         }
         table.render_or("no instances with a login")

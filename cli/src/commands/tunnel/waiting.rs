@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::instance::serial_log;
+use nube_present::serial_log::plain;
 use nube_present::text::enum_word;
 use nube_proto::v1::{Instance, InstanceStage, InstanceState, TunnelOpen};
 
 use super::Open;
-use crate::commands::{instance, logs};
+use crate::commands::instance;
 use crate::output::progress::Progress;
 
 /// An ordinary connection is made within the first attempt, and prints nothing.
@@ -32,8 +34,8 @@ impl Boot {
         let line = match (now.state(), now.stage()) {
             (InstanceState::Running, _) => {
                 // Progress is optional, and the caller reports what is wrong with the instance.
-                let log = tokio::time::timeout(ATTEMPT, logs::read(client, &now.id, CONSOLE_BYTES));
-                let log = logs::plain::plain(&log.await.ok()?.ok()?);
+                let log = tokio::time::timeout(ATTEMPT, serial_log(client, &now.id, CONSOLE_BYTES));
+                let log = plain(&log.await.ok()?.ok()?);
                 let last = log.lines().map(str::trim).rfind(|line| !line.is_empty());
                 self.console = last
                     .unwrap_or_default()

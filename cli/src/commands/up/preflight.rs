@@ -165,6 +165,13 @@ fn ports(dir: &Path, cluster: &LocalCluster, starts_fresh: bool, report: &mut Re
             let line = format!("port {port} is in use; {next}");
             report.missing.push(line);
         }
+        // An existing cluster may have another console address, or none.
+        let console = nube_console::address_beside(&format!("127.0.0.1:{port}"));
+        let console = console.filter(|_| starts_fresh);
+        let problem = console.and_then(|address| system::console_taken(&address));
+        report
+            .degraded
+            .extend(problem.iter().flat_map(system::lines));
     }
 }
 

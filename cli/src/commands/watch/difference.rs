@@ -111,7 +111,7 @@ fn summary(object: &Object) -> Option<(String, String, Tone)> {
         }
         Object::Operation(one) => (
             one.resource_name.clone(),
-            operation::summary(one),
+            nube_present::operation::summary(one),
             operation::tone(one),
         ),
         Object::AccessKey(one) => {

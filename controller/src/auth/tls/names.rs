@@ -96,6 +96,7 @@ fn names(config: &Config) -> Vec<String> {
     let addresses = own.flat_map(|member| member.agent_address.iter().chain([&member.address]));
     let hosts = addresses
         .chain(&config.listen)
+        .chain(&config.console_listen)
         .filter_map(|it| it.rsplit_once(':'));
     let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']']));
     // Without it, the host name is only missing from the list.

@@ -88,7 +88,7 @@ impl Peers {
         tokio::spawn(Arc::clone(self).follow(handle, views));
     }
 
-    async fn follow(self: Arc<Self>, handle: Handle<Outcome>, mut views: Views) {
+    async fn follow(self: Arc<Self>, handle: Handle<Outcome>, views: Views) {
         let mut raft = handle.watch_status();
         let mut seen = None;
         loop {
@@ -97,13 +97,13 @@ impl Peers {
                 let members: Vec<u64> = status.members.iter().map(|m| m.id).collect();
                 (members, status.let_go)
             };
-            let now = Some((views.take().members.digest(), members, let_go));
+            let now = Some((views.now().members.digest(), members, let_go));
             if now != seen {
                 seen = now;
                 self.look(&handle, &views);
             }
+            // The status changes within a tick of each view, and far less often under load.
             tokio::select! {
-                changed = views.changed() => if !changed { return },
                 changed = raft.changed() => if changed.is_err() { return },
                 () = self.introduced.notified() => self.look(&handle, &views),
             }

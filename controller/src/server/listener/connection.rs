@@ -20,6 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
+use crate::auth::identity::Identity;
 use crate::replica::clock;
 
 /// Timers do not advance while the host is suspended, so the wall clock is polled for expiry.
@@ -40,6 +41,7 @@ struct Shared {
     proven: CancellationToken,
     closed: CancellationToken,
     expires_s: OnceLock<u64>,
+    identity: OnceLock<Option<Identity>>,
     holders: Shares<String>,
     /// Released when the connection closes.
     holder: OnceLock<Share<String>>,
@@ -50,6 +52,11 @@ impl Connection {
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.0.remote
+    }
+
+    /// `parse` runs once, because the client's certificate cannot change.
+    pub fn identity(&self, parse: impl FnOnce() -> Option<Identity>) -> Option<Identity> {
+        self.0.identity.get_or_init(parse).clone()
     }
 
     /// Marks the connection as proven by a request of `holder`. Returns false if `holder` is at its
@@ -180,6 +187,7 @@ impl Guarded {
             proven: CancellationToken::new(),
             closed,
             expires_s: OnceLock::new(),
+            identity: OnceLock::new(),
             holders: slot.holders,
             holder: OnceLock::new(),
             outsider: OnceLock::new(),
@@ -202,6 +210,14 @@ impl Guarded {
             self.tcp = Some(TcpStream::from_std(tcp.into_std()?)?);
         }
         Ok(())
+    }
+
+    /// The next byte, which stays unread; 0 at the end of the stream.
+    pub(super) async fn peek(&mut self) -> io::Result<u8> {
+        let mut byte = [0];
+        let mut into = ReadBuf::new(&mut byte);
+        std::future::poll_fn(|context| self.open(context)?.poll_peek(context, &mut into)).await?;
+        Ok(byte[0])
     }
 
     /// Returns the stream, or an error once the connection must close.

@@ -116,7 +116,7 @@ pub fn desired(desired: DesiredState) -> v1::DesiredState {
     }
 }
 
-fn instance_state(state: InstanceState) -> v1::InstanceState {
+pub fn instance_state(state: InstanceState) -> v1::InstanceState {
     match state {
         InstanceState::Pending => v1::InstanceState::Pending,
         InstanceState::Starting => v1::InstanceState::Starting,

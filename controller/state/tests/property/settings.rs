@@ -1,4 +1,4 @@
-//! Random edits of labels, instances and SSH keys, and onboarding.
+//! Random edits of labels, instances and SSH keys, onboarding and logouts.
 
 use nube_state::command::{LaunchOptions, SetLabels};
 use nube_state::{Command, Kind};
@@ -95,6 +95,11 @@ fn onboard() -> impl Strategy<Value = Command> {
     })
 }
 
+fn logout() -> impl Strategy<Value = Command> {
+    (1..5_u64, 0..4_u64, instant())
+        .prop_map(|(key, id, expires_at)| fixture::end_session(AccessKeyId(key), id, expires_at))
+}
+
 pub fn command() -> impl Strategy<Value = Command> {
     let image = prop::sample::select(vec![1_u64, 1, 1, 2, 5]).prop_map(ImageId);
     let user_data = prop::option::of(Just(vec![8_u8; 5]));
@@ -107,6 +112,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => Just(fixture::ssh_key(fixture::KEY, "alice", "AAAA")),
         1 => report(),
         1 => onboard(),
+        1 => logout(),
     ]
 }
 
@@ -116,6 +122,7 @@ pub fn sequence() -> impl Strategy<Value = Vec<Command>> {
         2 => prop::sample::select(settings::lifetimes())
             .prop_map(|it| [it.create, vec![Command::SetLabels(it.label), it.remove]].concat()),
         1 => (revoke(), report(), report()).prop_map(|(a, b, c)| vec![a, b, c]),
+        1 => (onboard(), logout(), logout()).prop_map(|(a, b, c)| vec![a, b, c]),
     ]
 }
 

@@ -137,6 +137,8 @@ fn tenants(t: &mut Teller) {
         ));
     }
     t.ask(Command::ConfirmAccessKey(AccessKeyId(2)));
+    let expires_at = at_ms(t.now_ms + 60_000);
+    t.ask(fixture::end_session(AccessKeyId(3), 1, expires_at));
     t.ask(Command::DeleteAccessKey(AccessKeyId(1)));
     t.ask(Command::DeletePrincipal(PrincipalId(2)));
     t.ask(Command::DeleteProject(ProjectId(3)));

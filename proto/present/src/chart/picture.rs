@@ -22,10 +22,23 @@ const BAR_PITCH: f64 = 26.0;
 const COLUMNS_MAX: usize = 366;
 const LABEL_CHARS_MAX: usize = 28;
 
-const ACTUAL: &str = "#2563eb";
-const FORECAST: &str = "#bfdbfe";
-const GRID: &str = "#e2e8f0";
-const MUTED: &str = "#64748b";
+/// A page's style sheet may replace the color by its class.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Paint {
+    class: &'static str,
+    color: &'static str,
+}
+
+const fn paint(class: &'static str, color: &'static str) -> Paint {
+    Paint { class, color }
+}
+
+const BACKGROUND: Paint = paint("background", "#ffffff");
+const TEXT: Paint = paint("text", "#0f172a");
+const ACTUAL: Paint = paint("series-0", "#2563eb");
+const FORECAST: Paint = paint("series-1", "#bfdbfe");
+const GRID: Paint = paint("grid", "#e2e8f0");
+const MUTED: Paint = paint("muted", "#64748b");
 
 /// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
 #[must_use]
@@ -47,8 +60,8 @@ pub fn svg(report: &Report) -> String {
         .set("height", height)
         .set("font-family", "sans-serif")
         .set("font-size", 12)
-        .set("fill", "#0f172a")
-        .add(area(0.0, 0.0, WIDTH, height, "#ffffff"))
+        .set("fill", TEXT.color)
+        .add(area(0.0, 0.0, WIDTH, height, BACKGROUND))
         .add(header(report, period))
         .add(plot(&columns, period))
         .add(bars(&rows, &report.currency));
@@ -59,13 +72,14 @@ fn pixels(length: f64) -> f64 {
     (length * 100.0).round() / 100.0
 }
 
-fn area(x: f64, y: f64, width: f64, height: f64, fill: &str) -> Rectangle {
+fn area(x: f64, y: f64, width: f64, height: f64, fill: Paint) -> Rectangle {
     Rectangle::new()
         .set("x", pixels(x))
         .set("y", pixels(y))
         .set("width", pixels(width))
         .set("height", pixels(height))
-        .set("fill", fill)
+        .set("class", fill.class)
+        .set("fill", fill.color)
 }
 
 fn label(x: f64, y: f64, anchor: &str, text: &str) -> Text {
@@ -74,10 +88,13 @@ fn label(x: f64, y: f64, anchor: &str, text: &str) -> Text {
         .set("x", pixels(x))
         .set("y", pixels(y))
         .set("text-anchor", anchor)
+        .set("class", TEXT.class)
 }
 
 fn note(x: f64, y: f64, anchor: &str, text: &str) -> Text {
-    label(x, y, anchor, text).set("fill", MUTED)
+    label(x, y, anchor, text)
+        .set("class", MUTED.class)
+        .set("fill", MUTED.color)
 }
 
 fn heading(x: f64, y: f64, anchor: &str, text: &str, size: u32) -> Text {
@@ -235,8 +252,8 @@ mod test {
         }
         assert!(!has(&picture, "k1"));
         // The legend, two columns, and for the actual cost ten bars.
-        assert_eq!(picture.matches(FORECAST).count(), 3);
-        assert_eq!(picture.matches(ACTUAL).count(), 13);
+        assert_eq!(picture.matches(FORECAST.color).count(), 3);
+        assert_eq!(picture.matches(ACTUAL.color).count(), 13);
     }
 
     #[test]
@@ -245,6 +262,14 @@ mod test {
         report.rows = report.days.clone();
         assert!(!draw(&report).contains("Largest"));
         assert!(has(&draw(&Report::default()), "No cost in this period"));
+    }
+
+    #[test]
+    fn every_shape_has_a_class_and_none_has_a_style() {
+        let picture = draw(&report());
+        let shapes = picture.matches("<rect").count() + picture.matches("<text").count();
+        assert_eq!(picture.matches(" class=").count(), shapes);
+        assert!(picture.contains("viewBox") && !picture.contains("style"));
     }
 
     #[test]

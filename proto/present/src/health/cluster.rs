@@ -173,20 +173,66 @@ fn hashes(answers: &[Answer]) -> Check {
     }
 }
 
+/// The leader's view if it answered, because it knows the newest membership.
+pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
+    let views = said(answers).map(|said| &said.cluster);
+    views.max_by_key(|it| (it.answered_by == it.leader_id, it.applied_index))
+}
+
+fn votes(member: &Member) -> bool {
+    member.role() != MemberRole::Learner && !member.joining
+}
+
+/// What is known about a member. A follower knows nothing about the other followers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// With the log entries that it lacks, if they are known.
+    Up(Option<u64>),
+    Silent,
+    Unknown,
+}
+
+pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing {
+    let behind = |index| Standing::Up(Some(view.commit_index.saturating_sub(index)));
+    let is_leaders = view.answered_by == view.leader_id;
+    let was_asked = answers.iter().any(|it| it.address == member.address);
+    match said(answers).find(|said| said.cluster.answered_by == member.id) {
+        Some(own) => behind(own.cluster.applied_index),
+        None if is_leaders && member.reachable => behind(member.matched_index),
+        None if is_leaders || was_asked => Standing::Silent,
+        None if member.reachable => Standing::Up(None),
+        None => Standing::Unknown,
+    }
+}
+
+/// Like [`margin`], for a client that may not reach every controller.
+pub fn known_margin(answers: &[Answer], view: &Cluster) -> Check {
+    let voters = view.members.iter().filter(|it| votes(it));
+    let all: Vec<Standing> = voters.map(|it| standing(answers, view, it)).collect();
+    if view.leader_id != 0 && all.contains(&Standing::Unknown) {
+        let found = format!(
+            "a majority follows controller {}; only that one knows the state of all",
+            view.leader_id
+        );
+        return Check::ok(AREA, "quorum", found);
+    }
+    let is_good = |it: &&Standing| matches!(it, Standing::Up(lag) if *lag <= Some(LAG_MAX));
+    margin(all.len(), all.iter().filter(is_good).count())
+}
+
+/// Replaces [`check`] inside a controller, which can query only itself.
+pub fn check_inside(answers: &[Answer]) -> Vec<Check> {
+    let mut checks: Vec<Check> = answers.iter().map(controller).collect();
+    checks.push(leader(answers));
+    checks.extend(best_view(answers).map(|view| known_margin(answers, view)));
+    checks
+}
+
 fn quorum(answers: &[Answer]) -> Vec<Check> {
-    // The leader knows the newest membership.
-    let view = said(answers).max_by_key(|said| {
-        let cluster = &said.cluster;
-        (
-            cluster.answered_by == cluster.leader_id,
-            cluster.applied_index,
-        )
-    });
-    let Some(view) = view.map(|said| &said.cluster) else {
+    let Some(view) = best_view(answers) else {
         return Vec::new();
     };
-    let votes = |member: &&Member| member.role() != MemberRole::Learner && !member.joining;
-    let voters: Vec<&Member> = view.members.iter().filter(votes).collect();
+    let voters: Vec<&Member> = view.members.iter().filter(|it| votes(it)).collect();
     let newest = said(answers).map(|said| said.cluster.commit_index).max();
     let newest = newest.unwrap_or_default();
     let mut checks = Vec::new();
@@ -260,5 +306,52 @@ pub fn margin(voters: usize, good: usize) -> Check {
             let survives = plural(spare, "failure");
             Check::ok(AREA, name, format!("{found}: survives {survives}"))
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::health::Verdict;
+
+    /// Three members, of which only controller 1 is asked.
+    fn seen(leader_id: u64, reachable: [bool; 3]) -> (Vec<Standing>, Verdict) {
+        let member = |(id, reachable)| Member {
+            id,
+            reachable,
+            matched_index: 7,
+            ..Member::default()
+        };
+        let view = Cluster {
+            members: (1..).zip(reachable).map(member).collect(),
+            answered_by: 1,
+            leader_id,
+            commit_index: 10,
+            applied_index: 10,
+            ..Cluster::default()
+        };
+        let answers = [Answer {
+            address: "this controller".into(),
+            said: Ok(Reply {
+                cluster: view.clone(),
+                hashes: BTreeMap::new(),
+                skew_ms: None,
+                took_ms: 0,
+            }),
+        }];
+        let all = view.members.iter().map(|it| standing(&answers, &view, it));
+        (all.collect(), known_margin(&answers, &view).verdict)
+    }
+
+    #[test]
+    fn one_controller_reports_only_what_it_knows() {
+        use Standing::{Silent, Unknown, Up};
+        let own = Up(Some(0));
+        let leader = seen(1, [true, true, false]);
+        assert_eq!(leader, (vec![own, Up(Some(3)), Silent], Verdict::Warn));
+        let follower = seen(2, [true, true, false]);
+        assert_eq!(follower, (vec![own, Up(None), Unknown], Verdict::Ok));
+        let alone = seen(0, [true, false, false]);
+        assert_eq!(alone, (vec![own, Unknown, Unknown], Verdict::Fail));
     }
 }

@@ -32,6 +32,12 @@ pub fn check(load: &Load) -> Vec<Check> {
     checks
 }
 
+/// Replaces [`check`] while there is no leader.
+pub fn unchecked() -> Check {
+    let todo = "bring the controllers back first";
+    Check::warn(AREA, "nodes, instances", "not checked: no leader", todo)
+}
+
 /// A few names and how many more.
 fn named<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();

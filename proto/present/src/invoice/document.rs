@@ -7,10 +7,10 @@ use super::{decimal, describe, quantity, rounded, title};
 use crate::text::{escape, money, percent};
 
 /// Description, quantity, unit, unit price and amount.
-pub(super) type Row = [String; 5];
+pub type Row = [String; 5];
 
 /// Every text is escaped.
-pub(super) struct Document {
+pub struct Document {
     pub title: &'static str,
     pub number: String,
     /// Each party's role and lines, starting with its name.

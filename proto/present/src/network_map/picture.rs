@@ -1,5 +1,6 @@
 //! Renders a network map as SVG: the internet on top, and below it one column per network with its
-//! subnets, ports and load balancers.
+//! subnets, ports and load balancers. Colors are presentation attributes, which a strict content
+//! security policy allows and a style sheet overrides through the classes.
 
 use nube_proto::v1::{MappedNetwork, NetworkMap};
 use svg::Document;
@@ -18,12 +19,18 @@ pub fn svg(map: &NetworkMap) -> String {
     let rows = map.networks.iter().map(|one| lines(one).len()).max();
     let width = MARGIN + columns * (COLUMN + MARGIN);
     let height = TOP + (rows.unwrap_or(0) + 2) * LINE + MARGIN;
+    let background = Rectangle::new()
+        .set("class", "background")
+        .set("width", width)
+        .set("height", height)
+        .set("fill", "none");
     let mut picture = Document::new()
         .set("viewBox", (0, 0, width, height))
         .set("width", width)
         .set("height", height)
         .set("font-family", "sans-serif")
         .set("font-size", 13)
+        .add(background)
         .add(area(MARGIN, MARGIN, width - 2 * MARGIN, 36, "#dbeafe"))
         .add(label(2 * MARGIN, MARGIN + 23, "internet"));
     for (at, network) in map.networks.iter().enumerate() {
@@ -34,6 +41,7 @@ pub fn svg(map: &NetworkMap) -> String {
 
 fn area(x: usize, y: usize, width: usize, height: usize, fill: &str) -> Rectangle {
     Rectangle::new()
+        .set("class", "box")
         .set("x", x)
         .set("y", y)
         .set("width", width)
@@ -44,7 +52,10 @@ fn area(x: usize, y: usize, width: usize, height: usize, fill: &str) -> Rectangl
 }
 
 fn label(x: usize, y: usize, text: &str) -> Text {
-    Text::new(escape(text)).set("x", x).set("y", y)
+    Text::new(escape(text))
+        .set("class", "text")
+        .set("x", x)
+        .set("y", y)
 }
 
 /// The indentation level and text of each line.
@@ -83,6 +94,7 @@ fn draw(mut picture: Document, mapped: &MappedNetwork, x: usize) -> Document {
     if network.internet_gateway {
         let middle = x + COLUMN / 2;
         let way = Line::new()
+            .set("class", "edge")
             .set("x1", middle)
             .set("x2", middle)
             .set("y1", MARGIN + 36)
@@ -90,7 +102,7 @@ fn draw(mut picture: Document, mapped: &MappedNetwork, x: usize) -> Document {
             .set("stroke", "#475569");
         picture = picture
             .add(way)
-            .add(label(middle + 6, TOP - 20, "internet gateway"));
+            .add(label(middle + 6, TOP - 20, "internet gateway").set("class", "muted"));
     }
     picture = picture
         .add(area(x, TOP, COLUMN, height, "#f8fafc"))

@@ -1,7 +1,8 @@
 //! Failpoints: named points next to each durable step, where a test can abort the process to
 //! simulate a crash. `NUBE_FAILPOINT=POINT@VISIT` aborts when POINT is reached for the VISITth
-//! time. They exist only in builds with debug assertions; a release build does not read the
-//! variable.
+//! time. With `:stop` appended, the process stops there until it gets SIGCONT, so that a test can
+//! break something else at that step. Failpoints exist only in builds with debug assertions; a
+//! release build does not read the variable.
 
 /// The environment variable that names the failpoint and the visit.
 pub const SWITCH: &str = "NUBE_FAILPOINT";
@@ -20,20 +21,29 @@ mod armed {
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    const SIGSTOP: std::ffi::c_int = 19;
+
+    unsafe extern "C" {
+        safe fn raise(signal: std::ffi::c_int) -> std::ffi::c_int;
+    }
+
     /// The parsed variable, read when the first failpoint is reached.
     struct Armed {
         point: String,
         visit: u64,
         visits: AtomicU64,
+        stops: bool,
     }
 
     static ARMED: LazyLock<Option<Armed>> = LazyLock::new(|| {
         let text = std::env::var(super::SWITCH).ok()?;
-        let (point, visit) = parse(&text)?;
+        let stopping = text.strip_suffix(":stop");
+        let (point, visit) = parse(stopping.unwrap_or(&text))?;
         Some(Armed {
             point: point.to_owned(),
             visit,
             visits: AtomicU64::new(0),
+            stops: stopping.is_some(),
         })
     });
 
@@ -47,7 +57,12 @@ mod armed {
         let Some(armed) = ARMED.as_ref().filter(|armed| armed.point == point) else {
             return;
         };
-        if armed.visits.fetch_add(1, Ordering::Relaxed) + 1 == armed.visit {
+        if armed.visits.fetch_add(1, Ordering::Relaxed) + 1 != armed.visit {
+            return;
+        }
+        if armed.stops {
+            raise(SIGSTOP);
+        } else {
             eprintln!("failpoint {point}, visit {}: the process ends", armed.visit);
             std::process::abort();
         }

@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 /// include which.
 const ALLOWED: &str = "
 AccessKeyService: ConfirmAccessKey a, CreateAccessKey s, DeleteAccessKey s, ListAccessKeys s, WhoAmI s
+AccessKeyService: CreateSession s, EndSession s
 AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, DisassociateAddress m
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
@@ -169,6 +170,9 @@ impl World {
         assert_eq!(find_id(&rest), None);
         let group = other(&["scaling-group", "create", "theirs", "micro", "--size", "0"])?;
         let volume = other(&["volume", "create", "theirs", "--size", "1GiB"])?;
+        other(&["backup", "create", "--volume", "theirs", "--name", "theirs"])?;
+        let backup = other(&["backup", "show", "theirs"])?;
+        let operations = other(&["operation", "list"])?;
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");
         anyhow::ensure!(find_id(&image).is_some(), "{image}");
         Ok(BTreeMap::from([
@@ -178,6 +182,8 @@ impl World {
             ("scaling_group", id(&group)?),
             ("snapshot", id(&snapshot)?),
             ("volume", id(&volume)?),
+            ("backup", id(&backup)?),
+            ("operation", id(&operations)?),
         ]))
     }
 
@@ -394,7 +400,7 @@ fn bad_values(field: &FieldDescriptor) -> Vec<(&'static str, Value)> {
 
 const A_QUOTE: &str = "a quote";
 /// Filter fields. They are only compared with stored values, so any printable text is valid.
-const SEARCHED: [&str; 2] = ["resource", "actor"];
+const SEARCHED: [&str; 3] = ["resource", "actor", "search"];
 
 /// Fields that accept the largest number or arbitrary text.
 const LEGAL: [(&str, &str); 9] = [

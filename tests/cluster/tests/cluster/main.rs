@@ -15,6 +15,7 @@ mod partitions;
 mod renewal;
 mod replace;
 mod scaling_group;
+mod sessions;
 mod shared_images;
 mod shares;
 mod ssh_keys;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::Context;
-use nube_e2e::storage::{PATIENCE, as_root, device, host_of, text};
-use nube_harness::{Cloud, Size, eventually, guest_of, run};
+use nube_harness::storage::{as_root, device, host_of, text};
+use nube_harness::{Cloud, PATIENCE, Size, eventually, guest_of, run};
 
 /// Backs up the volume `data`. Returns the id and the stored MiB of the newest backup.
 fn back_up(cloud: &Cloud) -> anyhow::Result<(String, u64)> {

@@ -1,12 +1,15 @@
 //! An instance with its root on Ceph survives the loss of its host, which is then fenced.
 
+mod database;
+mod outage;
+
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
-use nube_e2e::storage::{PATIENCE, text};
 use nube_harness::lab::{self, Cuts, Lab, Plan};
-use nube_harness::{Ceph, Finished, eventually, micro_image, run};
+use nube_harness::storage::text;
+use nube_harness::{Ceph, Cloudctl, Finished, PATIENCE, eventually, run};
 
 const PLAN: Plan = Plan {
     controllers: 1,
@@ -21,18 +24,27 @@ const WRITER: &str = "(n=0; while :; do
     until [ -e synced ] && [ $(cat synced) -ge 10 ]; do sleep 0.2; done; cat synced";
 
 fn ssh(lab: &Lab, script: &str) -> anyhow::Result<String> {
-    let said = lab.ctl(&["ssh", "--boot-wait", "180", "db", "--", script])?;
-    Ok(said.trim().to_owned())
+    lab.ssh("db", &[script])
+}
+
+fn import(lab: &Lab, name: &str) -> anyhow::Result<()> {
+    let image = nube_harness::image(name)?;
+    let image = image.to_str().context("a UTF-8 path")?;
+    lab.ctl(&["image", "import", image]).map(drop)
+}
+
+/// Gives the hosts Ceph, and the project the micro image and an SSH key.
+fn prepare(lab: &mut Lab, ceph: &Ceph) -> anyhow::Result<()> {
+    for host in lab.real_hosts() {
+        lab.configure(&host, &ceph.setting())?;
+    }
+    import(lab, "micro")?;
+    lab.ctl(&["ssh-key", "generate", "me"]).map(drop)
 }
 
 /// Launches `db` from a Ceph volume, and returns the volume's id.
 fn launch(lab: &mut Lab, ceph: &Ceph) -> anyhow::Result<String> {
-    for host in lab.real_hosts() {
-        lab.configure(&host, &ceph.setting())?;
-    }
-    let image = micro_image()?;
-    lab.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
-    lab.ctl(&["ssh-key", "generate", "me"])?;
+    prepare(lab, ceph)?;
     let create = ["volume", "create", "root", "--image", "micro"];
     eventually("a host offers Ceph", PATIENCE, || {
         lab.ctl(&[&create[..], &["--backend", "ceph"]].concat())
@@ -40,6 +52,21 @@ fn launch(lab: &mut Lab, ceph: &Ceph) -> anyhow::Result<String> {
     let launch = ["launch", "--boot-volume", "root", "--name", "db"];
     lab.ctl(&[&launch[..], &["--on-host-failure", "replace"]].concat())?;
     text(&lab.json(&["volume", "show", "root"])?, "id")
+}
+
+/// Returns when `db` runs on the other host. The old one still reaches Ceph, and its stopped agent
+/// leaves the image open.
+fn lose_host(lab: &mut Lab, old: &str) -> anyhow::Result<()> {
+    let mut cuts = Cuts::default();
+    cuts.between(&lab.controllers(), &[old.to_owned()]);
+    lab.daemon(old)?.pause()?;
+    lab.cut(&cuts)?;
+    eventually("it runs on the other host", PATIENCE * 2, || {
+        let now = lab.json(&["show", "db"])?;
+        let runs = now["state"] == "INSTANCE_STATE_RUNNING";
+        anyhow::ensure!(runs && now["node_name"] != old, "{now:#}");
+        Ok(())
+    })
 }
 
 /// Sends a request to a host's storage daemon, as that host's VM would.
@@ -60,17 +87,7 @@ fn synced_records_survive_a_lost_host_that_cannot_write_again() -> anyhow::Resul
         request(&socket, "read 0 4k")?.ok()?;
         let synced: u64 = ssh(lab, WRITER)?.parse()?;
 
-        // The host still reaches Ceph, and its stopped agent leaves the image open.
-        let mut cuts = Cuts::default();
-        cuts.between(&lab.controllers(), std::slice::from_ref(&old));
-        lab.daemon(&old)?.pause()?;
-        lab.cut(&cuts)?;
-        eventually("it runs on the other host", PATIENCE * 2, || {
-            let now = lab.json(&["show", "db"])?;
-            let runs = now["state"] == "INSTANCE_STATE_RUNNING";
-            anyhow::ensure!(runs && now["node_name"] != old.as_str(), "{now:#}");
-            Ok(())
-        })?;
+        lose_host(lab, &old)?;
         let numbers: Vec<String> = (1..=synced).map(|n| n.to_string()).collect();
         let read = format!("head -n {synced} records");
         assert_eq!(ssh(lab, &read)?, numbers.join("\n"));
@@ -106,8 +123,7 @@ fn guests_with_ceph_volumes_move_and_keep_their_data() -> anyhow::Result<()> {
         assert_eq!(ssh(lab, &read)?, synced.to_string());
         ctl("delete db --wait")?;
 
-        let image = nube_harness::image("micro-container")?;
-        lab.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
+        import(lab, "micro-container")?;
         ctl("volume create data --backend ceph --size 32MiB")?;
         ctl("launch micro-container --name db --volume data:/data")?;
         ssh(lab, "echo kept >/data/file")?;

@@ -146,7 +146,7 @@ fn the_second_disk_of_an_ova_becomes_a_volume() -> anyhow::Result<()> {
     }
     import(&cloud, &packed, "two")?;
     cloud.ctl(&["launch", "micro", "--name", "vm", "--volume", "two-disk2"])?;
-    let device = nube_e2e::storage::device(&cloud, "vm", "two-disk2")?;
+    let device = nube_harness::storage::device(&cloud, "vm", "two-disk2")?;
     assert_eq!(cloud.ssh("vm", &["head -n 1", &device])?, "second");
     Ok(())
 }

@@ -44,3 +44,4 @@ mod snapshot;
 mod system_container;
 mod user_data;
 mod volumes;
+mod web;

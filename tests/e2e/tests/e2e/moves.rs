@@ -1,12 +1,14 @@
 //! A running VM moves between hosts without losing a write or a connection, also if a process dies
 //! during the move. A container is stopped for its move.
 
-use anyhow::Context;
-use nube_e2e::launch;
-use nube_e2e::storage::{PATIENCE, as_root, device, host_of, other_host, text};
-use nube_harness::{Cloud, Size, eventually, guest_of};
+mod faults;
 
-const DETACHED: &str = "</dev/null >/dev/null 2>&1 &";
+use nube_harness::storage::{host_of, other_host, text};
+use nube_harness::{Cloud, Cloudctl, Process, Size, Workload, guest_of};
+use serde_json::Value;
+
+const SUCCEEDED: &str = "OPERATION_STATE_SUCCEEDED";
+const PAUSE_S: f32 = 0.1;
 const SOURCE_POINTS: [&str; 4] = ["move-offered", "move-mirrored", "move-paused", "move-sent"];
 const TARGET_POINTS: [&str; 5] = [
     "move-prepared",
@@ -16,125 +18,99 @@ const TARGET_POINTS: [&str; 5] = [
     "move-resumed",
 ];
 
-/// The VM `writer` syncs numbered records to its root disk and to a volume, and then sends each to
-/// the container `peer`. All use one TCP connection, which neither end would open again.
-struct Workload {
-    cloud: Cloud,
-    id: String,
-    disk: String,
+fn start(controllers: u32) -> anyhow::Result<(Cloud, Workload)> {
+    let cloud = Cloud::up(Size {
+        controllers,
+        nodes: 2,
+    })?;
+    cloud.import("micro-container")?;
+    let workload = Workload::start(&cloud, PAUSE_S)?;
+    Ok((cloud, workload))
 }
 
-impl Workload {
-    fn start(controllers: u32) -> anyhow::Result<Self> {
-        let cloud = Cloud::up(Size {
-            controllers,
-            nodes: 2,
-        })?;
-        cloud.import("micro-container")?;
-        cloud.ctl(&["launch", "micro-container", "--name", "peer"])?;
-        let peer = text(&cloud.json(&["show", "peer"])?, "private_ip")?;
-        // `nc` closes the connection when its input ends.
-        let listen = format!("(sleep 86400 | nc -l -p 7000 >received) {DETACHED}");
-        cloud.ssh("peer", &[&listen])?;
-        cloud.ctl(&["volume", "create", "data", "--size", "32MiB"])?;
-        let id = text(&launch(&cloud, "writer", &["--volume", "data"])?, "id")?;
-        let disk = device(&cloud, "writer", "data")?;
-        let write = format!(
-            "(n=0; until [ -e enough ]; do
-                n=$((n + 1)); echo $n >>records; sync
-                echo $n | dd of={disk} bs=512 seek=$n conv=notrunc,sync,fsync
-                echo $n; sleep 0.1
-            done | nc {peer} 7000) {DETACHED}"
-        );
-        cloud.ssh("writer", &[&write])?;
-        let workload = Self { cloud, id, disk };
-        workload.goes_on()?;
-        Ok(workload)
-    }
+/// Waits until more records arrive, and only one host has a process for the VM.
+fn goes_on(cloud: &Cloud, workload: &Workload) -> anyhow::Result<()> {
+    Workload::goes_on(cloud)?;
+    cloud.until("one copy runs", || guest_of(&workload.id).map(drop))
+}
 
-    fn received(&self) -> anyhow::Result<u64> {
-        Ok(self.cloud.ssh("peer", &["wc -l <received"])?.parse()?)
-    }
+fn move_live(cloud: &Cloud, workload: &Workload) -> anyhow::Result<()> {
+    let target = other_host(&host_of(cloud, "writer")?);
+    cloud.ctl(&["move", "writer", "--to", &target])?;
+    assert_eq!(host_of(cloud, "writer")?, target);
+    goes_on(cloud, workload)
+}
 
-    /// Waits until more records arrive, and only one host has a process for the VM.
-    fn goes_on(&self) -> anyhow::Result<()> {
-        let before = eventually("the peer answers", PATIENCE, || self.received())?;
-        eventually("more records arrive", PATIENCE, || {
-            anyhow::ensure!(self.received()? > before, "still {before}");
-            guest_of(&self.id).map(drop)
-        })
-    }
+/// Restarts the agent that passes `point` with that failpoint, and begins a move. `mode` is the
+/// failpoint's suffix. Returns the operation's id and the agent, once that has died or stopped.
+fn move_until(cloud: &Cloud, point: &str, mode: &str) -> anyhow::Result<(String, Process)> {
+    let source = host_of(cloud, "writer")?;
+    let node = match SOURCE_POINTS.contains(&point) {
+        true => source,
+        false => other_host(&source),
+    };
+    println!("{node} is armed with {point}{mode}");
+    cloud.process(&node)?.kill()?;
+    cloud.start_to_crash(&format!("{point}@1{mode}"))?;
+    let agent = cloud.process(&node)?;
+    let id = cloud.until("the move is accepted", || Workload::begin_move(cloud))?;
+    cloud.until(point, || {
+        anyhow::ensure!(!agent.is_alive() || agent.is_paused(), "it is running");
+        Ok(())
+    })?;
+    Ok((id, agent))
+}
 
-    fn move_live(&self) -> anyhow::Result<()> {
-        let target = other_host(&host_of(&self.cloud, "writer")?);
-        self.cloud.ctl(&["move", "writer", "--to", target])?;
-        assert_eq!(host_of(&self.cloud, "writer")?, target);
-        self.goes_on()
-    }
+/// Holds a move at `point` while `fault` runs. Returns the operation when it has ended.
+fn move_with_fault(
+    cloud: &Cloud,
+    point: &str,
+    fault: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<Value> {
+    let (id, agent) = move_until(cloud, point, ":stop")?;
+    fault()?;
+    agent.resume()?;
+    ended(cloud, &id)
+}
 
-    /// Moves the VM while an agent dies at `point`. The move may succeed or fail.
-    fn move_with_crash(&self, point: &str, with_leader: bool) -> anyhow::Result<()> {
-        let cloud = &self.cloud;
-        let source = host_of(cloud, "writer")?;
-        let target = other_host(&source);
-        let is_source = SOURCE_POINTS.contains(&point);
-        let node = if is_source { source.as_str() } else { target };
-        println!("{node} dies at {point}; the leader too: {with_leader}");
-        cloud.process(node)?.kill()?;
-        cloud.start_to_crash(&format!("{point}@1"))?;
-        let doomed = cloud.process(node)?;
-        let leader = cloud.process(&format!("controller-{}", cloud.leader()?))?;
-        eventually("the move is accepted", PATIENCE, || {
-            cloud.ctl(&["move", "writer", "--to", target, "--no-wait"])
-        })?;
-        eventually(point, PATIENCE, || {
-            anyhow::ensure!(!doomed.is_alive(), "it is alive");
-            Ok(())
-        })?;
-        if with_leader {
-            leader.kill()?;
-        }
-        cloud.start()?;
-        let state = eventually("the move ends", PATIENCE, || {
-            let list = cloud.json(&["operation", "list"])?;
-            let all = list["operations"].as_array().context("operations")?.iter();
-            let last = all.max_by_key(|operation| operation["created_at_ms"].as_str());
-            let state = text(last.context("an operation")?, "state")?;
-            anyhow::ensure!(state != "OPERATION_STATE_RUNNING", "{last:?}");
-            Ok(state)
-        })?;
-        let has_moved = host_of(cloud, "writer")? == target;
-        assert_eq!(has_moved, state == "OPERATION_STATE_SUCCEEDED", "{state}");
-        self.goes_on()
+/// Moves the VM while an agent dies at `point`. The move may succeed or fail.
+fn move_with_crash(cloud: &Cloud, point: &str, with_leader: bool) -> anyhow::Result<Value> {
+    let leader = leader(cloud)?;
+    let (id, _) = move_until(cloud, point, "")?;
+    if with_leader {
+        leader.kill()?;
     }
+    cloud.start()?;
+    ended(cloud, &id)
+}
 
-    /// Stops the writer, and checks that both disks and the peer have every record. Returns them.
-    fn finish(&self) -> anyhow::Result<String> {
-        let cloud = &self.cloud;
-        let stop = "touch enough; while pidof nc >/dev/null; do sleep 0.2; done";
-        cloud.ssh("writer", &[stop])?;
-        as_root(cloud, "writer", "echo 3 >/proc/sys/vm/drop_caches")?;
-        let count = self.received()?;
-        let numbers: Vec<String> = (1..=count).map(|n| n.to_string()).collect();
-        let expected = numbers.join("\n");
-        assert_eq!(cloud.ssh("peer", &["cat received"])?, expected);
-        assert_eq!(cloud.ssh("writer", &["cat records"])?, expected);
-        let disk = &self.disk;
-        let read = format!("dd if={disk} bs=512 skip=1 count={count} | tr -d '\\000'");
-        assert_eq!(cloud.ssh("writer", &[&read])?, expected);
-        cloud.verify_bill()?;
-        Ok(expected)
-    }
+fn leader(cloud: &Cloud) -> anyhow::Result<Process> {
+    cloud.process(&format!("controller-{}", cloud.leader()?))
+}
+
+/// Waits for the end of a move, and checks that the VM is where its result says.
+fn ended(cloud: &Cloud, id: &str) -> anyhow::Result<Value> {
+    let operation = cloud.until("the move ends", || {
+        let now = cloud.json(&["operation", "show", id])?;
+        anyhow::ensure!(text(&now, "state")? != "OPERATION_STATE_RUNNING", "{now:#}");
+        Ok(now)
+    })?;
+    println!("{} {}", operation["state"], operation["problem"]);
+    let place = match operation["state"] == SUCCEEDED {
+        true => "target_node_name",
+        false => "source_node_name",
+    };
+    assert_eq!(operation[place], host_of(cloud, "writer")?, "{operation:#}");
+    Ok(operation)
 }
 
 #[test]
 fn a_vm_moves_live_and_a_container_is_evacuated() -> anyhow::Result<()> {
-    let workload = Workload::start(1)?;
-    workload.move_live()?;
-    workload.move_live()?;
-    let records = workload.finish()?;
+    let (cloud, workload) = &start(1)?;
+    move_live(cloud, workload)?;
+    move_live(cloud, workload)?;
+    let records = workload.finish(cloud)?;
 
-    let cloud = &workload.cloud;
     cloud.ctl(&["delete", "writer", "--wait"])?;
     let host = host_of(cloud, "peer")?;
     cloud.ctl(&["node", "drain", &host, "--evacuate"])?;
@@ -147,20 +123,21 @@ fn a_vm_moves_live_and_a_container_is_evacuated() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long: moves a VM ten times"]
 fn ten_moves_lose_nothing() -> anyhow::Result<()> {
-    let workload = Workload::start(1)?;
+    let (cloud, workload) = &start(1)?;
     for _ in 0..10 {
-        workload.move_live()?;
+        move_live(cloud, workload)?;
     }
-    workload.finish().map(drop)
+    workload.finish(cloud).map(drop)
 }
 
 fn crash_at_every_step(controllers: u32, with_leader: bool) -> anyhow::Result<()> {
-    let workload = Workload::start(controllers)?;
+    let (cloud, workload) = &start(controllers)?;
     for point in SOURCE_POINTS.into_iter().chain(TARGET_POINTS) {
-        workload.move_with_crash(point, with_leader)?;
+        move_with_crash(cloud, point, with_leader)?;
+        goes_on(cloud, workload)?;
     }
-    workload.move_live()?;
-    workload.finish().map(drop)
+    move_live(cloud, workload)?;
+    workload.finish(cloud).map(drop)
 }
 
 #[test]
@@ -173,4 +150,20 @@ fn a_crash_of_an_agent_at_any_step_loses_nothing() -> anyhow::Result<()> {
 #[ignore = "long: kills an agent and the leader at nine steps of a move"]
 fn a_crash_of_the_leader_at_any_step_loses_nothing() -> anyhow::Result<()> {
     crash_at_every_step(3, true)
+}
+
+#[test]
+#[ignore = "long: kills the leader at nine steps of a move"]
+fn a_new_leader_finishes_a_move_from_any_step() -> anyhow::Result<()> {
+    let (cloud, workload) = &start(3)?;
+    let steps = || {
+        for point in SOURCE_POINTS.into_iter().chain(TARGET_POINTS) {
+            let operation = move_with_fault(cloud, point, || leader(cloud)?.kill())?;
+            assert_eq!(operation["state"], SUCCEEDED, "{operation:#}");
+            cloud.start()?;
+            goes_on(cloud, workload)?;
+        }
+        workload.finish(cloud).map(drop)
+    };
+    steps().inspect_err(|_| cloud.print_logs())
 }

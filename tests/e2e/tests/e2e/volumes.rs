@@ -1,7 +1,7 @@
 //! Volumes are attached and detached while their guests run. They grow, and outlive the guests.
 
-use nube_e2e::storage::{PATIENCE, as_root, device, host_of, other_host};
-use nube_harness::{Cloud, Size, eventually};
+use nube_harness::storage::{as_root, device, host_of, other_host};
+use nube_harness::{Cloud, PATIENCE, Size, eventually};
 
 #[test]
 fn a_volume_grows_in_a_running_vm_and_outlives_it() -> anyhow::Result<()> {

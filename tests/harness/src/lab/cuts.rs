@@ -50,7 +50,7 @@ impl Cuts {
 }
 
 /// Only addresses and numbers are interpolated, so nothing needs escaping.
-fn rules(senders: &[String], loss_percent: u8) -> String {
+pub(crate) fn rules(senders: &[String], loss_percent: u8) -> String {
     // Declaring the table first lets the deletion succeed if it does not exist.
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\n");
     if senders.is_empty() && loss_percent == 0 {

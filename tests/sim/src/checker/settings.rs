@@ -20,6 +20,7 @@ pub fn mark(state: &State, command: &Command, outcome: &Outcome, marks: &mut Mar
         (Command::RevokeSshKey(_), _) => "an SSH key was revoked",
         (Command::ReportKeys(_), _) => "a host reported on SSH keys",
         (Command::OnboardProject(_), _) => "a project was onboarded",
+        (Command::EndSession(..), _) => "a login session was ended",
         (Command::ArchiveRows(rows), _) if matches!(rows.dropped, Dropped::Labels(..)) => {
             "earlier labels were archived"
         }

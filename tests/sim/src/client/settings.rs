@@ -1,10 +1,11 @@
-//! Client operations on labels, instance settings and SSH keys, and onboarding. They are drawn from
-//! the reference state, so they may be outdated when they are applied.
+//! Client operations on labels, instance settings and SSH keys, onboarding and logouts. They are
+//! drawn from the reference state, so they may be outdated when they are applied.
 
 use nube_state::command::{
     CreatePrincipal, CreateProject, LaunchOptions, OnboardProject, RebuildInstance, RevokeSshKey,
     SetLabels, UpdateInstance,
 };
+use nube_state::session::Session;
 use nube_state::{Command, DesiredState, Instance, Kind, PrincipalKind, SshKey, State, network};
 use nube_types::{AccessKeyId, Labels, Mib, NetworkId, PrincipalId, ProjectId, TimestampMs};
 use rand::Rng;
@@ -48,6 +49,12 @@ pub fn draw(
             fingerprint: key?.fingerprint.clone(),
         }),
         23 => onboard(random, fresh),
+        24..=26 => {
+            let key = state.access_keys.iter().choose(random)?;
+            let mut session = Session::new(state, key, random.random());
+            session.expires_at = soon(random, state);
+            Command::EndSession(key.id, session)
+        }
         _ => return None,
     })
 }

@@ -23,9 +23,7 @@ pub fn vm_runs_under_kvm(host: &Host) -> Result<()> {
 
 pub fn vm_uses_vhost_net(host: &Host) -> Result<()> {
     let cgroup = cluster::cgroup(host, VM)?;
-    let files = host.run(&format!(
-        "for pid in $(cat {cgroup}/cgroup.procs); do ls -l /proc/$pid/fd; done"
-    ))?;
+    let files = cluster::open_files(host, &cgroup)?;
     ensure!(files.contains("/dev/vhost-net"), "QEMU's files:\n{files}");
     // QEMU falls back to its own virtio-net if vhost does not start. The worker is a
     // kernel thread up to Linux 6.3 and a thread of QEMU after that.

@@ -1,6 +1,6 @@
 //! Tests of the table and CSV output of bills.
 
-use nube_proto::v1::BillLinePart;
+use nube_proto::v1::{BillLine, BillLinePart, InstanceKind};
 
 use super::*;
 

@@ -301,8 +301,11 @@ const CALLS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Has a `request_id` field but changes nothing.
-const READS: [&str; 1] = ["InstanceService/PreviewLaunch"];
+/// These have a `request_id` field, but no outcome is stored under it.
+const NOT_STORED: [&str; 2] = [
+    "AccessKeyService/EndSession",
+    "InstanceService/PreviewLaunch",
+];
 /// This cluster cannot remove its only member, has no invoice, and has no second host. These calls
 /// fail for the admin too, so they show only that weaker keys are refused before any lookup.
 const IMPOSSIBLE: [&str; 4] = [
@@ -475,7 +478,7 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
     let placeholders = placeholders(cloud, &receiver)?;
     let changes = methods.iter().filter(|method| {
         let asks = method.input().get_field_by_name("request_id").is_some();
-        asks && !READS.contains(&short(method).as_str())
+        asks && !NOT_STORED.contains(&short(method).as_str())
     });
     let place = |method: &&MethodDescriptor| {
         let name = short(method);

@@ -1,17 +1,24 @@
-//! Queries each controller for its local view, and the leader for nodes and instances.
+//! Collects the facts for `nube_present::health`: the local view of each controller, and the nodes,
+//! instances and prices.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use nube_client::error::Result;
-use nube_client::{Client, Link};
 use nube_present::health::cluster::{Answer, Reply};
 use nube_present::health::load::Load;
-use nube_proto::v1::GetClusterRequest;
+use nube_present::health::{self, Check};
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::invoice_service_client::InvoiceServiceClient;
+use nube_proto::v1::node_service_client::NodeServiceClient;
+use nube_proto::v1::price_service_client::PriceServiceClient;
+use nube_proto::v1::{
+    GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest, ListInstancesRequest,
+    ListNodesRequest,
+};
 
-use crate::commands::{cluster, instance, node};
-use crate::output::now_ms;
+use crate::error::{Error, Result};
+use crate::{Client, Link, call, pages};
 
 /// A controller that takes longer counts as unreachable.
 pub const SILENT: Duration = Duration::from_secs(3);
@@ -27,12 +34,7 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
         if round > 0 {
             tokio::time::sleep(PAUSE).await;
         }
-        let asked = client.each().map(|(address, channel)| async move {
-            let said = ask(channel).await;
-            let address = address.to_owned();
-            Answer { address, said }
-        });
-        let newer = futures::future::join_all(asked).await;
+        let newer = ask_all(client).await;
         answers = match round {
             0 => newer,
             _ => answers.into_iter().zip(newer).map(merge).collect(),
@@ -42,6 +44,19 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
         }
     }
     answers
+}
+
+/// One round of [`controllers`]. It needs no quorum.
+pub async fn ask_all(client: &Client) -> Vec<Answer> {
+    let mut asked = Vec::new();
+    for (address, link) in client.each() {
+        let address = address.to_owned();
+        asked.push(async move {
+            let said = ask(link).await;
+            Answer { address, said }
+        });
+    }
+    futures::future::join_all(asked).await
 }
 
 /// Whether all responding controllers were observed at a common log index.
@@ -112,32 +127,64 @@ fn reason(status: &tonic::Status) -> String {
 /// Clock skew from the `date` header, which is truncated to seconds, so 500 ms are added.
 fn skew_ms(date: &str, took: Duration) -> Option<i64> {
     let theirs = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
-    let ours = i64::try_from(now_ms()).ok()? - i64::try_from(took.as_millis() / 2).ok()?;
+    let ours =
+        jiff::Timestamp::now().as_millisecond() - i64::try_from(took.as_millis() / 2).ok()?;
     Some(theirs.as_millisecond() + 500 - ours)
 }
 
-pub async fn load(client: &Client) -> Result<Load> {
-    let cluster = cluster::get(client, false).await?;
+/// Checks nodes, instances, prices and invoices, which needs a leader. `adjust` may correct the
+/// facts first.
+pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec<Check> {
+    let first_line = |error: Error| error.render().lines().next().unwrap_or_default().to_owned();
+    let mut checks = match load(client).await.map_err(first_line) {
+        Ok(mut load) => {
+            adjust(&mut load);
+            health::load::check(&load)
+        }
+        Err(found) => vec![Check::fail(
+            "load",
+            "nodes, instances",
+            found,
+            "run this again",
+        )],
+    };
+    let todo = "upgrade all controllers, and run this again";
+    match billing(client).await.map_err(first_line) {
+        Ok(billing) => checks.extend(billing),
+        Err(found) => checks.push(Check::warn("bill", "prices", found, todo)),
+    }
+    checks
+}
+
+async fn load(client: &Client) -> Result<Load> {
+    let request = GetClusterRequest { stale: false };
+    let cluster = call!(
+        client,
+        "cluster status",
+        ClusterServiceClient.get_cluster(request)
+    )?;
+    let request = ListNodesRequest::default();
+    let nodes = pages!(client, "list nodes", NodeServiceClient.list_nodes(request) -> nodes);
+    let request = ListInstancesRequest::default();
+    let all = pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances);
     Ok(Load {
         now_ms: cluster.time_ms,
-        nodes: node::list_all(client).await?.nodes,
-        instances: instance::list_all(client, BTreeMap::new(), false)
-            .await?
-            .instances,
+        nodes: nodes.nodes,
+        instances: all.instances,
     })
 }
 
-#[cfg(test)]
-mod test {
-    use super::*;
-
-    #[test]
-    fn the_clock_is_read_from_the_header() {
-        let now = i64::try_from(now_ms()).expect("after 1970");
-        let date = "Sun, 06 Nov 1994 08:49:37 GMT";
-        let skew = skew_ms(date, Duration::ZERO).expect("a date");
-        // The test may take a while; the date is decades ago.
-        assert!((784_111_777_500 - now - skew).abs() < 60_000, "{skew}");
-        assert_eq!(skew_ms("yesterday", Duration::ZERO), None);
-    }
+async fn billing(client: &Client) -> Result<Vec<Check>> {
+    let book = call!(
+        client,
+        "price",
+        PriceServiceClient.get_prices(GetPricesRequest {})
+    )?;
+    let request = GetBillingDetailsRequest {};
+    let details = call!(
+        client,
+        "invoice",
+        InvoiceServiceClient.get_billing_details(request)
+    )?;
+    Ok(health::billing::check(&book, &details))
 }

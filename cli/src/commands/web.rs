@@ -1,0 +1,93 @@
+//! `web`: serves the web console on loopback, with the current context's credentials.
+
+use std::net::Ipv4Addr;
+use std::process::Stdio;
+use std::time::Duration;
+
+use axum::serve::ListenerExt;
+use clap::Args;
+use nube_client::error::{Context, Error, Result};
+use nube_console::{Access, Loopback};
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{App, whoami};
+use crate::args::Global;
+use crate::output::progress::warn;
+
+/// Limit on one call with its retries. It covers an election, and a page still gets an answer.
+const CALL_MAX: Duration = Duration::from_secs(15);
+
+/// Open the web console in your browser, until Ctrl-C.
+///
+/// Serves the console on 127.0.0.1 with the current context's credentials, and prints a link that
+/// logs one browser in. The link works once. If a controller fails, the console uses another one.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl web
+  cloudctl web --port 8080 --no-open")]
+pub struct Web {
+    /// Local port to listen on. [default: any free port]
+    #[arg(long, value_name = "PORT")]
+    pub port: Option<u16>,
+    /// Only print the link; do not open a browser.
+    #[arg(long)]
+    pub no_open: bool,
+}
+
+pub async fn run(app: &App, args: Web) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = crate::client::open(&Global {
+        timeout: app.global.timeout.or(Some(CALL_MAX)),
+        // One id for all changes would make each of them a repetition of the first.
+        request_id: None,
+        ..app.global.clone()
+    })?;
+    let wanted = args.port.unwrap_or(0);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).await;
+    let listener = listener.map_err(|error| {
+        Error::failed(format!("cannot listen on 127.0.0.1:{wanted}: {error}"))
+            .hint("choose another port, or leave out --port to take a free one")
+    })?;
+    let port = listener.local_addr().context("the local port")?.port();
+    whoami::get(&client).await?;
+
+    let (loopback, url) = Loopback::new(client, port);
+    let mut interrupt = signal(SignalKind::interrupt()).context("signals")?;
+    let answer = serde_json::json!({ "url": url });
+    app.output.value(&answer, |_| url.clone())?;
+    eprintln!("The link works once. Press Ctrl-C to stop the console.");
+    if !has_display() {
+        eprintln!(
+            "To open it on another machine, first run this there:\n  \
+             ssh -N -L {port}:127.0.0.1:{port} USER@THIS_HOST"
+        );
+    } else if !args.no_open {
+        tokio::spawn(open_browser(url));
+    }
+
+    // Nagle's algorithm would delay the terminal's echo.
+    let listener = listener.tap_io(|tcp| drop(tcp.set_nodelay(true)));
+    let router = nube_console::router(Access::Loopback(Box::new(loopback)));
+    tokio::select! {
+        result = axum::serve(listener, router) => result.context("serving the console"),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+/// Without a display, `xdg-open` would start a text browser, which uses up the link.
+fn has_display() -> bool {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")
+}
+
+async fn open_browser(url: String) {
+    let mut command = Command::new("xdg-open");
+    // In its own process group, the browser outlives Ctrl-C.
+    command.arg(url).process_group(0).stdin(Stdio::null());
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    if !command.status().await.is_ok_and(|status| status.success()) {
+        warn("`xdg-open` did not start a browser; open the link yourself");
+    }
+}

@@ -1,0 +1,87 @@
+//! The life of a form: show, preview, check its token, submit once, and keep what was typed.
+
+use std::fmt::Display;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use nube_client::error::{Error, Exit, Result};
+
+use crate::access::{is_same, random};
+use crate::route::Call;
+use crate::values::segment;
+use crate::view::{self, Form, Page, Problem};
+use crate::visit::Visit;
+
+/// The redirect follows at once.
+const NOTICE_SECONDS: u64 = 30;
+
+pub enum Done {
+    /// Go to this path, and show this notice there.
+    Go(String, String),
+    /// For a secret that is shown only once.
+    Show(Box<Page>),
+}
+
+impl Done {
+    pub fn go(path: impl Display, notice: impl Display) -> Self {
+        Self::Go(path.to_string(), notice.to_string())
+    }
+
+    pub fn show(page: Page) -> Self {
+        Self::Show(Box::new(page.fixed()))
+    }
+}
+
+pub async fn run(visit: Visit, form: Call<Form>, submit: Call<Done>) -> Result<Response> {
+    let sent = visit.request_id();
+    let token = visit.form_token(&visit.link(&visit.path), &sent);
+    let is_own = is_same(visit.values.get("_token"), &token);
+    let (status, problem, request_id) = if !visit.is_posted {
+        (StatusCode::OK, None, random())
+    } else if !is_own {
+        let text = "This form is from an earlier login, so nothing was changed. Check it, and submit it again.";
+        (
+            StatusCode::FORBIDDEN,
+            Some(Problem::of(&Error::failed(text))),
+            random(),
+        )
+    } else if visit.is_checked("_preview") {
+        (StatusCode::OK, None, sent)
+    } else {
+        match submit(visit.clone()).await {
+            Ok(done) => return Ok(finish(&visit, done)),
+            Err(error) if error.is_unauthenticated() => return Err(error),
+            // The change may have been committed, and only the same id makes a retry safe.
+            Err(error) if error.exit() == Exit::Unavailable => {
+                (view::status_of(&error), Some(Problem::of(&error)), sent)
+            }
+            Err(error) => (view::status_of(&error), Some(explain(&error)), random()),
+        }
+    };
+    let page = form(visit.clone())
+        .await?
+        .page(&visit, &request_id, problem);
+    Ok(view::respond(&visit, status, &page))
+}
+
+fn explain(error: &Error) -> Problem {
+    match error.reason() {
+        "REQUEST_ID_REUSED" => Problem::of(&Error::failed(
+            "This form was already submitted with other values. Submit it again to make a second change.",
+        )),
+        _ => Problem::of(error),
+    }
+}
+
+fn finish(visit: &Visit, done: Done) -> Response {
+    match done {
+        Done::Show(page) => view::respond(visit, StatusCode::OK, &page),
+        Done::Go(path, notice) => {
+            // A cookie has at most 4 KiB.
+            let notice: String = notice.chars().take(300).collect();
+            let notice = segment(&notice).to_string();
+            let cookie = visit.access.set_cookie("notice", &notice, NOTICE_SECONDS);
+            (cookie, Redirect::to(&visit.link(&path))).into_response()
+        }
+    }
+}

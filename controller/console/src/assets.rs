@@ -1,0 +1,116 @@
+//! Scripts, styles and the icon, compiled into the program.
+
+use std::io::Write;
+use std::sync::{LazyLock, OnceLock};
+
+use axum::extract::Path;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+const STYLE: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// A file of a package that `build.rs` has unpacked.
+macro_rules! package {
+    ($path:literal) => {
+        include_str!(concat!(env!("OUT_DIR"), "/", $path))
+    };
+}
+
+/// Name, type, and the parts of the content.
+const FILES: &[(&str, &str, &[&str])] = &[
+    (
+        "console.css",
+        STYLE,
+        &[
+            include_str!("../assets/theme.css"),
+            include_str!("../assets/frame.css"),
+            include_str!("../assets/parts.css"),
+            include_str!("../assets/tables.css"),
+            include_str!("../assets/forms.css"),
+        ],
+    ),
+    (
+        "console.js",
+        SCRIPT,
+        &[include_str!("../assets/console.js")],
+    ),
+    (
+        "terminal.css",
+        STYLE,
+        &[
+            package!("xterm/css/xterm.css"),
+            include_str!("../assets/terminal.css"),
+        ],
+    ),
+    (
+        "terminal.js",
+        SCRIPT,
+        &[include_str!("../assets/terminal.js")],
+    ),
+    (
+        "xterm.js",
+        SCRIPT,
+        &[
+            "/*\n",
+            package!("xterm/LICENSE"),
+            "*/\n",
+            package!("xterm/lib/xterm.js"),
+            "\n",
+            package!("addon-fit/lib/addon-fit.js"),
+        ],
+    ),
+    (
+        "icon.svg",
+        "image/svg+xml",
+        &[include_str!("../assets/icon.svg")],
+    ),
+];
+
+static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] =
+    [const { OnceLock::new() }; FILES.len()];
+
+/// It changes with any content, so browsers may cache an asset's URL for ever.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let mut hasher = blake3::Hasher::new();
+    for part in FILES.iter().flat_map(|it| it.2) {
+        hasher.update(part.as_bytes());
+    }
+    hasher.finalize().to_hex().chars().take(12).collect()
+});
+
+pub fn url(name: &str) -> String {
+    format!("/assets/{name}?v={}", *VERSION)
+}
+
+fn compress(text: &str) -> Option<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(text.as_bytes()).ok()?;
+    encoder.finish().ok()
+}
+
+pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
+    let found = FILES.iter().zip(&COMPRESSED).find(|it| it.0.0 == name);
+    let Some(((_, content_type, parts), compressed)) = found else {
+        return crate::route::not_found().await;
+    };
+    let common = [
+        (header::CONTENT_TYPE, *content_type),
+        (header::CACHE_CONTROL, "max-age=31536000, immutable"),
+        (header::VARY, "accept-encoding"),
+    ];
+    let accepted = headers
+        .get(header::ACCEPT_ENCODING)
+        .and_then(|it| it.to_str().ok());
+    match compressed.get_or_init(|| compress(&parts.concat())) {
+        Some(bytes) if accepted.is_some_and(|it| it.contains("gzip")) => (
+            common,
+            [(header::CONTENT_ENCODING, "gzip")],
+            bytes.as_slice(),
+        )
+            .into_response(),
+        _ => (common, parts.concat()).into_response(),
+    }
+}

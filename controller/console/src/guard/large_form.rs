@@ -1,0 +1,47 @@
+//! Limits how many large forms are in memory. Anyone can send one, and the login page returns it
+//! escaped, at up to five times its size.
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody, to_bytes};
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::view::plain;
+
+/// Logins and most forms are smaller, so a flood of large ones does not delay them.
+const SMALL_BYTES_MAX: u64 = 4 << 10;
+const TURN_WAIT: Duration = Duration::from_secs(15);
+static TURNS: Semaphore = Semaphore::const_new(32);
+
+/// Keeps the turn until the connection has written the page or is closed.
+struct Unsent {
+    page: Bytes,
+    _turn: SemaphorePermit<'static>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.page
+    }
+}
+
+pub async fn limit(request: Request, next: Next) -> Response {
+    let length = request.body().size_hint().upper();
+    if request.method() != Method::POST || length.is_some_and(|it| it <= SMALL_BYTES_MAX) {
+        return next.run(request).await;
+    }
+    let Ok(Ok(turn)) = tokio::time::timeout(TURN_WAIT, TURNS.acquire()).await else {
+        let text = "Too many large forms are arriving, so nothing was changed. Reload this page to send yours again.";
+        return plain(StatusCode::SERVICE_UNAVAILABLE, "The console is busy", text);
+    };
+    let (parts, body) = next.run(request).await.into_parts();
+    let Ok(page) = to_bytes(body, usize::MAX).await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    let unsent = Bytes::from_owner(Unsent { page, _turn: turn });
+    Response::from_parts(parts, Body::from(unsent))
+}

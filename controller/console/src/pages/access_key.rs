@@ -1,0 +1,208 @@
+//! Access keys: list, create and delete.
+
+use nube_client::error::{Error, Exit, Result};
+use nube_present::expiry::parse_ttl;
+use nube_present::text::{role, scope};
+use nube_proto::v1::access_key_service_client::AccessKeyServiceClient as Service;
+use nube_proto::v1::{
+    AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
+};
+
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{
+    Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone, Value,
+};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+const PATH: &str = "/access-keys";
+const ROLES: [(AccessRole, &str); 4] = [
+    (AccessRole::Viewer, "Reads the project"),
+    (AccessRole::Member, "Also creates and deletes resources"),
+    (AccessRole::Admin, "Also manages roles, keys and the budget"),
+    (
+        AccessRole::Operator,
+        "Manages hosts, and reads every project",
+    ),
+];
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, list),
+        Route::action("/access-keys/create", create_form, create),
+        Route::action("/access-keys/{id}/delete", delete_form, delete),
+    ]
+}
+
+fn expires(key: &AccessKey) -> Value {
+    let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+    match key.expires_at_ms {
+        _ if key.asleep => Value::badge("suspended", Tone::Bad),
+        0 => "Never".into(),
+        at if at <= now_ms => Value::badge("expired", Tone::Bad).detail(Value::time(at).text),
+        at => Value::time(at),
+    }
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListAccessKeysRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+    };
+    let list = call!(
+        visit.client,
+        "list access keys",
+        Service.list_access_keys(request)
+    )?;
+    let row = |key: &AccessKey| {
+        let is_own = key.id == visit.who.access_key_id;
+        let delete = Button::new("Delete", format!("{PATH}/{}/delete", segment(&key.id)));
+        vec![
+            Value::code(&key.id).detail(if is_own { "This login" } else { "" }),
+            Value::from(&key.principal_name),
+            Value::from(role(key.role())).detail(scope(key)),
+            Value::time(key.created_at_ms),
+            expires(key),
+            Value::buttons([delete]),
+        ]
+    };
+    let create = Button::new("Create a key", "/access-keys/create").primary();
+    let next = "Create a key for each program or person, so that you can revoke one at a time.";
+    let headings = ["Key", "Principal", "Role", "Created", "Expires", "Actions"];
+    let table = Table::new("Access keys", &headings)
+        .rows(list.access_keys.iter().map(row))
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty(
+            "No access keys yet",
+            next,
+            Some(create.clone()),
+        ));
+    let page = Page::new("Access keys")
+        .summary("Keys for this console, `cloudctl` and the API.")
+        .button(create)
+        .card(Card::untitled().with(table))
+        .command(Command::new("access-key list"));
+    Ok(match visit.has(Role::Operator) {
+        true => page.watch_cluster(&["access_key"]),
+        false => page.watch(&["access_key"]),
+    })
+}
+
+pub fn lifetime_field() -> Field {
+    Field::text("ttl_seconds", "Lifetime of the key")
+        .example("90d")
+        .help("From a minute to a year, such as `12h` or `90d`. Leave it empty for no limit.")
+        .flag("--ttl")
+}
+
+pub fn lifetime_seconds(visit: &Visit) -> Result<u64> {
+    let lifetime = visit.parse("ttl_seconds", parse_ttl)?;
+    Ok(lifetime.unwrap_or_default().as_secs())
+}
+
+/// Shows a new key with its token.
+pub fn secret(key: &AccessKey, token: &str) -> Card {
+    let warning = "Copy this token now, and keep it secret. It is not shown again.";
+    Card::new("Access key")
+        .with(Part::note(Tone::Warning, warning))
+        .with(Part::code("Token", token))
+        .with(Part::facts([
+            ("Key", Value::code(&key.id)),
+            ("Principal", Value::from(&key.principal_name)),
+            ("Role", Value::from(role(key.role())).detail(scope(key))),
+            ("Expires", expires(key)),
+        ]))
+}
+
+async fn create_form(visit: Visit) -> Result<Form> {
+    let is_operator = visit.has(Role::Operator);
+    let offered = ROLES
+        .iter()
+        .filter(|it| is_operator || it.0 != AccessRole::Operator);
+    let roles = Field::new(Control::Radios, "role", "Role")
+        .choices(offered.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
+        .help("At most the role of the key's principal.")
+        .flag("--role");
+    let mut form = Form::new(
+        "Create an access key",
+        "Create key",
+        Command::new("access-key create"),
+    )
+    .summary("The token is shown once. The key is revoked with the key that creates it.")
+    .parent("Access keys", PATH);
+    if visit.has(Role::ClusterAdmin) {
+        let principal = Field::text("principal", "Principal").flag("--principal");
+        form = form.field(match visit.who.access_key_id.is_empty() {
+            true => principal
+                .required()
+                .help("The user or service that owns the key."),
+            false => principal.help("The user or service that owns the key. Default: you."),
+        });
+    }
+    if is_operator {
+        let label = "For the cluster instead of this project";
+        form = form.field(Field::new(Control::Checkbox, "cluster", label).flag("--cluster"));
+    }
+    Ok(form.field(roles).field(lifetime_field()))
+}
+
+async fn create(visit: Visit) -> Result<Done> {
+    let chosen = ROLES.iter().find(|it| role(it.0) == visit.get("role"));
+    let chosen = chosen.ok_or_else(|| Error::invalid("role", "Choose a role."))?;
+    let request = CreateAccessKeyRequest {
+        request_id: visit.request_id(),
+        principal: visit.get("principal"),
+        project: match visit.is_checked("cluster") {
+            true => String::new(),
+            false => visit.who.project_id.clone(),
+        },
+        role: chosen.0.into(),
+        ttl_seconds: lifetime_seconds(&visit)?,
+    };
+    let made = call!(
+        visit.client,
+        "create access key",
+        Service.create_access_key(request)
+    )?;
+    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
+    Ok(Done::show(
+        Page::new("New access key")
+            .parent("Access keys", PATH)
+            .card(card),
+    ))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let id = visit.parameter("id");
+    let request = ListAccessKeysRequest::default();
+    let all =
+        pages!(visit.client, "list access keys", Service.list_access_keys(request) -> access_keys);
+    let key = all.access_keys.iter().find(|it| it.id == id);
+    let key = key.ok_or_else(|| Error::new(Exit::NotFound, "This access key does not exist."))?;
+    let loss = match id == visit.who.access_key_id {
+        true => {
+            "You are logged in with this key. It and all keys that were created with it stop working at once."
+        }
+        false => "This key and all keys that were created with it stop working at once.",
+    };
+    let command = Command::new("access-key delete").argument(&id);
+    Ok(Form::new(format!("Delete {id}"), "Delete key", command)
+        .summary(format!("It belongs to {}.", key.principal_name))
+        .parent("Access keys", PATH)
+        .note(Part::note(Tone::Warning, loss))
+        .danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteAccessKeyRequest {
+        request_id: visit.request_id(),
+        access_key: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "delete access key",
+        Service.delete_access_key(request)
+    )?;
+    Ok(Done::go(PATH, "Deleted the key."))
+}

@@ -1,0 +1,223 @@
+//! Public addresses: list, allocate, associate, disassociate and release.
+
+use nube_client::error::Result;
+use nube_present::text::money;
+use nube_proto::v1::address_service_client::AddressServiceClient;
+use nube_proto::v1::{
+    Address, AllocateAddressRequest, AssociateAddressRequest, DisassociateAddressRequest,
+    GetAddressRequest, ListAddressesRequest, ReleaseAddressRequest,
+};
+
+use super::{choice, label};
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Card, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+const LIST: &str = "/addresses";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(LIST, list),
+        Route::action("/addresses/create", allocate_form, allocate),
+        Route::action("/addresses/{id}/associate", associate_form, associate),
+        Route::action(
+            "/addresses/{id}/disassociate",
+            disassociate_form,
+            disassociate,
+        ),
+        Route::action("/addresses/{id}/release", release_form, release),
+    ]
+}
+
+async fn get(visit: &Visit) -> Result<Address> {
+    let request = GetAddressRequest {
+        address: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "show address",
+        AddressServiceClient.get_address(request)
+    )
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListAddressesRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list addresses",
+        AddressServiceClient.list_addresses(request)
+    )?;
+    let allocate = visit
+        .button(Role::Member, "Allocate an address", "/addresses/create")
+        .primary();
+    let next =
+        "Allocate an address, so that the internet can reach an instance or a load balancer.";
+    let table = Table::new(
+        "Addresses",
+        &["Address", "Target", "Labels", ">Per hour", "Actions"],
+    )
+    .rows(list.addresses.iter().map(|it| row(&visit, it)))
+    .paged(&visit, &list.next_page_token)
+    .or(Part::empty(
+        "No addresses yet",
+        next,
+        Some(allocate.clone()),
+    ));
+    Ok(Page::new("Addresses")
+        .summary("Public IPv4 addresses. Each is billed until you release it.")
+        .button(allocate)
+        .card(Card::untitled().with(table))
+        .command(Command::new("address list"))
+        .watch(&["address", "instance", "load_balancer"]))
+}
+
+fn row(visit: &Visit, held: &Address) -> Vec<Value> {
+    let button =
+        |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", held.id));
+    let link = |list, id| Value::link(&held.target_name, format!("{list}/{id}"));
+    let disassociate = button("Disassociate", "disassociate");
+    let (target, mut buttons) = match (held.instance_id.as_str(), held.load_balancer_id.as_str()) {
+        ("", "") => (
+            Value::badge("unused", Tone::Neutral),
+            vec![
+                button("Associate", "associate"),
+                button("Release", "release"),
+            ],
+        ),
+        ("", id) => (
+            link("/load-balancers", id).detail("load balancer"),
+            vec![disassociate.disabled_if(true, "A load balancer listens on it")],
+        ),
+        (id, _) => (
+            link("/instances", id).detail("instance"),
+            vec![button("Move", "associate?move=1"), disassociate],
+        ),
+    };
+    buttons.push(label::button(visit, "address", &held.id));
+    vec![
+        Value::code(&held.address).detail(&held.name),
+        target,
+        Value::labels(&held.labels),
+        format!("{} {}", money(held.price_nanos_per_hour, 4), held.currency).into(),
+        Value::buttons(buttons),
+    ]
+}
+
+async fn form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
+    let held = get(visit).await?;
+    let command = Command::new(command).argument(&held.name);
+    Ok(Form::new(
+        format!("{verb} {}", held.address),
+        format!("{verb} address"),
+        command,
+    )
+    .parent("Addresses", LIST))
+}
+
+async fn allocate_form(_: Visit) -> Result<Form> {
+    let name = Field::text("name", "Name")
+        .example("www")
+        .help("Leave it empty for a generated name.")
+        .argument();
+    Ok(Form::new(
+        "Allocate an address",
+        "Allocate address",
+        Command::new("address allocate"),
+    )
+    .summary("It is billed per hour until you release it, also while it is unused.")
+    .parent("Addresses", LIST)
+    .field(name))
+}
+
+async fn allocate(visit: Visit) -> Result<Done> {
+    let request = AllocateAddressRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+    };
+    let held = call!(
+        visit.client,
+        "allocate address",
+        AddressServiceClient.allocate_address(request)
+    )?;
+    Ok(Done::go(LIST, format!("Allocated `{}`.", held.address)))
+}
+
+async fn associate_form(visit: Visit) -> Result<Form> {
+    let take = Field::new(
+        Control::Checkbox,
+        "move",
+        "Move it if another instance has it",
+    )
+    .flag("--move");
+    Ok(form(&visit, "Associate", "address associate")
+        .await?
+        .summary("The instance sends and receives with it. Its security groups still apply.")
+        .field(choice::instance(&visit).await?)
+        .field(take))
+}
+
+async fn associate(visit: Visit) -> Result<Done> {
+    let request = AssociateAddressRequest {
+        request_id: visit.request_id(),
+        address: visit.parameter("id"),
+        instance: visit.get("instance"),
+        r#move: visit.is_checked("move"),
+    };
+    let held = call!(
+        visit.client,
+        "associate address",
+        AddressServiceClient.associate_address(request)
+    )?;
+    Ok(Done::go(
+        LIST,
+        format!("`{}` points at `{}`.", held.address, held.target_name),
+    ))
+}
+
+async fn disassociate_form(visit: Visit) -> Result<Form> {
+    let warning =
+        "The address no longer reaches its instance. It stays allocated, and is still billed.";
+    let form = form(&visit, "Disassociate", "address disassociate").await?;
+    Ok(form.note(Part::note(Tone::Warning, warning)))
+}
+
+async fn disassociate(visit: Visit) -> Result<Done> {
+    let request = DisassociateAddressRequest {
+        request_id: visit.request_id(),
+        address: visit.parameter("id"),
+    };
+    let held = call!(
+        visit.client,
+        "disassociate address",
+        AddressServiceClient.disassociate_address(request)
+    )?;
+    Ok(Done::go(LIST, format!("Disassociated `{}`.", held.address)))
+}
+
+async fn release_form(visit: Visit) -> Result<Form> {
+    let warning = "You lose the address, and another project may get it. Remove it from your \
+        DNS records first.";
+    let form = form(&visit, "Release", "address release").await?;
+    Ok(form.note(Part::note(Tone::Warning, warning)).danger())
+}
+
+async fn release(visit: Visit) -> Result<Done> {
+    let request = ReleaseAddressRequest {
+        request_id: visit.request_id(),
+        address: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "release address",
+        AddressServiceClient.release_address(request)
+    )?;
+    Ok(Done::go(
+        LIST,
+        "Released the address. Its billing has ended.",
+    ))
+}

@@ -1,0 +1,86 @@
+//! The audit log, newest first.
+
+use nube_client::error::Result;
+use nube_proto::v1::event_service_client::EventServiceClient;
+use nube_proto::v1::{Event, ListEventsRequest};
+
+use crate::route::Route;
+use crate::values::with_query;
+use crate::view::{Card, Choice, Command, Field, Page, Part, Table, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![Route::page("/audit", list)]
+}
+
+pub fn table(events: &[Event]) -> Table {
+    let row = |event: &Event| {
+        let name = Some(&event.resource_name).filter(|it| !it.is_empty());
+        vec![
+            Value::time(event.time_ms),
+            Value::code(&event.action),
+            Value::from(name.unwrap_or(&event.resource_id)).detail(&event.detail),
+            Value::from(&event.actor).detail(&event.source),
+        ]
+    };
+    Table::new("Events", &["Time", "Action", "Resource", "Actor"]).rows(events.iter().map(row))
+}
+
+/// The events of a resource that belongs to the cluster.
+pub fn cluster_path(resource: &str) -> String {
+    with_query("/audit", [("resource", resource), ("all", "1")])
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let (resource, all_projects) = (visit.get("resource"), visit.is_checked("all"));
+    let mut command = Command::new("events")
+        .option("--actor", visit.get("actor"))
+        .switch("--all-projects", all_projects);
+    if !resource.is_empty() {
+        command = command.argument(&resource);
+    }
+    let request = ListEventsRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        resource,
+        actor: visit.get("actor"),
+        all_projects,
+    };
+    let list = call!(
+        visit.client,
+        "list events",
+        EventServiceClient.list_events(request)
+    )?;
+    let scopes = [
+        Choice::new("", "This project"),
+        Choice::new("1", "All projects and the cluster"),
+    ];
+    let scope = visit
+        .has(Role::Operator)
+        .then(|| Field::select("all", "Scope", scopes));
+    let filters = [
+        Field::text("resource", "Resource").example("Name or id"),
+        Field::text("actor", "Actor").example("user/alice"),
+    ];
+    let table = table(&list.events).paged(&visit, &list.next_page_token);
+    let mut card = Card::untitled().with(Part::filter(&visit, filters.into_iter().chain(scope)));
+    // A page of archived events may be empty although more follow.
+    card = match list.next_page_token.is_empty() {
+        true => {
+            let next = "Every change is recorded here. Filters must match exactly.";
+            card.with(table.or(Part::empty("No events", next, None)))
+        }
+        false => card.with(table),
+    };
+    if list.oldest_revision > 0 && list.next_page_token.is_empty() {
+        card = card.with(Part::text("Older events are no longer retained."));
+    }
+    let page = Page::new("Audit")
+        .summary("Who changed what, and when.")
+        .card(card)
+        .command(command);
+    Ok(match all_projects {
+        true => page.watch_cluster(&["event"]),
+        false => page.watch(&["event"]),
+    })
+}

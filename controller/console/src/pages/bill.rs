@@ -1,0 +1,254 @@
+//! A month's bill, the explanation of one of its lines, and its verification.
+
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
+use nube_client::error::Result;
+use nube_present::bill::{self, Sum};
+use nube_present::chart;
+use nube_present::text::{amount, capitalized, hms, money, time};
+use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
+use nube_proto::v1::{
+    Bill, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
+};
+
+use crate::route::Route;
+use crate::values::{segment, with_query};
+use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile, Tone, Value};
+use crate::visit::{PAGE_SIZE, Visit};
+
+const MONTHS_OFFERED: usize = 24;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/bill", show),
+        Route::page("/bill/lines/{id}", explain),
+        Route::page("/bill/verify", verify),
+    ]
+}
+
+/// The heading and tabs that the billing pages share.
+pub fn section() -> Page {
+    Page::new("Bill")
+        .tab("Usage", "/bill")
+        .tab("Invoices", "/bill/invoices")
+        .tab("Budget", "/bill/budget")
+}
+
+pub fn cost(nanos: i64, currency: &str) -> String {
+    format!("{} {currency}", amount(nanos))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let month = visit.parse("month", bill::parse_month)?;
+    let days = month.map(|first| (first.to_string(), first.last_of_month().to_string()));
+    let (from_day, to_day) = days.unwrap_or_default();
+    let command = Command::new("bill")
+        .option("--from", &from_day)
+        .option("--to", &to_day)
+        .option("--instance", visit.get("instance"))
+        .switch("--by line", is_by_line(&visit));
+    let request = GetReportRequest {
+        from_day,
+        to_day,
+        ..Default::default()
+    };
+    let report = nube_client::bill::report(&visit.client, request).await?;
+    // The report's days, so that both agree if the month ends in between.
+    let request = GetBillRequest {
+        from_day: report.from_day.clone(),
+        to_day: report.to_day.clone(),
+        instance: visit.get("instance"),
+    };
+    let bill = call!(visit.client, "bill", Service.get_bill(request))?;
+    let rows = [
+        Choice::new("", "One per resource"),
+        Choice::new("line", "One per day"),
+    ];
+    let filter = [
+        months(report.as_of_ms, month),
+        Field::select("by", "Rows", rows),
+    ];
+    let mut summary = Card::untitled().with(Part::filter(&visit, filter));
+    summary = summary.with(totals(&report));
+    if report.total_nanos != 0 {
+        let (from, to) = (&report.from_day, &report.to_day);
+        let label = format!("Cost per day from {from} to {to}, and the largest costs");
+        let svg = chart::svg(&report);
+        summary = summary.with(Part::Picture { label, svg });
+    }
+    Ok(section()
+        .button(Button::new("Verify the bill", "/bill/verify"))
+        .card(summary)
+        .card(lines(&visit, &bill)?)
+        .command(command)
+        .every(30))
+}
+
+fn is_by_line(visit: &Visit) -> bool {
+    visit.get("by") == "line"
+}
+
+/// Counts back from the cluster's time.
+fn months(now_ms: u64, chosen: Option<Date>) -> Field {
+    let now = Timestamp::from_millisecond(now_ms.cast_signed()).unwrap_or_default();
+    let first = now.to_zoned(TimeZone::UTC).date().first_of_month();
+    let earlier = first.series((-1).months()).skip(1);
+    let mut months: Vec<Date> = earlier.take(MONTHS_OFFERED).collect();
+    months.extend(chosen.filter(|it| !months.contains(it)));
+    let choice = |month: Date| Choice::new(month.strftime("%Y-%m"), month.strftime("%B %Y"));
+    Field::select("month", "Month", [Choice::new("", "This month")])
+        .choices(months.into_iter().map(choice))
+}
+
+fn totals(report: &Report) -> Part {
+    let (total, currency) = (report.total_nanos, &report.currency);
+    let tile = |label, nanos, detail: &str| {
+        Tile::new(label, Value::from(cost(nanos, currency)).detail(detail))
+    };
+    let exact = format!("{} as of {}", money(total, 9), time(report.as_of_ms));
+    let mut tiles = vec![tile("Total at list prices", total, &exact)];
+    if report.adjustment_nanos != 0 {
+        let net = total.saturating_add(report.adjustment_nanos);
+        tiles.push(tile(
+            "Net",
+            net,
+            "After allowances, tiers, caps, discounts and limits",
+        ));
+    }
+    if !report.forecast_days.is_empty() {
+        tiles.push(tile(
+            "Forecast",
+            report.forecast_nanos,
+            "For the whole month",
+        ));
+    }
+    Part::Tiles(tiles)
+}
+
+/// The API returns the whole month, so the page token is the number of rows to skip.
+fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
+    let (by_line, month) = (is_by_line(visit), visit.get("month"));
+    let sums = match by_line {
+        true => bill::sums(bill, |line| line.id.clone()),
+        false => bill::sums(bill, bill::thing),
+    };
+    let row = |sum: &Sum<'_>| {
+        let line = sum.last;
+        let (path, days) = match sum.lines {
+            1 => (
+                format!("/bill/lines/{}", segment(&line.id)),
+                line.day.clone(),
+            ),
+            count => {
+                let instance = ("instance", &*line.instance_id);
+                let query = [("month", &*month), ("by", "line"), instance];
+                (with_query("/bill", query), format!("{count} lines"))
+            }
+        };
+        let name = Some(&line.resource_name).filter(|it| !it.is_empty());
+        let minimum = match sum.minimum_seconds {
+            0 => String::new(),
+            seconds => format!("+{} minimum", hms(seconds)),
+        };
+        vec![
+            Value::link(name.unwrap_or(&line.resource_id), path).detail(&line.resource_id),
+            Value::from(&line.resource),
+            days.into(),
+            bill::price(line).into(),
+            Value::from(bill::used(sum)).detail(minimum),
+            Value::from(cost(sum.amount_nanos, &bill.currency)).detail(if sum.open {
+                "accruing"
+            } else {
+                ""
+            }),
+        ]
+    };
+    let skipped: usize = visit.number("page")?.unwrap_or(0);
+    let end = skipped.saturating_add(PAGE_SIZE as usize);
+    let next = (end < sums.len()).then(|| end.to_string());
+    let headings = ["Name", "Resource", "Day", ">Price", ">Used", ">Amount"];
+    let advice =
+        "Resources appear here as soon as they cost something. You can also choose another month.";
+    let table = Table::new("Lines of the bill", &headings)
+        .rows(sums.iter().take(end).skip(skipped).map(row))
+        .paged(visit, &next.unwrap_or_default())
+        .or(Part::empty("Nothing was used in this month", advice, None));
+    let card = match visit.get("instance").as_str() {
+        "" => Card::new("Lines"),
+        instance => {
+            let all = Button::new("Show all", with_query("/bill", [("month", &*month)]));
+            Card::new(format!("Lines of {instance}")).button(all)
+        }
+    };
+    Ok(card.with(table))
+}
+
+async fn explain(visit: Visit) -> Result<Page> {
+    let line_id = visit.parameter("id");
+    let command = Command::new("bill explain").argument(&line_id);
+    let request = ExplainBillLineRequest { line_id };
+    let found = call!(
+        visit.client,
+        "bill explain",
+        Service.explain_bill_line(request)
+    )?;
+    let line = found.line.clone().unwrap_or_default();
+    let steps = found.steps.iter().map(|step| Part::text(capitalized(step)));
+    let calculation = steps.fold(Card::new("Calculation").half(), Card::with);
+    let details = Part::details(bill::explained(&line, found.price_effective_from_ms));
+    let page = Page::new(format!("{} on {}", line.resource, line.day))
+        .parent("Bill", "/bill")
+        .card(Card::new("Line").half().with(details))
+        .card(calculation.with(Part::code("Formula", bill::formula(&found))))
+        .command(command)
+        .every(if line.open { 30 } else { 0 });
+    if bill::is_traffic(&line) {
+        return Ok(page);
+    }
+    let row = |part: &BillLinePart| {
+        let closed = match part.end_index {
+            0 => "still open".to_owned(),
+            index => format!("log entry {index}"),
+        };
+        vec![
+            part.run.into(),
+            Value::time(part.from_ms).detail(format!("log entry {}", part.start_index)),
+            Value::time(part.to_ms).detail(closed),
+            part.seconds.into(),
+            part.minimum_seconds.into(),
+        ]
+    };
+    let headings = ["Run", "From", "To", ">Seconds", ">Added by the minimum"];
+    let runs = Table::new("Runs", &headings).rows(found.parts.iter().map(row));
+    Ok(page.card(Card::new("Runs").with(runs.or(Part::text("No usage fell on this line.")))))
+}
+
+/// It replays the log, so the page is never refreshed.
+async fn verify(visit: Visit) -> Result<Page> {
+    let verdict = nube_client::bill::verify(&visit.client.without_deadline()).await?;
+    let (status, tone, text) = match verdict.exact {
+        true => (
+            "exact",
+            Tone::Good,
+            "Both results are equal, to the second.",
+        ),
+        false => (
+            "not exact",
+            Tone::Bad,
+            "The results differ. Send this page to your operator.",
+        ),
+    };
+    let findings = verdict.findings.iter().map(|it| Part::note(Tone::Bad, it));
+    let card = findings.fold(Card::untitled().with(Part::note(tone, text)), Card::with);
+    Ok(Page::new("Verification")
+        .summary(
+            "Nube replayed its log, computed the usage again, and compared it with the ledger.",
+        )
+        .parent("Bill", "/bill")
+        .status(Value::badge(status, tone))
+        .button(Button::new("Verify again", "/bill/verify"))
+        .card(card.with(Part::details(bill::compared(&verdict))))
+        .command(Command::new("bill verify"))
+        .fixed())
+}

@@ -1,0 +1,234 @@
+//! The monthly budget and its spending limits.
+
+use nube_client::error::{Error, Result};
+use nube_present::budget::{in_force, parse_percent, parse_positive_amount, runway, threshold};
+use nube_present::text::{capitalized, money};
+use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
+use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest};
+
+use super::bill::{cost, section};
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Button, Card, Command, Field, Form, Meter, Page, Part, Tile, Tone, Value};
+use crate::visit::{Role, Visit};
+
+const PATH: &str = "/bill/budget";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, show),
+        Route::action("/bill/budget/set", set_form, set),
+        Route::action("/bill/budget/delete", delete_form, delete),
+    ]
+}
+
+pub async fn get(visit: &Visit) -> Result<Budget> {
+    call!(
+        visit.client,
+        "budget",
+        Service.get_budget(GetBudgetRequest {})
+    )
+}
+
+/// The month's spending, after the spending limit that is in force, if any.
+pub fn spending(budget: &Budget) -> Card {
+    let tile = |label, nanos, detail| {
+        Tile::new(
+            label,
+            Value::from(cost(nanos, &budget.currency)).detail(detail),
+        )
+    };
+    let card = match in_force(budget) {
+        "" => Card::untitled(),
+        effect => {
+            let text = format!("A spending limit is reached: {effect}.");
+            Card::untitled().with(Part::note(Tone::Bad, text))
+        }
+    };
+    card.with(Part::Tiles(vec![
+        tile(
+            "Cost per hour",
+            budget.cost_nanos_per_hour,
+            "Without traffic",
+        ),
+        tile("This month so far", budget.spent_nanos, "Without VAT"),
+        tile("Forecast", budget.forecast_nanos, "For the whole month"),
+    ]))
+}
+
+pub fn card(visit: &Visit, budget: &Budget) -> Card {
+    let mut card = Card::new("Monthly budget");
+    if budget.monthly_nanos == 0 {
+        let next = "A budget warns you, and can stop instances before they cost more.";
+        card = card.with(Part::empty(
+            "No budget",
+            next,
+            Some(set_button(visit, "Set a budget")),
+        ));
+    } else {
+        let [spent, monthly] = [budget.spent_nanos, budget.monthly_nanos];
+        let text = format!(
+            "{} of {}",
+            cost(spent, &budget.currency),
+            cost(monthly, &budget.currency)
+        );
+        let (spent, monthly) = (spent.max(0).unsigned_abs(), monthly.unsigned_abs());
+        let thresholds = Value {
+            chips: budget.thresholds.iter().map(threshold).collect(),
+            ..Value::default()
+        };
+        card = card
+            .button(set_button(visit, "Change"))
+            .with(Part::Meters(vec![Meter::new(
+                "Spent",
+                spent,
+                Some(monthly),
+                text,
+            )]))
+            .with(Part::facts([("Thresholds", thresholds)]));
+    }
+    match &budget.runway {
+        Some(left) => card.with(Part::text(capitalized(&runway(left)) + ".")),
+        None => card,
+    }
+}
+
+fn set_button(visit: &Visit, label: &str) -> Button {
+    visit.button(Role::Admin, label, "/bill/budget/set")
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let budget = get(&visit).await?;
+    let delete = visit.button(Role::Admin, "Remove budget", "/bill/budget/delete");
+    let page = section()
+        .button(delete.disabled_if(budget.monthly_nanos == 0, "There is no budget"))
+        .card(spending(&budget))
+        .card(card(&visit, &budget))
+        .command(Command::new("budget show"))
+        .watch(&["event"])
+        .every(30);
+    let (paid, granted) = (budget.paid_credit_nanos, budget.granted_credit_nanos);
+    if !budget.prepaid && (paid, granted) == (0, 0) {
+        return Ok(page);
+    }
+    let amount = |nanos| Value::from(cost(nanos, &budget.currency));
+    let title = if budget.prepaid {
+        "Prepaid credit"
+    } else {
+        "Credit"
+    };
+    Ok(page.card(Card::new(title).with(Part::facts([
+        ("Paid", amount(paid)),
+        ("Granted", amount(granted)),
+        ("Balance", amount(budget.balance_nanos)),
+    ]))))
+}
+
+async fn set_form(visit: Visit) -> Result<Form> {
+    let budget = get(&visit).await?;
+    let percents = |action| {
+        let chosen = budget.thresholds.iter().filter(|it| it.action() == action);
+        chosen
+            .map(|it| it.percent.to_string())
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    let (amount, warn) = match budget.monthly_nanos {
+        0 => (String::new(), "80,100".to_owned()),
+        nanos => (money(nanos, 2), percents(BudgetAction::Warn)),
+    };
+    let amount = Field::text("amount", format!("Amount per month ({})", budget.currency))
+        .required()
+        .example("50")
+        .help("Counts charges after discounts and without VAT.")
+        .initially(amount)
+        .flag("--monthly");
+    let warn = Field::text("warn", "Warn at (%)")
+        .help("Records an event and calls the webhooks. Separate percentages with commas.")
+        .initially(warn)
+        .flag("--warn");
+    let refuse = Field::text("refuse", "Refuse new resources at (%)")
+        .help("Starts are refused too. Leave it empty for no limit.")
+        .initially(percents(BudgetAction::Refuse))
+        .flag("--refuse");
+    let stop = Field::text("stop", "Stop all instances at (%)")
+        .help("The spending limit. Disks are kept. Leave it empty for no limit.")
+        .initially(percents(BudgetAction::Stop))
+        .flag("--stop");
+    Ok(
+        Form::new("Set the budget", "Set budget", Command::new("budget set"))
+            .summary("A threshold that this month has already reached acts at once.")
+            .parent("Budget", PATH)
+            .field(amount)
+            .field(warn)
+            .field(refuse)
+            .field(stop)
+            .preview(Part::facts([
+                (
+                    "This month so far",
+                    cost(budget.spent_nanos, &budget.currency).into(),
+                ),
+                (
+                    "Forecast",
+                    cost(budget.forecast_nanos, &budget.currency).into(),
+                ),
+            ])),
+    )
+}
+
+async fn set(visit: Visit) -> Result<Done> {
+    let amount = visit.parse("amount", parse_positive_amount)?;
+    let amount = amount.ok_or_else(|| Error::invalid("amount", "An amount is required."))?;
+    let mut thresholds = Vec::new();
+    for (field, action) in [
+        ("warn", BudgetAction::Warn),
+        ("refuse", BudgetAction::Refuse),
+        ("stop", BudgetAction::Stop),
+    ] {
+        let percents: Option<Vec<u32>> =
+            visit.parse(field, |text| text.split(',').map(parse_percent).collect())?;
+        thresholds.extend(
+            percents
+                .into_iter()
+                .flatten()
+                .map(|percent| BudgetThreshold {
+                    percent,
+                    action: action.into(),
+                    reached: false,
+                }),
+        );
+    }
+    let currency = replace(&visit, amount, thresholds).await?.currency;
+    let notice = format!("The budget is {} {currency} per month.", money(amount, 2));
+    Ok(Done::go(PATH, notice))
+}
+
+async fn delete_form(_: Visit) -> Result<Form> {
+    let loss = "Its warnings and spending limits are removed too.";
+    Ok(Form::new(
+        "Remove the budget",
+        "Remove budget",
+        Command::new("budget delete"),
+    )
+    .parent("Budget", PATH)
+    .note(Part::note(Tone::Warning, loss))
+    .danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    replace(&visit, 0, Vec::new()).await?;
+    Ok(Done::go(PATH, "Removed the budget."))
+}
+
+async fn replace(
+    visit: &Visit,
+    monthly_nanos: i64,
+    thresholds: Vec<BudgetThreshold>,
+) -> Result<Budget> {
+    let request = SetBudgetRequest {
+        request_id: visit.request_id(),
+        monthly_nanos,
+        thresholds,
+    };
+    call!(visit.client, "budget", Service.set_budget(request))
+}

@@ -1,0 +1,93 @@
+//! Fields that choose an existing resource by name. Their size does not grow with the project.
+
+use std::collections::BTreeSet;
+
+use nube_client::error::Result;
+use nube_proto::v1::image_service_client::ImageServiceClient;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::network_service_client::NetworkServiceClient;
+use nube_proto::v1::{
+    ListImagesRequest, ListInstancesRequest, ListInstancesResponse, ListNetworksRequest,
+};
+
+use crate::view::{Choice, Field};
+use crate::visit::Visit;
+
+pub const CHOICES_MAX: u32 = 200;
+
+/// A list, or a text field if the names have another page. `none` labels the empty choice.
+pub fn field(
+    name: &'static str,
+    label: &str,
+    none: &str,
+    names: impl Iterator<Item = String>,
+    next_page_token: &str,
+) -> Field {
+    if !next_page_token.is_empty() {
+        return Field::text(name, label).example("Name or id");
+    }
+    let names: BTreeSet<String> = names.collect();
+    Field::select(name, label, [Choice::new("", none)])
+        .choices(names.into_iter().map(Choice::plain))
+}
+
+pub async fn first_instances(visit: &Visit) -> Result<ListInstancesResponse> {
+    let request = ListInstancesRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    call!(
+        visit.client,
+        "list instances",
+        InstanceServiceClient.list_instances(request)
+    )
+}
+
+/// A required argument of the form's command.
+pub async fn instance(visit: &Visit) -> Result<Field> {
+    let list = first_instances(visit).await?;
+    let none = match list.instances.is_empty() {
+        true => "Launch an instance first",
+        false => "Choose an instance",
+    };
+    let names = list.instances.into_iter().map(|it| it.name);
+    Ok(
+        field("instance", "Instance", none, names, &list.next_page_token)
+            .required()
+            .argument(),
+    )
+}
+
+pub async fn image(visit: &Visit, none: &str) -> Result<Field> {
+    let request = ListImagesRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list images",
+        ImageServiceClient.list_images(request)
+    )?;
+    let offered = list.images.into_iter().filter(|it| it.clones_of.is_empty());
+    Ok(field(
+        "image",
+        "Image",
+        none,
+        offered.map(|it| it.name),
+        &list.next_page_token,
+    ))
+}
+
+pub async fn network(visit: &Visit, none: &str) -> Result<Field> {
+    let request = ListNetworksRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list networks",
+        NetworkServiceClient.list_networks(request)
+    )?;
+    let names = list.networks.into_iter().map(|it| it.name);
+    Ok(field("network", "Network", none, names, &list.next_page_token).flag("--network"))
+}

@@ -1,0 +1,242 @@
+//! Forms that create and delete security groups, change their rules, and apply them to instances.
+
+use nube_client::error::{Error, Exit, Result};
+use nube_client::security_group as calls;
+use nube_present::security_group::{peer, ports, rules};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1::{
+    CreateSecurityGroupRequest, DeleteSecurityGroupRequest, GetInstanceRequest, SecurityGroup,
+    SetInstanceSecurityGroupsRequest, TrafficDirection,
+};
+use nube_types::port::parse_ranges;
+
+use super::{get, path};
+use crate::action::Done;
+use crate::pages::choice;
+use crate::route::Route;
+use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+/// A rule's protocol and peer are copied for each port range before the API checks them.
+const WORD_BYTES_MAX: usize = 255;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::action("/firewall/create", create_form, create),
+        Route::action("/firewall/{id}/rules/add", add_rule_form, add_rule),
+        Route::action(
+            "/firewall/{id}/rules/{rule}/remove",
+            remove_rule_form,
+            remove_rule,
+        ),
+        Route::action("/firewall/{id}/apply", apply_form, |visit| {
+            set_applied(visit, true)
+        }),
+        Route::action("/firewall/{id}/remove", remove_form, |visit| {
+            set_applied(visit, false)
+        }),
+        Route::action("/firewall/{id}/delete", delete_form, delete),
+    ]
+}
+
+fn form(group: &SecurityGroup, title: &str, submit: &str, command: Command) -> Form {
+    Form::new(title, submit, command).parent(&group.name, path(group))
+}
+
+async fn create_form(_: Visit) -> Result<Form> {
+    Ok(Form::new(
+        "Create a security group",
+        "Create group",
+        Command::new("security-group create"),
+    )
+    .summary("At first it allows all outbound traffic, and no inbound traffic.")
+    .parent("Firewall", "/firewall")
+    .field(
+        Field::text("name", "Name")
+            .required()
+            .example("web")
+            .argument(),
+    ))
+}
+
+async fn create(visit: Visit) -> Result<Done> {
+    let request = CreateSecurityGroupRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+    };
+    let group = call!(
+        visit.client,
+        "create security group",
+        SecurityGroupServiceClient.create_security_group(request)
+    )?;
+    Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
+}
+
+fn direction(visit: &Visit) -> TrafficDirection {
+    match visit.values.get("direction") {
+        "inbound" | "" => TrafficDirection::Ingress,
+        "outbound" => TrafficDirection::Egress,
+        _ => TrafficDirection::Unspecified,
+    }
+}
+
+async fn add_rule_form(visit: Visit) -> Result<Form> {
+    let group = get(&visit).await?;
+    let command = Command::new("security-group add-rule").argument(&group.name);
+    let directions = [
+        Choice::new("inbound", "Inbound"),
+        Choice::new("outbound", "Outbound"),
+    ];
+    let protocols = ["tcp", "udp", "icmp", "any"].map(Choice::plain);
+    let ports = Field::text("ports", "Ports")
+        .example("80,443")
+        .help(
+            "Such as `22`, `8000-8100` or `80,443`. Leave it empty for all. Only for TCP and UDP.",
+        )
+        .flag("--port");
+    let peer = match direction(&visit) {
+        TrafficDirection::Egress => Field::text("peer", "To").flag("--to"),
+        _ => Field::text("peer", "From").flag("--from"),
+    };
+    let help = "An address, a range or a security group. `0.0.0.0/0` is every IPv4 address.";
+    Ok(form(&group, "Add a rule", "Add rule", command)
+        .summary("The rule allows traffic, also for running instances.")
+        .field(Field::select("direction", "Direction", directions))
+        .field(Field::select("protocol", "Protocol", protocols).flag("--protocol"))
+        .field(ports)
+        .field(peer.required().example("192.0.2.0/24").help(help)))
+}
+
+async fn add_rule(visit: Visit) -> Result<Done> {
+    let ports = visit.parse("ports", parse_ranges)?;
+    let word = |text: &str| match text.len() {
+        ..=WORD_BYTES_MAX => Ok(text.to_owned()),
+        _ => Err(format!("at most {WORD_BYTES_MAX} bytes")),
+    };
+    let protocol = visit.parse("protocol", word)?.unwrap_or_default();
+    let peer = visit.parse("peer", word)?.unwrap_or_default();
+    let rules = rules(direction(&visit), &protocol, ports, &peer);
+    let request_id = |step: &str| visit.request_id_of(step);
+    let group = calls::add_rules(&visit.client, &visit.parameter("id"), &rules, request_id).await?;
+    Ok(Done::go(path(&group), "The group allows this traffic now."))
+}
+
+async fn remove_rule_form(visit: Visit) -> Result<Form> {
+    let (group, id) = (get(&visit).await?, visit.parameter("rule"));
+    let rule = group.rules.iter().find(|it| it.id == id);
+    let rule = rule.ok_or_else(|| Error::new(Exit::NotFound, "The group has no such rule."))?;
+    let other_end = match rule.direction() {
+        TrafficDirection::Egress => "To",
+        _ => "From",
+    };
+    let command = Command::new("security-group remove-rule")
+        .argument(&group.name)
+        .argument(&rule.id);
+    Ok(form(&group, "Remove a rule", "Remove rule", command)
+        .note(Part::facts([
+            ("Protocol", rule.protocol.as_str().into()),
+            ("Ports", ports(rule).into()),
+            (other_end, peer(rule).into()),
+        ]))
+        .note(Part::note(
+            Tone::Warning,
+            "Connections that no other rule allows are cut.",
+        ))
+        .danger())
+}
+
+async fn remove_rule(visit: Visit) -> Result<Done> {
+    let (group, rule) = (visit.parameter("id"), visit.parameter("rule"));
+    let group = calls::remove_rule(&visit.client, visit.request_id(), group, rule).await?;
+    Ok(Done::go(path(&group), "Removed the rule."))
+}
+
+async fn instance_form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
+    let group = get(visit).await?;
+    // The command takes the instance before the group, but the arguments of fields come last.
+    let last = Field::new(Control::Hidden, "group", "Group")
+        .initially(&group.name)
+        .argument();
+    let (title, submit) = (format!("{verb} {}", group.name), format!("{verb} group"));
+    Ok(form(&group, &title, &submit, Command::new(command))
+        .field(choice::instance(visit).await?)
+        .field(last))
+}
+
+async fn apply_form(visit: Visit) -> Result<Form> {
+    let form = instance_form(&visit, "Apply", "security-group attach").await?;
+    Ok(form
+        .summary("The instance keeps its other groups. Traffic passes if any of them allows it."))
+}
+
+async fn remove_form(visit: Visit) -> Result<Form> {
+    let form = instance_form(&visit, "Remove", "security-group detach").await?;
+    let warning = "Connections that only this group allows are cut. An instance without groups \
+        gets the group `default`.";
+    Ok(form.note(Part::note(Tone::Warning, warning)).danger())
+}
+
+async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
+    let group = get(&visit).await?;
+    let request = GetInstanceRequest {
+        instance: visit.get("instance"),
+        ..Default::default()
+    };
+    let instance = call!(
+        visit.client,
+        "show instance",
+        InstanceServiceClient.get_instance(request)
+    )?;
+    let mut security_groups = instance.security_groups;
+    security_groups.retain(|it| *it != group.name);
+    security_groups.extend(is_applied.then(|| group.name.clone()));
+    // A repeated submission reads the default group, and must make the same request.
+    if security_groups == ["default"] {
+        security_groups.clear();
+    }
+    let request = SetInstanceSecurityGroupsRequest {
+        request_id: visit.request_id(),
+        instance: instance.id,
+        security_groups,
+    };
+    let now = call!(
+        visit.client,
+        "set security groups",
+        SecurityGroupServiceClient.set_instance_security_groups(request)
+    )?;
+    let groups = now.security_groups.join("`, `");
+    Ok(Done::go(
+        path(&group),
+        format!("`{}` has `{groups}`.", now.name),
+    ))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let group = get(&visit).await?;
+    let command = Command::new("security-group delete").argument(&group.name);
+    Ok(form(
+        &group,
+        &format!("Delete {}", group.name),
+        "Delete group",
+        command,
+    )
+    .note(Part::note(
+        Tone::Warning,
+        "The group and its rules are deleted.",
+    ))
+    .danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteSecurityGroupRequest {
+        request_id: visit.request_id(),
+        security_group: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "delete security group",
+        SecurityGroupServiceClient.delete_security_group(request)
+    )?;
+    Ok(Done::go("/firewall", "Deleted the security group."))
+}

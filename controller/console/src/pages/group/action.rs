@@ -1,0 +1,223 @@
+//! Forms that create, scale, change and delete a scaling group.
+
+use nube_client::error::Result;
+use nube_present::scaling_group::member_count;
+use nube_present::text::plural;
+use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
+use nube_proto::v1::{
+    CreateScalingGroupRequest, DeleteScalingGroupRequest, LaunchInstancesRequest, ScalingGroup,
+    ScalingPolicy, UpdateScalingGroupRequest,
+};
+
+use super::{get, path, range, setting};
+use crate::action::Done;
+use crate::pages::{choice, label};
+use crate::route::Route;
+use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::action("/groups/create", create_form, create),
+        Route::action("/groups/{id}/scale", scale_form, update),
+        Route::action("/groups/{id}/change", change_form, update),
+        Route::action("/groups/{id}/delete", delete_form, delete),
+    ]
+}
+
+fn form(group: &ScalingGroup, verb: &str, command: Command) -> Form {
+    Form::new(
+        format!("{verb} {}", group.name),
+        format!("{verb} group"),
+        command.argument(&group.name),
+    )
+    .parent(&group.name, path(group))
+}
+
+fn size_field() -> Field {
+    Field::new(Control::Number, "desired", "Number of members")
+}
+
+/// The number that is typed, if it is one.
+fn typed(visit: &Visit, name: &str) -> Option<u32> {
+    visit.number(name).ok().flatten()
+}
+
+fn user_data(visit: &Visit) -> Option<Vec<u8>> {
+    visit
+        .is_checked("user_data")
+        .then(|| visit.values.raw("user_data").into())
+}
+
+fn with_user_data(command: Command, visit: &Visit) -> Command {
+    command.switch("--user-data FILE", visit.is_checked("user_data"))
+}
+
+/// What a member's price depends on, as the form has it.
+fn member(visit: &Visit) -> LaunchInstancesRequest {
+    LaunchInstancesRequest {
+        image: visit.get("image"),
+        instance_type: visit.get("instance_type"),
+        ssh_keys: visit.all("ssh_keys"),
+        ..Default::default()
+    }
+}
+
+/// The same, with the group's values for what the form leaves as it is.
+fn member_of(visit: &Visit, group: &ScalingGroup) -> LaunchInstancesRequest {
+    let now = group.template.clone().unwrap_or_default();
+    let given = |name| visit.is_checked(name).then(|| visit.get(name));
+    LaunchInstancesRequest {
+        image: given("image").unwrap_or(now.image_id),
+        instance_type: given("instance_type").unwrap_or(now.instance_type),
+        ssh_keys: now.ssh_key_ids,
+        disk_mib: now.disk_mib,
+        ..Default::default()
+    }
+}
+
+async fn create_form(visit: Visit) -> Result<Form> {
+    let command = with_user_data(Command::new("scaling-group create"), &visit);
+    let size = typed(&visit, "desired").unwrap_or(typed(&visit, "min").unwrap_or(0).max(1));
+    let form = Form::new("Create a scaling group", "Create group", command)
+        .summary("Unhealthy members are replaced, and lose their disks. Keep data elsewhere.")
+        .parent("Scaling groups", "/groups")
+        .field(
+            Field::text("name", "Name")
+                .required()
+                .example("web")
+                .argument(),
+        )
+        .field(
+            choice::image(&visit, "Choose an image")
+                .await?
+                .required()
+                .argument(),
+        )
+        .field(setting::instance_type(&visit, "The smallest that fits").await?)
+        .field(setting::ssh_keys(&visit).await?)
+        .field(setting::load_balancer(&visit).await?)
+        .field(size_field().initially(1).flag("--size"))
+        .field(setting::user_data("Each member gets it at its first boot."))
+        .field(
+            choice::network(&visit, "That of the load balancer, or the default")
+                .await?
+                .advanced(),
+        )
+        .field(setting::security_groups(&visit).await?)
+        .field(label::field())
+        .preview(setting::price(&visit, member(&visit), size).await);
+    Ok(setting::with_policy(form, ScalingPolicy::default()))
+}
+
+async fn create(visit: Visit) -> Result<Done> {
+    let template = LaunchInstancesRequest {
+        user_data: user_data(&visit).unwrap_or_default().into(),
+        labels: label::parse(&visit)?,
+        network: visit.get("network"),
+        security_groups: visit.all("security_groups"),
+        ..member(&visit)
+    };
+    let request = CreateScalingGroupRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        template: Some(template),
+        desired: visit.number("desired")?,
+        policy: Some(setting::policy(&visit)?),
+        load_balancer: visit.get("load_balancer"),
+    };
+    let group = call!(
+        visit.client,
+        "create scaling group",
+        ScalingGroupServiceClient.create_scaling_group(request)
+    )?;
+    Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
+}
+
+async fn scale_form(visit: Visit) -> Result<Form> {
+    let group = get(&visit).await?;
+    let help = format!(
+        "From {}. Members that leave are deleted with their disks.",
+        range(&group)
+    );
+    let size = typed(&visit, "desired").unwrap_or(group.desired);
+    Ok(form(&group, "Scale", Command::new("scale"))
+        .summary("A group with a CPU target changes its size again after the cooldown.")
+        .field(
+            size_field()
+                .required()
+                .initially(group.desired)
+                .help(help)
+                .argument(),
+        )
+        .preview(setting::price(&visit, member_of(&visit, &group), size).await))
+}
+
+async fn change_form(visit: Visit) -> Result<Form> {
+    let group = get(&visit).await?;
+    let now = group.template.clone().unwrap_or_default();
+    let command = with_user_data(Command::new("scaling-group update"), &visit);
+    let warning =
+        "A new image, type or user-data gradually replaces all members, and their disks are lost.";
+    let image = choice::image(&visit, &format!("Keep {}", now.image_name)).await?;
+    let form = form(&group, "Change", command)
+        .note(Part::note(Tone::Warning, warning))
+        .field(
+            image
+                .help("A name stands for its newest version.")
+                .flag("--image"),
+        )
+        .field(setting::instance_type(&visit, &format!("Keep {}", now.instance_type)).await?)
+        .field(setting::user_data(
+            "Leave it empty to keep the current user-data.",
+        ))
+        .preview(setting::price(&visit, member_of(&visit, &group), group.desired).await);
+    Ok(setting::with_policy(form, group.policy.unwrap_or_default()))
+}
+
+/// What the form has no value for stays as it is.
+async fn update(visit: Visit) -> Result<Done> {
+    let request = UpdateScalingGroupRequest {
+        request_id: visit.request_id(),
+        scaling_group: visit.parameter("id"),
+        desired: visit.number("desired")?,
+        policy: Some(setting::policy(&visit)?),
+        image: visit.get("image"),
+        instance_type: visit.get("instance_type"),
+        user_data: user_data(&visit).map(Into::into),
+        ..Default::default()
+    };
+    let group = call!(
+        visit.client,
+        "change scaling group",
+        ScalingGroupServiceClient.update_scaling_group(request)
+    )?;
+    let members = plural(group.desired as usize, "member");
+    Ok(Done::go(
+        path(&group),
+        format!("Changed `{}`. It keeps {members}.", group.name),
+    ))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let group = get(&visit).await?;
+    let members = plural(member_count(&group), "member");
+    let warning =
+        format!("The group and its {members} are deleted at once, with all data on their disks.");
+    Ok(form(&group, "Delete", Command::new("scaling-group delete"))
+        .note(Part::note(Tone::Warning, warning))
+        .danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteScalingGroupRequest {
+        request_id: visit.request_id(),
+        scaling_group: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "delete scaling group",
+        ScalingGroupServiceClient.delete_scaling_group(request)
+    )?;
+    Ok(Done::go("/groups", "Deleted the group and its members."))
+}

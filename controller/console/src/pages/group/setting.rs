@@ -1,0 +1,214 @@
+//! The fields of a scaling group's policy and template, and the price of its members.
+
+use nube_client::error::Result;
+use nube_present::scaling_group::{parse_target, parse_time};
+use nube_present::text::{amount, mib};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
+use nube_proto::v1::{
+    InstanceType, LaunchInstancesRequest, ListInstanceTypesRequest, ListLoadBalancersRequest,
+    ListSecurityGroupsRequest, ListSshKeysRequest, ScalingPolicy,
+};
+
+use crate::pages::choice::{self, CHOICES_MAX};
+use crate::view::{Choice, Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+pub fn policy(visit: &Visit) -> Result<ScalingPolicy> {
+    Ok(ScalingPolicy {
+        min: visit.number("min")?,
+        max: visit.number("max")?,
+        cpu_target_percent: visit.parse("cpu_target_percent", parse_target)?,
+        cooldown_seconds: visit.parse("cooldown_seconds", parse_time)?,
+        warmup_seconds: visit.parse("warmup_seconds", parse_time)?,
+        grace_seconds: visit.parse("grace_seconds", parse_time)?,
+        drain_seconds: visit.parse("drain_seconds", parse_time)?,
+    })
+}
+
+/// The fields start with the values that `now` has.
+pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
+    let count = |name, label, flag| Field::new(Control::Number, name, label).flag(flag);
+    let time = |name, label, flag, help| Field::text(name, label).help(help).flag(flag).advanced();
+    let seconds = |value: Option<u32>| value.map(|it| format!("{it}s"));
+    let target = Field::text("cpu_target_percent", "CPU target")
+        .help("The size follows this average CPU use, such as `60%`. `off` keeps the size.")
+        .flag("--cpu-target");
+    let percent = now.cpu_target_percent.map(|percent| match percent {
+        0 => "off".to_owned(),
+        _ => percent.to_string(),
+    });
+    let fields = [
+        (
+            count("min", "Smallest size", "--min"),
+            now.min.map(|it| it.to_string()),
+        ),
+        (
+            count("max", "Largest size", "--max"),
+            now.max.map(|it| it.to_string()),
+        ),
+        (target, percent),
+        (
+            time(
+                "cooldown_seconds",
+                "Cooldown",
+                "--cooldown",
+                "Time until the size may change again automatically, such as `90s` or `5m`.",
+            ),
+            seconds(now.cooldown_seconds),
+        ),
+        (
+            time(
+                "warmup_seconds",
+                "Warm-up",
+                "--warmup",
+                "A new member counts once it has been healthy this long.",
+            ),
+            seconds(now.warmup_seconds),
+        ),
+        (
+            time(
+                "grace_seconds",
+                "Grace time",
+                "--grace",
+                "A new member has failed if it is not healthy this long after its launch.",
+            ),
+            seconds(now.grace_seconds),
+        ),
+        (
+            time(
+                "drain_seconds",
+                "Drain time",
+                "--drain",
+                "How long a leaving member keeps its load balancer connections.",
+            ),
+            seconds(now.drain_seconds),
+        ),
+    ];
+    fields.into_iter().fold(form, |form, (field, value)| {
+        form.field(field.initially(value.unwrap_or_default()))
+    })
+}
+
+pub fn user_data(help: &str) -> Field {
+    Field::new(Control::Area, "user_data", "User-data")
+        .example("#!/bin/sh")
+        .help(help)
+        .advanced()
+}
+
+pub async fn instance_type(visit: &Visit, none: &str) -> Result<Field> {
+    let request = ListInstanceTypesRequest::default();
+    let list = call!(
+        visit.client,
+        "list types",
+        InstanceTypeServiceClient.list_instance_types(request)
+    )?;
+    let choice = |it: &InstanceType| {
+        Choice::plain(&it.name).detail(format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib)))
+    };
+    Ok(
+        Field::select("instance_type", "Type", [Choice::new("", none)])
+            .choices(list.instance_types.iter().map(choice))
+            .flag("--type"),
+    )
+}
+
+pub async fn ssh_keys(visit: &Visit) -> Result<Field> {
+    let request = ListSshKeysRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list keys",
+        SshKeyServiceClient.list_ssh_keys(request)
+    )?;
+    Ok(Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
+        .choices(list.ssh_keys.iter().map(|it| Choice::plain(&it.name)))
+        .help("If the project has exactly one key, it is the default.")
+        .flag("--ssh-key"))
+}
+
+pub async fn security_groups(visit: &Visit) -> Result<Field> {
+    let request = ListSecurityGroupsRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list security groups",
+        SecurityGroupServiceClient.list_security_groups(request)
+    )?;
+    Ok(
+        Field::new(Control::Checkboxes, "security_groups", "Security groups")
+            .choices(
+                list.security_groups
+                    .iter()
+                    .map(|it| Choice::plain(&it.name)),
+            )
+            .help("Without any, the members get the group `default`.")
+            .flag("--security-group")
+            .advanced(),
+    )
+}
+
+pub async fn load_balancer(visit: &Visit) -> Result<Field> {
+    let request = ListLoadBalancersRequest {
+        page_size: CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list load balancers",
+        LoadBalancerServiceClient.list_load_balancers(request)
+    )?;
+    let names = list.load_balancers.into_iter().map(|it| it.name);
+    Ok(choice::field(
+        "load_balancer",
+        "Load balancer",
+        "None",
+        names,
+        &list.next_page_token,
+    )
+    .help("The members become its targets, and its health check decides their health.")
+    .flag("--load-balancer"))
+}
+
+/// The price of `size` members, or why none could be launched.
+pub async fn price(visit: &Visit, member: LaunchInstancesRequest, size: u32) -> Part {
+    if member.image.is_empty() {
+        return Part::text("Choose an image to see the price.");
+    }
+    let request = LaunchInstancesRequest {
+        request_id: visit.client.request_id(),
+        ..member
+    };
+    let preview = match call!(
+        visit.client,
+        "price a member",
+        InstanceServiceClient.preview_launch(request)
+    ) {
+        Ok(preview) => preview,
+        Err(error) => return Part::note(Tone::Warning, error.lines().next().unwrap_or_default()),
+    };
+    let total = |nanos: i64| {
+        format!(
+            "{} {}",
+            amount(nanos.saturating_mul(size.into())),
+            preview.currency
+        )
+        .into()
+    };
+    Part::facts([
+        (
+            "Members",
+            format!("{size} × {}", preview.instance_type).into(),
+        ),
+        ("Per hour", total(preview.price_nanos_per_hour)),
+        ("Per month", total(preview.price_nanos_per_month)),
+    ])
+}

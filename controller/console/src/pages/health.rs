@@ -1,0 +1,85 @@
+//! The cluster checks of `cloudctl doctor`.
+
+use std::cmp::Reverse;
+
+use nube_client::error::Result;
+use nube_client::survey;
+use nube_present::health::{self, Check, Verdict, cluster, load};
+use nube_present::text::capitalized;
+
+use super::controller::require_operator;
+use crate::Access;
+use crate::route::Route;
+use crate::view::{Card, Command, Page, Part, Table, Tone, Value};
+use crate::visit::Visit;
+
+pub fn routes() -> Vec<Route> {
+    vec![Route::page("/health", show)]
+}
+
+pub fn tone(verdict: Verdict) -> Tone {
+    match verdict {
+        Verdict::Ok => Tone::Good,
+        Verdict::Warn => Tone::Warning,
+        Verdict::Fail => Tone::Bad,
+    }
+}
+
+fn badge(verdict: Verdict) -> Value {
+    Value::badge(verdict.word(), tone(verdict))
+}
+
+/// Adds a card with the suggested fixes, worst first, if there are any.
+pub fn with_advice(page: Page, checks: &[Check]) -> Page {
+    let mut open: Vec<&Check> = checks.iter().filter(|it| !it.todo.is_empty()).collect();
+    if open.is_empty() {
+        return page;
+    }
+    open.sort_by_key(|it| Reverse(it.verdict));
+    let mut card = Card::new("What to do");
+    for check in open {
+        let text = format!("{}: {}", capitalized(&check.name), check.todo);
+        card = card.with(Part::note(tone(check.verdict), text));
+        if !check.commands.is_empty() {
+            card = card.with(Part::code(
+                "Commands for the host",
+                check.commands.join("\n"),
+            ));
+        }
+    }
+    page.card(card)
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    require_operator(&visit).await?;
+    let answers = survey::controllers(&visit.client).await;
+    let (mut checks, summary) = match *visit.access {
+        Access::Sessions => (
+            cluster::check_inside(&answers),
+            "As this controller sees it. `cloudctl doctor` also compares the controllers' state and clocks.",
+        ),
+        Access::Loopback(_) => (
+            cluster::check(&answers),
+            "Checks of the controllers, the hosts, this project's instances and the prices.",
+        ),
+    };
+    match cluster::can_read(&answers) {
+        true => checks.extend(survey::check_usage(&visit.client, |_| {}).await),
+        false => checks.push(load::unchecked()),
+    }
+    let row = |check: &Check| {
+        vec![
+            Value::from(capitalized(&check.name)).detail(check.area_word()),
+            badge(check.verdict),
+            Value::from(&check.found),
+        ]
+    };
+    let table = Table::new("Checks", &["Check", "Result", "Found"]).rows(checks.iter().map(row));
+    let page = Page::new("Health")
+        .summary(summary)
+        .status(badge(health::worst(&checks)));
+    Ok(with_advice(page, &checks)
+        .card(Card::new("Checks").with(table))
+        .command(Command::new("doctor"))
+        .every(30))
+}

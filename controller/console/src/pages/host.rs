@@ -1,0 +1,262 @@
+//! Hosts: their capacity, and draining them for maintenance.
+
+use nube_client::error::Result;
+use nube_present::health::Check;
+use nube_present::text::{amount_mib, gib_of, plural};
+use nube_present::{node, operation};
+use nube_proto::v1::node_service_client::NodeServiceClient as Service;
+use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::v1::{
+    ChangeNodeRequest, EvacuateNodeRequest, GetNodeRequest, ListNodesRequest,
+    ListOperationsRequest, Node, Operation,
+};
+
+use super::{audit, health};
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{
+    Button, Card, Choice, Command, Control, Field, Form, Meter, Page, Part, Table, Value,
+};
+use crate::visit::{PAGE_SIZE, Visit, base_of};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/hosts", list),
+        Route::page("/hosts/{id}", show),
+        Route::action("/hosts/{id}/drain", drain_form, drain),
+        Route::action("/hosts/{id}/undrain", undrain_form, undrain),
+    ]
+}
+
+fn path(id: &str) -> String {
+    format!("/hosts/{}", segment(id))
+}
+
+fn state(host: &Node) -> Value {
+    let (text, verdict) = node::state(host);
+    Value::badge(text, health::tone(verdict))
+}
+
+fn drain_button(host: &Node) -> Button {
+    match host.drained {
+        true => Button::new("Undrain", path(&host.id) + "/undrain"),
+        false => Button::new("Drain", path(&host.id) + "/drain"),
+    }
+}
+
+fn capacity(hosts: &[Node]) -> Part {
+    let meter = |label, part: fn(&Node) -> (u64, u64), text: fn(u64) -> String| {
+        let add = |sum: (u64, u64), it: (u64, u64)| {
+            (sum.0.saturating_add(it.0), sum.1.saturating_add(it.1))
+        };
+        let (used, total) = hosts.iter().map(part).fold((0, 0), add);
+        Meter::new(
+            label,
+            used,
+            Some(total),
+            format!("{} of {}", text(used), text(total)),
+        )
+    };
+    Part::Meters(vec![
+        meter(
+            "vCPUs",
+            |it| (it.vcpus_used.into(), node::vcpus_max(it)),
+            |it| it.to_string(),
+        ),
+        meter(
+            "Memory",
+            |it| (it.memory_mib_used, it.memory_mib_total),
+            amount_mib,
+        ),
+        meter(
+            "Disk",
+            |it| (it.disk_mib_used, it.disk_mib_total),
+            amount_mib,
+        ),
+    ])
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListNodesRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+    };
+    let list = call!(visit.client, "list nodes", Service.list_nodes(request))?;
+    let row = |host: &Node| {
+        let problems = match host.problems.len() {
+            0 => String::new(),
+            count => plural(count, "problem"),
+        };
+        vec![
+            Value::link(&host.name, path(&host.id)).detail(&host.zone),
+            state(host).detail(problems),
+            Value::from(&host.accelerator),
+            host.instances.into(),
+            node::vcpus(host).into(),
+            gib_of(host.memory_mib_used, host.memory_mib_total).into(),
+            gib_of(host.disk_mib_used, host.disk_mib_total).into(),
+            Value::buttons([drain_button(host)]),
+        ]
+    };
+    let headings = [
+        "Name",
+        "State",
+        "Accelerator",
+        ">Instances",
+        ">vCPUs",
+        ">Memory (GiB)",
+        ">Disk (GiB)",
+        "Actions",
+    ];
+    let next = "Run `cloudctl node add NAME`, which prints the command that joins a host.";
+    let table = Table::new("Hosts", &headings)
+        .rows(list.nodes.iter().map(row))
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty("No hosts yet", next, None));
+    let mut page = Page::new("Hosts").summary("The hosts that run instances.");
+    if !list.nodes.is_empty() {
+        let title = match list.next_page_token.is_empty() && !visit.is_checked("page") {
+            true => "Reserved capacity",
+            false => "Reserved capacity of the hosts on this page",
+        };
+        page = page.card(Card::new(title).with(capacity(&list.nodes)));
+    }
+    // Problems are not replicated, so the watch does not report them.
+    Ok(page
+        .card(Card::untitled().with(table))
+        .command(Command::new("node list"))
+        .watch_cluster(&["node", "instance"])
+        .every(15))
+}
+
+async fn get(visit: &Visit) -> Result<Node> {
+    let node = visit.parameter("id");
+    call!(
+        visit.client,
+        "show node",
+        Service.get_node(GetNodeRequest { node })
+    )
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let host = get(&visit).await?;
+    let evacuate = Button::new("Evacuate", path(&host.id) + "/drain?instances=move");
+    let problem = |it: &nube_proto::v1::HostProblem| Check::problem("host", &it.check, it);
+    let problems: Vec<Check> = host.problems.iter().map(problem).collect();
+    let page = Page::new(&host.name)
+        .parent("Hosts", "/hosts")
+        .status(state(&host))
+        .button(Button::new("Events", audit::cluster_path(&host.id)))
+        .button(evacuate)
+        .button(drain_button(&host));
+    let mut page = health::with_advice(page, &problems)
+        .card(Card::new("Reserved capacity").with(capacity(std::slice::from_ref(&host))));
+    let moves = moves(&visit, &host).await?;
+    if !moves.rows.is_empty() {
+        page = page.card(Card::new("Latest moves from this host").with(moves));
+    }
+    let details = node::details(&host).into_iter();
+    let details = details.filter(|it| !matches!(it.0, "name" | "problem"));
+    Ok(page
+        .card(Card::new("Details").with(Part::details(details)))
+        .command(Command::new("node show").argument(&host.name))
+        .watch_cluster(&["node", "operation"])
+        .every(15))
+}
+
+async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
+    let request = ListOperationsRequest {
+        all_projects: true,
+        ..Default::default()
+    };
+    let mut all = pages!(visit.client, "list operations", OperationServiceClient.list_operations(request) -> operations).operations;
+    all.retain(|it| it.source_node_name == host.name);
+    all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
+    let row = |it: &Operation| {
+        vec![
+            Value::from(&it.resource_name).detail(&it.resource_id),
+            Value::link(&it.project_id, base_of(&it.project_id)),
+            Value::from(operation::summary(it)).detail(&it.problem),
+            Value::time(it.created_at_ms),
+        ]
+    };
+    let table = Table::new("Moves", &["Resource", "Project", "Progress", "Requested"]);
+    Ok(table.rows(all.iter().take(PAGE_SIZE as usize).map(row)))
+}
+
+/// Whether to evacuate, and whether to stop VMs for it.
+fn evacuation(visit: &Visit) -> (bool, bool) {
+    let chosen = visit.values.get("instances");
+    (matches!(chosen, "move" | "cold"), chosen == "cold")
+}
+
+async fn drain_form(visit: Visit) -> Result<Form> {
+    let host = get(&visit).await?;
+    let (evacuates, cold) = evacuation(&visit);
+    let command = Command::new("node drain")
+        .argument(&host.name)
+        .switch("--evacuate", evacuates)
+        .switch("--cold", cold);
+    let label = format!("Its {}", plural(host.instances as usize, "instance"));
+    let instances = Field::new(Control::Radios, "instances", label).choices([
+        Choice::new("keep", "Keep them here").detail("They keep running."),
+        Choice::new("move", "Move them").detail("VMs keep running. Containers restart."),
+        Choice::new("cold", "Stop and move them").detail("Works between different processors."),
+    ]);
+    Ok(
+        Form::new(format!("Drain {}", host.name), "Drain host", command)
+            .summary("No new instances are placed on a drained host.")
+            .parent(&host.name, path(&host.id))
+            .field(instances),
+    )
+}
+
+async fn drain(visit: Visit) -> Result<Done> {
+    let (request_id, node) = (visit.request_id(), visit.parameter("id"));
+    let (back, (evacuates, cold)) = (path(&node), evacuation(&visit));
+    if !evacuates {
+        let request = ChangeNodeRequest { request_id, node };
+        let host = call!(visit.client, "drain", Service.drain_node(request))?;
+        return Ok(Done::go(back, format!("Drained `{}`.", host.name)));
+    }
+    let request = EvacuateNodeRequest {
+        request_id,
+        node,
+        cold,
+    };
+    let begun = call!(
+        visit.client,
+        "evacuate",
+        OperationServiceClient.evacuate_node(request)
+    )?;
+    let moves = plural(begun.operations.len(), "move");
+    Ok(Done::go(
+        back,
+        format!("Drained the host, and started {moves}."),
+    ))
+}
+
+async fn undrain_form(visit: Visit) -> Result<Form> {
+    let host = get(&visit).await?;
+    let command = Command::new("node uncordon").argument(&host.name);
+    Ok(
+        Form::new(format!("Undrain {}", host.name), "Undrain host", command)
+            .parent(&host.name, path(&host.id))
+            .note(Part::text(
+                "New instances may be placed on this host again.",
+            )),
+    )
+}
+
+async fn undrain(visit: Visit) -> Result<Done> {
+    let request = ChangeNodeRequest {
+        request_id: visit.request_id(),
+        node: visit.parameter("id"),
+    };
+    let host = call!(visit.client, "undrain", Service.uncordon_node(request))?;
+    Ok(Done::go(
+        path(&host.id),
+        format!("`{}` takes new instances again.", host.name),
+    ))
+}

@@ -1,0 +1,329 @@
+//! Images: list, show, share, publish and delete. Importing needs the CLI, which converts disks.
+
+use std::collections::BTreeMap;
+
+use nube_client::error::Result;
+use nube_present::image::{boot, consistency, sharing};
+use nube_present::text::{amount, amount_mib, mib};
+use nube_proto::v1::image_service_client::ImageServiceClient;
+use nube_proto::v1::{
+    DeleteImageRequest, DiskFormat, GetImageRequest, Image, ListImagesRequest,
+    SetImagePublicRequest, SetImageShareRequest,
+};
+
+use super::{label, launch};
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::{segment, with_query};
+use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+const FOREIGN: &str = "It belongs to another project";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/images", list),
+        Route::page("/images/{id}", show),
+        Route::action("/images/{id}/delete", delete_form, delete),
+        Route::action(
+            "/images/{id}/share",
+            |it| share_form(it, true),
+            |it| share(it, true),
+        ),
+        Route::action(
+            "/images/{id}/unshare",
+            |it| share_form(it, false),
+            |it| share(it, false),
+        ),
+        Route::action(
+            "/images/{id}/publish",
+            |it| publish_form(it, true),
+            |it| publish(it, true),
+        ),
+        Route::action(
+            "/images/{id}/unpublish",
+            |it| publish_form(it, false),
+            |it| publish(it, false),
+        ),
+    ]
+}
+
+pub async fn get(visit: &Visit, image: &str) -> Result<Image> {
+    let request = GetImageRequest {
+        image: image.to_owned(),
+    };
+    call!(
+        visit.client,
+        "show image",
+        ImageServiceClient.get_image(request)
+    )
+}
+
+/// Without the images that hold snapshots and clones.
+pub async fn launchable(visit: &Visit) -> Result<Vec<Image>> {
+    let request = ListImagesRequest::default();
+    let mut all =
+        pages!(visit.client, "list images", ImageServiceClient.list_images(request) -> images);
+    all.images.retain(|it| it.clones_of.is_empty());
+    Ok(all.images)
+}
+
+/// One choice for each name, because the API selects the version.
+pub fn choices(images: &[Image]) -> Vec<Choice> {
+    let mut kinds = BTreeMap::<&str, Vec<&str>>::new();
+    for image in images {
+        kinds.entry(&image.name).or_default().push(kind(image));
+    }
+    let choice = |(name, mut kinds): (&str, Vec<&str>)| {
+        kinds.sort_unstable();
+        kinds.dedup();
+        Choice::plain(name).detail(kinds.join(" or "))
+    };
+    kinds.into_iter().map(choice).collect()
+}
+
+pub fn is_for_containers(image: &Image) -> bool {
+    matches!(
+        image.disk_format(),
+        DiskFormat::Rootfs | DiskFormat::Application
+    )
+}
+
+pub fn title(image: &Image) -> String {
+    format!("{} {}", image.name, image.version)
+        .trim_end()
+        .to_owned()
+}
+
+pub fn none() -> Part {
+    let next = "An instance boots from an image. `cloudctl image build micro` makes a small one.";
+    Part::empty("No images yet", next, None)
+}
+
+fn kind(image: &Image) -> &'static str {
+    match image.disk_format() {
+        DiskFormat::Rootfs | DiskFormat::Application | DiskFormat::Cd => boot(image),
+        _ => "VM",
+    }
+}
+
+fn path(image: &Image, rest: &str) -> String {
+    format!("/images/{}{rest}", segment(&image.id))
+}
+
+/// Only the owner pays for the storage.
+fn stored(image: &Image) -> Value {
+    let size = Value::from(amount_mib(image.stored_mib));
+    match image.offered_by.as_str() {
+        "" => size.detail(format!("{} per month", amount(image.price_nanos_per_month))),
+        _ => size,
+    }
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListImagesRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        ..Default::default()
+    };
+    let mut list = call!(
+        visit.client,
+        "list images",
+        ImageServiceClient.list_images(request)
+    )?;
+    list.images.sort_by_cached_key(title);
+    let row = |it: &Image| {
+        let purpose = if it.clones_of.is_empty() {
+            ""
+        } else {
+            "holds a snapshot or clones"
+        };
+        vec![
+            Value::link(&it.name, path(it, "")).detail(&it.version),
+            Value::from(kind(it)).detail(purpose),
+            sharing(it).into(),
+            stored(it),
+            Value::time(it.created_at_ms),
+            Value::buttons([launch::button(&visit, "Launch", &it.id)]),
+        ]
+    };
+    let table = Table::new(
+        "Images",
+        &["Name", "Kind", "Shared", ">Stored", "Created", "Actions"],
+    )
+    .rows(list.images.iter().map(row))
+    .paged(&visit, &list.next_page_token)
+    .or(none());
+    let how = "The command line converts and uploads a disk, an exported VM, an installer or a \
+               container image. The source is a file, a URL, or a name such as `docker://nginx`.";
+    let import = Card::new("Import an image")
+        .with(Part::text(how))
+        .with(Part::Command(
+            Command::new("image import").argument("SOURCE"),
+        ));
+    Ok(Page::new("Images")
+        .summary("What instances boot from: your own images, and those that are shared with you.")
+        .card(Card::untitled().with(table))
+        .card(import)
+        .command(Command::new("image list"))
+        .watch(&["image"]))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let it = get(&visit, &visit.parameter("id")).await?;
+    let is_foreign = !it.offered_by.is_empty();
+    let least = format!(
+        "{} memory, {} disk",
+        mib(it.memory_mib_min),
+        mib(it.disk_mib_min)
+    );
+    let digest = it.disk.as_ref().map_or("", |disk| &disk.sha256);
+    let facts = Part::facts([
+        ("Kind", kind(&it).into()),
+        (
+            "Boot",
+            if kind(&it) == "VM" { boot(&it) } else { "" }.into(),
+        ),
+        ("Architecture", Value::from(&it.architecture)),
+        ("Login user", Value::code(&it.user)),
+        ("Needs at least", least.into()),
+        ("Listens on", it.exposed_ports.join(", ").into()),
+        ("Copy", consistency(it.disk_use()).into()),
+        ("Stored", stored(&it)),
+        ("Shared", sharing(&it).into()),
+        ("Labels", Value::labels(&it.labels)),
+        ("Created", Value::time(it.created_at_ms)),
+        ("SHA-256", Value::code(digest)),
+        ("Id", Value::code(&it.id)),
+    ]);
+    let labels = label::button(&visit, "image", &it.id).disabled_if(is_foreign, FOREIGN);
+    let delete = visit.button(Role::Member, "Delete", path(&it, "/delete"));
+    let page = Page::new(title(&it))
+        .parent("Images", "/images")
+        .button(delete.danger().disabled_if(is_foreign, FOREIGN))
+        .button(launch::button(&visit, "Launch", &it.id).primary())
+        .card(Card::new("Image").button(labels).with(facts))
+        .command(Command::new("image show").argument(&it.id))
+        .watch(&["image"]);
+    Ok(if is_foreign {
+        page
+    } else {
+        page.card(shares(&visit, &it))
+    })
+}
+
+fn shares(visit: &Visit, image: &Image) -> Card {
+    let row = |project: &String| {
+        let path = with_query(&path(image, "/unshare"), [("project", project.as_str())]);
+        vec![
+            project.into(),
+            Value::buttons([visit.button(Role::Admin, "Stop sharing", path)]),
+        ]
+    };
+    let (label, rest, none) = match image.public {
+        true => ("Unpublish", "/unpublish", "Every project can launch it."),
+        false => ("Publish", "/publish", "Only this project can launch it."),
+    };
+    let table = Table::new("Shares", &["Project", "Actions"])
+        .rows(image.shared_with.iter().map(row))
+        .or(Part::text(none));
+    Card::new("Sharing")
+        .button(visit.button(Role::Admin, "Share", path(image, "/share")))
+        .button(visit.button(Role::ClusterAdmin, label, path(image, rest)))
+        .with(table)
+}
+
+/// The command has the id, because a name may stand for several versions.
+async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
+    let image = get(visit, &visit.parameter("id")).await?;
+    let command = Command::new(words).argument(&image.id);
+    let form = Form::new(format!("{label} {}", title(&image)), label, command);
+    Ok(form.parent(title(&image), path(&image, "")))
+}
+
+fn access(is_given: bool) -> Part {
+    match is_given {
+        true => Part::note(
+            Tone::Warning,
+            "Anyone who launches the image can read its whole disk.",
+        ),
+        false => Part::text("Instances that were launched from it keep running."),
+    }
+}
+
+async fn share_form(visit: Visit, shared: bool) -> Result<Form> {
+    let form = match shared {
+        true => form(&visit, "Share", "image share").await?,
+        false => form(&visit, "Stop sharing", "image unshare").await?,
+    };
+    let project = Field::text("project", "Name of the other project").required();
+    Ok(form.note(access(shared)).field(project.flag("--with")))
+}
+
+async fn share(visit: Visit, shared: bool) -> Result<Done> {
+    let request = SetImageShareRequest {
+        request_id: visit.request_id(),
+        image: visit.parameter("id"),
+        project: visit.get("project"),
+        shared,
+    };
+    let now = call!(
+        visit.client,
+        "share image",
+        ImageServiceClient.set_image_share(request)
+    )?;
+    let verb = if shared { "Shared" } else { "No longer shared" };
+    Ok(Done::go(
+        path(&now, ""),
+        format!("{verb} with `{}`.", visit.get("project")),
+    ))
+}
+
+async fn publish_form(visit: Visit, public: bool) -> Result<Form> {
+    let form = match public {
+        true => form(&visit, "Publish", "image publish")
+            .await?
+            .summary("Every project can then launch it."),
+        false => form(&visit, "Unpublish", "image unpublish").await?,
+    };
+    Ok(form.note(access(public)))
+}
+
+async fn publish(visit: Visit, public: bool) -> Result<Done> {
+    let request = SetImagePublicRequest {
+        request_id: visit.request_id(),
+        image: visit.parameter("id"),
+        public,
+    };
+    let now = call!(
+        visit.client,
+        "publish image",
+        ImageServiceClient.set_image_public(request)
+    )?;
+    let notice = if public {
+        "The image is public."
+    } else {
+        "The image is no longer public."
+    };
+    Ok(Done::go(path(&now, ""), notice))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let lost = "This version's files are lost. An image that instances use cannot be deleted.";
+    let form = form(&visit, "Delete", "image delete").await?;
+    Ok(form.note(Part::note(Tone::Warning, lost)).danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteImageRequest {
+        request_id: visit.request_id(),
+        image: visit.parameter("id"),
+        all_versions: false,
+    };
+    call!(
+        visit.client,
+        "delete image",
+        ImageServiceClient.delete_image(request)
+    )?;
+    Ok(Done::go("/images", "Deleted the image."))
+}

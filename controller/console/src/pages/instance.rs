@@ -1,0 +1,270 @@
+//! Instances: the list, and what the tabs and forms of one instance share.
+
+mod activity;
+mod change;
+mod copy;
+mod details;
+mod power;
+
+use nube_client::error::Result;
+use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
+use nube_present::instance::is_paused;
+use nube_present::text::{enum_word, kind_word, mib, money};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{
+    DesiredState, GetInstanceRequest, Instance, InstanceKind, InstanceState, ListInstancesRequest,
+};
+
+use super::launch;
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+const PROTECTED: &str = "It is protected; edit it first";
+const STATES: [InstanceState; 8] = [
+    InstanceState::Running,
+    InstanceState::Stopped,
+    InstanceState::Failed,
+    InstanceState::Pending,
+    InstanceState::Starting,
+    InstanceState::Stopping,
+    InstanceState::Deleting,
+    InstanceState::Deleted,
+];
+
+pub fn routes() -> Vec<Route> {
+    use power::{form, submit};
+    vec![
+        Route::page("/instances", list),
+        Route::page("/instances/{id}", details::show),
+        Route::page("/instances/{id}/usage", activity::usage),
+        Route::page("/instances/{id}/timeline", activity::timeline),
+        Route::page("/instances/{id}/log", activity::log),
+        Route::page("/instances/{id}/terminal", activity::terminal),
+        Route::action(
+            "/instances/{id}/start",
+            |it| form(it, Start),
+            |it| submit(it, Start),
+        ),
+        Route::action(
+            "/instances/{id}/stop",
+            |it| form(it, Stop),
+            |it| submit(it, Stop),
+        ),
+        Route::action(
+            "/instances/{id}/reboot",
+            |it| form(it, Reboot),
+            |it| submit(it, Reboot),
+        ),
+        Route::action(
+            "/instances/{id}/delete",
+            |it| form(it, Delete),
+            |it| submit(it, Delete),
+        ),
+        Route::action(
+            "/instances/{id}/resize",
+            change::resize_form,
+            change::resize,
+        ),
+        Route::action(
+            "/instances/{id}/rebuild",
+            change::rebuild_form,
+            change::rebuild,
+        ),
+        Route::action("/instances/{id}/edit", change::edit_form, change::edit),
+        Route::action("/instances/{id}/keys", change::attach_form, change::attach),
+        Route::action(
+            "/instances/{id}/keys/{key}/remove",
+            change::detach_form,
+            change::detach,
+        ),
+        Route::action("/instances/{id}/clone", copy::clone_form, copy::clone),
+        Route::action(
+            "/instances/{id}/snapshot",
+            copy::snapshot_form,
+            copy::snapshot,
+        ),
+        Route::action("/instances/{id}/move", copy::move_form, copy::begin_move),
+        Route::action(
+            "/instances/{id}/move/{operation}/cancel",
+            copy::cancel_form,
+            copy::cancel,
+        ),
+    ]
+}
+
+pub fn state(instance: &Instance) -> Value {
+    let badge = |tone| Value::badge(word(instance.state()), tone);
+    match instance.state() {
+        _ if is_paused(instance) => Value::badge("paused", Tone::Bad),
+        InstanceState::Running if !instance.node_reachable => {
+            badge(Tone::Warning).detail("unconfirmed: its host is unreachable")
+        }
+        InstanceState::Running => badge(Tone::Good),
+        InstanceState::Failed => badge(Tone::Bad),
+        InstanceState::Stopped | InstanceState::Deleted => badge(Tone::Neutral),
+        _ => badge(Tone::Busy),
+    }
+}
+
+pub fn is_container(instance: &Instance) -> bool {
+    matches!(
+        instance.kind(),
+        InstanceKind::Container | InstanceKind::Application
+    )
+}
+
+/// Leads to the instance's page. Its name ends the notice.
+pub fn done(instance: &Instance, notice: &str) -> Done {
+    Done::go(path(instance, ""), format!("{notice} `{}`.", instance.name))
+}
+
+fn word(state: InstanceState) -> String {
+    enum_word(state.as_str_name(), "INSTANCE_STATE")
+}
+
+fn path(instance: &Instance, rest: &str) -> String {
+    format!("/instances/{}{rest}", segment(&instance.id))
+}
+
+fn command(verb: &'static str, instance: &Instance) -> Command {
+    // Another instance may have the name of a deleted one.
+    Command::new(verb).argument(match instance.desired_state() {
+        DesiredState::Deleted => &instance.id,
+        _ => &instance.name,
+    })
+}
+
+async fn get(visit: &Visit) -> Result<Instance> {
+    let request = GetInstanceRequest {
+        instance: visit.parameter("id"),
+        with_user_data_state: false,
+    };
+    call!(
+        visit.client,
+        "show instance",
+        InstanceServiceClient.get_instance(request)
+    )
+}
+
+fn form(instance: &Instance, label: &str, command: Command) -> Form {
+    Form::new(format!("{label} {}", instance.name), label, command)
+        .parent(&instance.name, path(instance, ""))
+}
+
+fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button {
+    let is_deleted = instance.desired_state() == DesiredState::Deleted;
+    let button = visit.button(Role::Member, label, path(instance, rest));
+    button.disabled_if(is_deleted, "It was deleted")
+}
+
+/// The heading, buttons and tabs of an instance's pages.
+fn frame(visit: &Visit, instance: &Instance) -> Page {
+    let offer = |label, rest| action(visit, instance, label, rest);
+    let is_off = instance.desired_state() != DesiredState::Running
+        || matches!(
+            instance.state(),
+            InstanceState::Stopped | InstanceState::Failed
+        );
+    let power = match is_off {
+        true => offer("Start", "/start").primary(),
+        false => offer("Stop", "/stop"),
+    };
+    let is_running = instance.state() == InstanceState::Running;
+    let delete = offer("Delete", "/delete").disabled_if(instance.delete_protection, PROTECTED);
+    Page::new(&instance.name)
+        .parent("Instances", "/instances")
+        .status(state(instance))
+        .button(power)
+        .button(offer("Reboot", "/reboot").disabled_if(!is_running, "It is not running"))
+        .button(delete.danger())
+        .tab("Details", path(instance, ""))
+        .tab("Usage", path(instance, "/usage"))
+        .tab("Timeline", path(instance, "/timeline"))
+        .tab("Log", path(instance, "/log"))
+        .tab("Terminal", path(instance, "/terminal"))
+        .watch(&["instance"])
+}
+
+fn row(it: &Instance) -> Vec<Value> {
+    let state = match it.reason.as_str() {
+        "" => state(it),
+        reason => state(it).detail(reason),
+    };
+    let size = format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib));
+    vec![
+        Value::link(&it.name, path(it, "")),
+        state,
+        Value::from(&it.instance_type).detail(size),
+        Value::from(&it.image_name).detail(kind_word(it.kind())),
+        Value::code(&it.private_ip).detail(&it.elastic_address),
+        Value::labels(&it.labels),
+        format!("{} {}", money(it.price_nanos_per_hour, 4), it.currency).into(),
+    ]
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let wanted = STATES
+        .into_iter()
+        .find(|it| word(*it) == visit.values.get("state"));
+    let include_deleted = wanted == Some(InstanceState::Deleted);
+    let request = ListInstancesRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        search: visit.get("search"),
+        state: wanted.unwrap_or_default().into(),
+        include_deleted,
+        ..Default::default()
+    };
+    let is_narrowed =
+        wanted.is_some() || !request.search.is_empty() || !request.page_token.is_empty();
+    let mut list = call!(
+        visit.client,
+        "list instances",
+        InstanceServiceClient.list_instances(request)
+    )?;
+    list.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    let launch = launch::button(&visit, "Launch an instance", "").primary();
+    let empty = match is_narrowed {
+        true => {
+            let all = Button::new("Show all instances", "/instances");
+            Part::empty(
+                "No instance matches",
+                "Change the search or the state.",
+                Some(all),
+            )
+        }
+        false => {
+            let next = "Launch a VM or a container. You see its price before it starts.";
+            Part::empty("No instances yet", next, Some(launch.clone()))
+        }
+    };
+    let mut card = Card::untitled();
+    if is_narrowed || !list.instances.is_empty() {
+        let search = Field::text("search", "Search").example("Name, id or address");
+        let states = Field::select("state", "State", [Choice::new("", "any")])
+            .choices(STATES.map(|it| Choice::plain(word(it))));
+        card = card.with(Part::filter(&visit, [search, states]));
+    }
+    let headings = [
+        "Name",
+        "State",
+        "Type",
+        "Image",
+        "Address",
+        "Labels",
+        ">Price per hour",
+    ];
+    let table = Table::new("Instances", &headings)
+        .rows(list.instances.iter().map(row))
+        .paged(&visit, &list.next_page_token)
+        .or(empty);
+    Ok(Page::new("Instances")
+        .summary("The VMs and containers of this project.")
+        .button(launch)
+        .card(card.with(table))
+        .command(Command::new("list").switch("--all", include_deleted))
+        .watch(&["instance"]))
+}

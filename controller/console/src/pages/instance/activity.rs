@@ -1,0 +1,154 @@
+//! The tabs that show what an instance does: usage, timeline, serial log and terminal.
+
+use nube_client::error::Result;
+use nube_client::instance;
+use nube_present::instance::render;
+use nube_present::metrics::percent;
+use nube_present::serial_log::plain;
+use nube_present::series::{self, Series};
+use nube_present::text::bytes;
+use nube_proto::v1::metrics_service_client::MetricsServiceClient;
+use nube_proto::v1::{GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsSample};
+
+use super::{command, frame, get, path};
+use crate::view::{Button, Card, Page, Part, Tone};
+use crate::visit::{Role, Visit};
+
+const EVENTS_MAX: usize = 500;
+const LOG_BYTES: u64 = 64 << 10;
+/// Keeps the noise of an idle instance flat.
+const RATE_TOP_MIN: u64 = 64 << 10;
+
+type Measure = (&'static str, fn(&MetricsSample) -> u64);
+
+pub async fn usage(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let request = GetInstanceMetricsRequest {
+        instance: instance.id.clone(),
+    };
+    let metrics = call!(
+        visit.client,
+        "show usage",
+        MetricsServiceClient.get_instance_metrics(request)
+    )?;
+    let mut page = frame(&visit, &instance)
+        .command(command("top", &instance))
+        .every(10);
+    if !metrics.problem.is_empty() {
+        page = page.card(Card::untitled().with(Part::note(Tone::Warning, &metrics.problem)));
+    }
+    if metrics.history.is_empty() && metrics.current.is_none() {
+        let text = "The host measures an instance every 10 seconds while it runs.";
+        let empty = Part::empty("No measurements in the last hour", text, None);
+        return Ok(page.card(Card::untitled().with(empty)));
+    }
+    Ok(charts(&metrics).into_iter().fold(page, Page::card))
+}
+
+fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
+    let chart = |title: &str, measures: &[Measure], top: u64, format: &dyn Fn(u64) -> String| {
+        let samples = || metrics.history.iter().chain(&metrics.current);
+        let series = measures.iter().map(|&(name, value)| Series {
+            name,
+            points: samples().map(|it| (it.time_ms, value(it))).collect(),
+        });
+        let now = measures.iter().filter_map(|(name, value)| {
+            let now = format(value(metrics.current.as_ref()?));
+            Some(format!("{name} now: {now}"))
+        });
+        let picture = Part::Picture {
+            label: format!("{title} in the last hour"),
+            svg: series::svg(&series.collect::<Vec<_>>(), top, format),
+        };
+        let now = Part::text(now.collect::<Vec<_>>().join(" · "));
+        Card::new(title).half().with(picture).with(now)
+    };
+    let cpu: [Measure; 1] = [("Used", |it| it.cpu_millicores.into())];
+    let memory: [Measure; 1] = [("Used", |it| it.memory_bytes)];
+    let space: [Measure; 1] = [("Used", |it| it.disk_used_bytes)];
+    let disk: [Measure; 2] = [
+        ("Read", |it| it.disk_read_bytes_per_second),
+        ("Written", |it| it.disk_write_bytes_per_second),
+    ];
+    let network: [Measure; 2] = [
+        ("In", |it| it.network_in_bytes_per_second),
+        ("Out", |it| it.network_out_bytes_per_second),
+    ];
+    let share = |millicores| percent(millicores, metrics.vcpus);
+    let rate = |amount| format!("{}/s", bytes(amount));
+    let of_mib = |mib: u64| mib.saturating_mul(1 << 20);
+    [
+        chart("CPU", &cpu, u64::from(metrics.vcpus) * 1000, &share),
+        chart("Memory", &memory, of_mib(metrics.memory_mib), &bytes),
+        chart("Network", &network, RATE_TOP_MIN, &rate),
+        chart("Disk transfer", &disk, RATE_TOP_MIN, &rate),
+        chart("Disk space", &space, of_mib(metrics.disk_mib), &bytes),
+    ]
+}
+
+pub async fn timeline(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let page = frame(&visit, &instance).command(command("why", &instance));
+    let (name, id) = (instance.name.clone(), instance.id.clone());
+    let timeline = instance::timeline(&visit.client, name, id, Some(instance), EVENTS_MAX).await?;
+    let mut card = Card::untitled().with(Part::log("Timeline", render(&timeline)));
+    if timeline.events.len() >= EVENTS_MAX {
+        card = card.with(Part::text(format!(
+            "These are the newest {EVENTS_MAX} events."
+        )));
+    }
+    Ok(page.card(card).watch(&["event"]))
+}
+
+pub async fn log(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    // The call would be retried until its deadline.
+    let log = match instance.node_reachable {
+        true => Some(instance::serial_log(&visit.client, &instance.id, LOG_BYTES).await),
+        false => None,
+    };
+    let missing = |text: &str| Part::empty("No output to show", text, None);
+    let part = match log {
+        None => missing("The log is on the instance's host, which is not reachable."),
+        Some(Err(error)) => missing(error.lines().next().unwrap_or_default()),
+        Some(Ok(log)) if log.is_empty() => missing("What the guest prints will appear here."),
+        Some(Ok(log)) => Part::log("Serial log", plain(&log)),
+    };
+    Ok(frame(&visit, &instance)
+        .card(Card::untitled().with(part))
+        .command(command("logs", &instance).switch("--follow", true))
+        .every(3))
+}
+
+/// Never refreshed: that would end the session, and only a page load brings the terminal's script.
+pub async fn terminal(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let (command, socket) = match super::is_container(&instance) {
+        true => (
+            command("exec", &instance).argument("sh"),
+            "/terminal/socket?mode=shell",
+        ),
+        false => (
+            command("console", &instance),
+            "/terminal/socket?mode=console",
+        ),
+    };
+    let part = if !visit.has(Role::Member) {
+        let text = "A terminal needs the member role in this project. You can read the log.";
+        let log = Button::new("Show the log", path(&instance, "/log"));
+        Part::empty("Not permitted", text, Some(log))
+    } else if instance.state() == InstanceState::Running {
+        Part::Terminal(path(&instance, socket))
+    } else {
+        let again = Button::new("Try again", path(&instance, "/terminal"));
+        Part::empty(
+            "The instance is not running",
+            "A terminal opens once it runs.",
+            Some(again),
+        )
+    };
+    Ok(frame(&visit, &instance)
+        .card(Card::untitled().with(part))
+        .command(command)
+        .fixed())
+}

@@ -1,0 +1,190 @@
+//! Changes an instance: its size, its disk's image, its settings and its SSH keys.
+
+use nube_client::error::Result;
+use nube_present::expiry::Expiry;
+use nube_present::text::{mib, time};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{RebuildInstanceRequest, ResizeInstanceRequest, UpdateInstanceRequest};
+
+use super::{command, done, form, get, path};
+use crate::action::Done;
+use crate::pages::{image, launch, ssh_key};
+use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+pub async fn resize_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let planned = match instance.next_instance_type.as_str() {
+        "" => &instance.instance_type,
+        next => next,
+    };
+    let size = launch::size::of_instance(&visit, &instance)
+        .await?
+        .initially(planned)
+        .help("A new type and its price apply from the next start or reboot.");
+    let disk = launch::disk_field()
+        .example(mib(instance.disk_mib))
+        .help("Such as `20G`. A disk grows at once, and cannot shrink.");
+    let form = form(&instance, "Resize", command("resize", &instance));
+    Ok(form.field(size).field(disk))
+}
+
+pub async fn resize(visit: Visit) -> Result<Done> {
+    let request = ResizeInstanceRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        instance_type: visit.get("instance_type"),
+        disk_mib: launch::disk_mib(&visit)?,
+    };
+    let resized = call!(
+        visit.client,
+        "resize",
+        InstanceServiceClient.resize_instance(request)
+    )?;
+    let now = resized.instance.unwrap_or_default();
+    Ok(match now.next_instance_type.as_str() {
+        "" => done(&now, "Resized"),
+        next => {
+            let notice = format!("`{}` becomes {next} at its next start or reboot.", now.name);
+            Done::go(path(&now, ""), notice)
+        }
+    })
+}
+
+pub async fn rebuild_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let mut images = image::launchable(&visit).await?;
+    images.retain(|it| image::is_for_containers(it) == super::is_container(&instance));
+    let current = Choice::new("", format!("Its current image, {}", instance.image_name));
+    let image = Field::select("image", "Image", [current]).choices(image::choices(&images));
+    let lost = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
+                instance restarts, and its user-data runs again.";
+    Ok(form(&instance, "Rebuild", command("rebuild", &instance))
+        .note(Part::note(Tone::Warning, lost))
+        .field(image.argument())
+        .danger())
+}
+
+pub async fn rebuild(visit: Visit) -> Result<Done> {
+    let request = RebuildInstanceRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        image: visit.get("image"),
+        user_data: None,
+    };
+    let now = call!(
+        visit.client,
+        "rebuild",
+        InstanceServiceClient.rebuild_instance(request)
+    )?;
+    Ok(done(&now, "Rebuilding"))
+}
+
+pub async fn edit_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let is_protected = instance.delete_protection;
+    let lifts = is_protected && visit.is_posted && !visit.is_checked("delete_protection");
+    let command = command("update", &instance).switch("--unprotect", lifts);
+    let name = Field::text("name", "Name")
+        .required()
+        .initially(&instance.name)
+        .help("Its DNS name changes at once, and the guest's host name at its next start.")
+        .flag("--name");
+    let expiry = match instance.expires_at_ms {
+        0 => "never".to_owned(),
+        ms => time(ms),
+    };
+    Ok(
+        Form::new(format!("Edit {}", instance.name), "Save", command)
+            .parent(&instance.name, path(&instance, ""))
+            .field(name)
+            .field(launch::protection_field().initially(if is_protected { "1" } else { "" }))
+            .field(launch::expiry_field().example(expiry)),
+    )
+}
+
+pub async fn edit(visit: Visit) -> Result<Done> {
+    let expiry = visit.parse("expires", Expiry::parse)?;
+    let request = UpdateInstanceRequest {
+        name: visit.get("name"),
+        delete_protection: Some(visit.is_checked("delete_protection")),
+        expires_at_ms: expiry.map(|it| it.at_ms),
+        expires_in_seconds: expiry.unwrap_or_default().in_seconds,
+        ..Default::default()
+    };
+    update(&visit, request, "Saved").await
+}
+
+pub async fn attach_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let mut keys = ssh_key::all(&visit).await?;
+    keys.retain(|it| !instance.ssh_key_ids.contains(&it.id));
+    let field = Field::select("add_ssh_keys", "SSH key", keys.iter().map(ssh_key::choice));
+    let field = field.required().filled(&visit);
+    let key = Some(field.value()).filter(|it| !it.is_empty());
+    let command = Command::new("ssh-key attach")
+        .argument(key.unwrap_or("KEY"))
+        .argument(&instance.name);
+    let mut form = Form::new(
+        format!("Add a key to {}", instance.name),
+        "Add key",
+        command,
+    )
+    .summary("A running guest gets it within seconds, and a stopped one at its next start.")
+    .parent(&instance.name, path(&instance, ""));
+    if keys.is_empty() {
+        form = form.note(ssh_key::offer("The project has no other key."));
+    }
+    Ok(form.field(field))
+}
+
+pub async fn attach(visit: Visit) -> Result<Done> {
+    let request = UpdateInstanceRequest {
+        add_ssh_keys: vec![visit.get("add_ssh_keys")],
+        ..Default::default()
+    };
+    update(&visit, request, "Added the key to").await
+}
+
+pub async fn detach_form(visit: Visit) -> Result<Form> {
+    let (instance, id) = (get(&visit).await?, visit.parameter("key"));
+    let keys = ssh_key::all(&visit).await?;
+    let key = keys
+        .iter()
+        .find(|it| it.id == id)
+        .map_or(&id, |it| &it.name);
+    let command = Command::new("ssh-key detach")
+        .argument(key)
+        .argument(&instance.name);
+    let force =
+        Field::new(Control::Checkbox, "force", "Even if it is the last key").flag("--force");
+    let lost = "The key can no longer log in to this instance. Open sessions continue.";
+    Ok(Form::new(
+        format!("Remove {key} from {}", instance.name),
+        "Remove key",
+        command,
+    )
+    .parent(&instance.name, path(&instance, ""))
+    .note(Part::note(Tone::Warning, lost))
+    .field(force)
+    .danger())
+}
+
+pub async fn detach(visit: Visit) -> Result<Done> {
+    let request = UpdateInstanceRequest {
+        remove_ssh_keys: vec![visit.parameter("key")],
+        force: visit.is_checked("force"),
+        ..Default::default()
+    };
+    update(&visit, request, "Removed the key from").await
+}
+
+async fn update(visit: &Visit, mut request: UpdateInstanceRequest, notice: &str) -> Result<Done> {
+    (request.request_id, request.instance) = (visit.request_id(), visit.parameter("id"));
+    let now = call!(
+        visit.client,
+        "update",
+        InstanceServiceClient.update_instance(request)
+    )?;
+    Ok(done(&now, notice))
+}

@@ -1,0 +1,143 @@
+//! The actions that copy an instance's disk: clone, snapshot and move.
+
+use nube_client::error::Result;
+use nube_client::instance::COPY_ATTEMPT_MAX;
+use nube_present::image::consistency;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
+use nube_proto::v1::{
+    CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
+};
+
+use super::{command, form, get, path};
+use crate::action::Done;
+use crate::pages::launch;
+use crate::values::segment;
+use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::visit::{Role, Visit};
+
+const PATIENCE: &str = "The instance keeps running. A large disk takes minutes to copy; keep this \
+                        page open until then.";
+
+fn name_field(example: &str) -> Field {
+    Field::text("name", "Name")
+        .required()
+        .example(example)
+        .argument()
+}
+
+pub async fn clone_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let size = launch::size::of_instance(&visit, &instance).await?;
+    Ok(form(&instance, "Clone", command("clone", &instance))
+        .summary("A clone has a copy of the disk, and its own name, addresses and host key.")
+        .note(Part::note(Tone::Neutral, PATIENCE))
+        .field(name_field("web-copy").initially(format!("{}-copy", instance.name)))
+        .field(size.initially(&instance.instance_type))
+        .field(launch::count_field()))
+}
+
+pub async fn clone(visit: Visit) -> Result<Done> {
+    let request = CloneInstanceRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        name: visit.get("name"),
+        count: launch::count(&visit)?,
+        instance_type: visit.get("instance_type"),
+        incremental: true,
+    };
+    let made = call!(
+        visit.client.without_deadline(),
+        "clone",
+        InstanceServiceClient.clone_instance(request),
+        COPY_ATTEMPT_MAX
+    )?;
+    Ok(launch::launched(&made.instances))
+}
+
+pub async fn snapshot_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let command = Command::new("snapshot create").option("--from", &instance.name);
+    let title = format!("Take a snapshot of {}", instance.name);
+    Ok(Form::new(title, "Take snapshot", command)
+        .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
+        .parent(&instance.name, path(&instance, ""))
+        .note(Part::note(Tone::Neutral, PATIENCE))
+        .field(name_field("before-upgrade")))
+}
+
+pub async fn snapshot(visit: Visit) -> Result<Done> {
+    let request = CreateSnapshotRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        instance: visit.parameter("id"),
+        incremental: true,
+    };
+    let made = call!(
+        visit.client.without_deadline(),
+        "create snapshot",
+        SnapshotServiceClient.create_snapshot(request),
+        COPY_ATTEMPT_MAX
+    )?;
+    let notice = format!("Created `{}`, {}.", made.name, consistency(made.disk_use()));
+    Ok(Done::go("/snapshots", notice))
+}
+
+pub async fn move_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let mut form = form(&instance, "Move", command("move", &instance)).summary(
+        "Moves it and its local volumes to another host. A VM keeps running, and a container \
+         restarts. Addresses stay, but open terminals end.",
+    );
+    if visit.has(Role::Operator) {
+        let host = Field::text("node", "New host").help("Empty lets the scheduler choose.");
+        form = form.field(host.flag("--to"));
+    }
+    if !super::is_container(&instance) {
+        let cold = Field::new(Control::Checkbox, "cold", "Stop it for the move")
+            .help("This also works between different processors.");
+        form = form.field(cold.flag("--cold"));
+    }
+    Ok(form)
+}
+
+pub async fn begin_move(visit: Visit) -> Result<Done> {
+    let request = MoveInstanceRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        node: visit.get("node"),
+        cold: visit.is_checked("cold"),
+    };
+    let begun = call!(
+        visit.client,
+        "move",
+        OperationServiceClient.move_instance(request)
+    )?;
+    let path = format!("/instances/{}", segment(&begun.resource_id));
+    Ok(Done::go(path, format!("Moving `{}`.", begun.resource_name)))
+}
+
+pub async fn cancel_form(visit: Visit) -> Result<Form> {
+    let instance = get(&visit).await?;
+    let command = Command::new("operation cancel").argument(visit.parameter("operation"));
+    let title = format!("Cancel the move of {}", instance.name);
+    Ok(Form::new(title, "End the move", command)
+        .summary("The instance stays on its host.")
+        .parent(&instance.name, path(&instance, "")))
+}
+
+pub async fn cancel(visit: Visit) -> Result<Done> {
+    let request = CancelOperationRequest {
+        request_id: visit.request_id(),
+        operation: visit.parameter("operation"),
+    };
+    let ended = call!(
+        visit.client,
+        "cancel move",
+        OperationServiceClient.cancel_operation(request)
+    )?;
+    let path = format!("/instances/{}", segment(&visit.parameter("id")));
+    let notice = format!("The move: {}.", nube_present::operation::stage(&ended));
+    Ok(Done::go(path, notice))
+}

@@ -1,0 +1,48 @@
+//! Starts, stops, reboots and deletes an instance.
+
+use nube_client::error::Result;
+use nube_client::instance::{PowerAction, ask};
+use nube_proto::v1::ChangeInstanceRequest;
+
+use crate::action::Done;
+use crate::view::{Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
+    let instance = super::get(&visit).await?;
+    let form = |label| super::form(&instance, label, super::command(action.verb(), &instance));
+    let force = Field::new(Control::Checkbox, "force", "Cut the power at once")
+        .help("The guest does not shut down, and loses what it has not written to its disk.")
+        .flag("--force");
+    Ok(match action {
+        PowerAction::Start => form("Start").summary("Billing resumes when the instance runs."),
+        PowerAction::Stop => form("Stop")
+            .summary("Its running time is no longer billed. Its disk and addresses are kept.")
+            .field(force),
+        PowerAction::Reboot => form("Reboot")
+            .summary("The guest shuts down and boots again. Its disk and addresses are kept.")
+            .field(force),
+        PowerAction::Delete => {
+            let lost = "All data on its disk is lost, and this cannot be undone. Its volumes and \
+                        snapshots are kept, and are still billed.";
+            form("Delete")
+                .note(Part::note(Tone::Warning, lost))
+                .danger()
+        }
+    })
+}
+
+pub async fn submit(visit: Visit, action: PowerAction) -> Result<Done> {
+    let request = ChangeInstanceRequest {
+        request_id: visit.request_id(),
+        instance: visit.parameter("id"),
+        force: visit.is_checked("force"),
+    };
+    let now = ask(&visit.client, action, request).await?;
+    Ok(match action {
+        PowerAction::Start => super::done(&now, "Starting"),
+        PowerAction::Stop => super::done(&now, "Stopping"),
+        PowerAction::Reboot => super::done(&now, "Rebooting"),
+        PowerAction::Delete => Done::go("/instances", format!("Deleting `{}`.", now.name)),
+    })
+}

@@ -1,0 +1,160 @@
+//! Invoices and credit notes: list, show and download.
+
+use nube_client::error::{Error, Result};
+use nube_present::invoice::{self, Document};
+use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
+use nube_proto::v1::{GetInvoiceRequest, Invoice, ListInvoicesRequest};
+
+use super::bill::section;
+use crate::route::{Download, Route};
+use crate::values::segment;
+use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/bill/invoices", list),
+        Route::page("/bill/invoices/{id}", show),
+        Route::download("/bill/invoices/{id}/pdf", pdf),
+        Route::download("/bill/invoices/{id}/ubl", ubl),
+    ]
+}
+
+fn path(id: &str) -> String {
+    format!("/bill/invoices/{}", segment(id))
+}
+
+fn status(invoice: &Invoice) -> Value {
+    match invoice::status(invoice) {
+        (text, None) => Value::badge(text, Tone::Neutral),
+        (text, Some(true)) => Value::badge(text, Tone::Good),
+        (text, Some(false)) => Value::badge(text, Tone::Warning),
+    }
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListInvoicesRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list invoices",
+        Service.list_invoices(request)
+    )?;
+    let row = |it: &Invoice| {
+        let money = |nanos| format!("{} {}", invoice::signed(it, nanos), it.currency).into();
+        vec![
+            Value::link(&it.number, path(&it.number)).detail(invoice::title(it)),
+            Value::from(&it.month),
+            Value::from(&it.issue_day),
+            status(it),
+            money(it.net_nanos),
+            money(it.gross_nanos),
+            Value::buttons([Button::new("PDF", path(&it.number) + "/pdf")]),
+        ]
+    };
+    let draft = Button::new("This month's draft", path("draft"));
+    let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
+    let headings = [
+        "Number", "Month", "Issued", "Status", ">Net", ">Total", "Actions",
+    ];
+    let table = Table::new("Invoices", &headings)
+        .rows(list.invoices.iter().map(row))
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty("No invoices yet", next, Some(draft.clone())));
+    Ok(section()
+        .button(draft)
+        .card(Card::untitled().with(table))
+        .command(Command::new("invoice list"))
+        .watch(&["event"]))
+}
+
+async fn get(visit: &Visit) -> Result<Invoice> {
+    let request = GetInvoiceRequest {
+        invoice: visit.parameter("id"),
+    };
+    call!(visit.client, "invoice", Service.get_invoice(request))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let (id, invoice) = (visit.parameter("id"), get(&visit).await?);
+    let document = Document::new(&invoice);
+    let party = |(role, lines): &(&'static str, Vec<String>)| {
+        let (name, rest) = lines.split_first()?;
+        Some((*role, Value::from(name).detail(rest.join(", "))))
+    };
+    let parties = Part::facts(document.parties.iter().filter_map(party));
+    let credited = match invoice.credited_nanos {
+        0 => Value::default(),
+        nanos => Value::from(invoice::rounded(&invoice, nanos)).detail("Without VAT"),
+    };
+    let facts = document.facts.iter().map(|(name, it)| (*name, it.into()));
+    let marks = [
+        ("Marked as paid", Value::time(invoice.paid_at_ms)),
+        ("Credited since", credited),
+    ];
+    let notes = document.notes.iter().chain(&document.hashes);
+    let lines = Card::new(format!("Amounts in {}", invoice.currency)).with(lines(&document));
+    let ubl = Button::new("Download UBL", path(&id) + "/ubl");
+    let obstacle = invoice::ubl(&invoice).err();
+    Ok(Page::new(document.heading())
+        .parent("Invoices", "/bill/invoices")
+        .status(status(&invoice))
+        .button(ubl.disabled_if(obstacle.is_some(), obstacle.unwrap_or_default()))
+        .button(Button::new("Download PDF", path(&id) + "/pdf").primary())
+        .card(Card::new("Parties").half().with(parties))
+        .card(
+            Card::new("Details")
+                .half()
+                .with(Part::facts(facts.chain(marks))),
+        )
+        .card(notes.map(Part::text).fold(lines, Card::with))
+        .command(Command::new("invoice show").argument(id))
+        .every(60))
+}
+
+fn lines(document: &Document) -> Table {
+    let line = |[what, count, unit, price, amount]: &[String; 5]| {
+        let quantity = format!("{count} {unit}");
+        vec![
+            what.into(),
+            quantity.trim().into(),
+            price.into(),
+            amount.into(),
+        ]
+    };
+    let sum = |(what, amount): &(String, String)| {
+        vec![
+            what.into(),
+            Value::default(),
+            Value::default(),
+            amount.into(),
+        ]
+    };
+    Table::new(
+        "Lines",
+        &["Description", ">Quantity", ">Unit price", ">Amount"],
+    )
+    .rows(document.rows.iter().map(line))
+    .rows(document.subtotals.iter().chain([&document.total]).map(sum))
+}
+
+async fn pdf(visit: Visit) -> Result<Download> {
+    let invoice = get(&visit).await?;
+    Ok(Download {
+        name: invoice::file_name(&invoice) + ".pdf",
+        content_type: "application/pdf",
+        bytes: invoice::pdf(&invoice, None).map_err(Error::failed)?,
+    })
+}
+
+async fn ubl(visit: Visit) -> Result<Download> {
+    let invoice = get(&visit).await?;
+    Ok(Download {
+        name: invoice::file_name(&invoice) + ".xml",
+        content_type: "application/xml",
+        bytes: invoice::ubl(&invoice).map_err(Error::failed)?.into(),
+    })
+}

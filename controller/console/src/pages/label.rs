@@ -1,0 +1,155 @@
+//! The labels of any resource, as text with one `KEY=VALUE` on each line.
+
+use std::collections::BTreeSet;
+
+use nube_client::error::{Error, Result};
+use nube_proto::v1::label_service_client::LabelServiceClient;
+use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
+use nube_types::{Labels, label};
+
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{Button, Command, Control, Field, Form};
+use crate::visit::{Role, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![Route::action("/labels/{kind}/{id}", edit_form, edit)]
+}
+
+/// For a create form whose command has `--label`.
+pub fn field() -> Field {
+    area().flag("--label").advanced()
+}
+
+/// The value of [`field`].
+pub fn parse(visit: &Visit) -> Result<Labels> {
+    read(lines(visit.values.get("labels")))
+}
+
+pub fn button(visit: &Visit, kind: &str, id: &str) -> Button {
+    let path = format!("/labels/{kind}/{}", segment(id));
+    visit.button(Role::Member, "Edit labels", path)
+}
+
+fn area() -> Field {
+    Field::new(Control::Area, "labels", "Labels")
+        .example("team=shop")
+        .help("One `KEY=VALUE` on each line. Labels select resources, and divide the bill.")
+}
+
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|it| !it.is_empty())
+}
+
+fn read<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Labels> {
+    let mut labels = Labels::new();
+    for line in lines {
+        labels.extend(label::parse(line).map_err(|rule| {
+            let shown: String = line.chars().take(60).collect();
+            Error::invalid("labels", format!("labels `{shown}`: {rule}"))
+        })?);
+    }
+    Ok(labels)
+}
+
+fn line(key: &str, value: &str) -> String {
+    format!("{key}={}", value.replace(',', "\\,"))
+}
+
+/// The labels to set and the keys to remove. Unchanged lines are left out, so that a concurrent
+/// change of another label stays.
+fn changes(before: &str, after: &str) -> Result<(Labels, Vec<String>)> {
+    let old: BTreeSet<&str> = lines(before).collect();
+    let new: BTreeSet<&str> = lines(after).collect();
+    let set = read(lines(after).filter(|it| !old.contains(it)))?;
+    let keys = old.difference(&new).filter_map(|it| it.split_once('='));
+    let gone = keys.map(|it| it.0).filter(|key| !set.contains_key(*key));
+    let remove = gone.map(str::to_owned).collect();
+    Ok((set, remove))
+}
+
+/// The page that shows the resource.
+fn origin(kind: &str, id: &str) -> String {
+    let id = segment(id);
+    match kind {
+        "instance" | "image" | "network" | "volume" => format!("/{kind}s/{id}"),
+        "security_group" => format!("/firewall/{id}"),
+        "load_balancer" => format!("/load-balancers/{id}"),
+        "scaling_group" => format!("/groups/{id}"),
+        "snapshot" => "/snapshots".to_owned(),
+        "ssh_key" => "/ssh-keys".to_owned(),
+        "subnet" => "/networks".to_owned(),
+        "address" => "/addresses".to_owned(),
+        "backup" => "/volumes".to_owned(),
+        _ => "/".to_owned(),
+    }
+}
+
+async fn edit_form(visit: Visit) -> Result<Form> {
+    let request = GetLabelsRequest {
+        kind: visit.parameter("kind"),
+        resource: visit.parameter("id"),
+    };
+    let now = call!(
+        visit.client,
+        "show labels",
+        LabelServiceClient.get_labels(request)
+    )?;
+    let text: Vec<String> = now.labels.iter().map(|it| line(it.0, it.1)).collect();
+    let text = text.join("\n");
+    let (set, remove) = changes(&visit.get("before"), &visit.get("labels")).unwrap_or_default();
+    let edits = set.iter().map(|it| line(it.0, it.1));
+    let edits = edits.chain(remove.iter().map(|key| format!("{key}-")));
+    let command = Command::new("label")
+        .argument(now.kind.replace('_', "-"))
+        .argument(&now.id);
+    let command = edits.fold(command, Command::argument);
+    Ok(Form::new("Edit labels", "Save labels", command)
+        .summary("Past usage keeps the labels that it had.")
+        .parent(&now.id, origin(&now.kind, &now.id))
+        .field(area().initially(&text))
+        .field(Field::new(Control::Hidden, "before", "").initially(text)))
+}
+
+async fn edit(visit: Visit) -> Result<Done> {
+    let (kind, resource) = (visit.parameter("kind"), visit.parameter("id"));
+    let path = origin(&kind, &resource);
+    let (labels, remove) = changes(&visit.get("before"), &visit.get("labels"))?;
+    if labels.is_empty() && remove.is_empty() {
+        return Ok(Done::go(path, "The labels are unchanged."));
+    }
+    let request = SetLabelsRequest {
+        request_id: visit.request_id(),
+        kind,
+        resource,
+        labels,
+        remove,
+        if_revision: 0,
+    };
+    call!(
+        visit.client,
+        "change labels",
+        LabelServiceClient.set_labels(request)
+    )?;
+    Ok(Done::go(path, "Saved the labels."))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn only_edited_lines_are_sent() {
+        let (set, remove) = changes("a=1\nb=2\nc=3", " a=1 \n\nb=5\nd=x, y").expect("valid labels");
+        let expected = [("b".into(), "5".into()), ("d".into(), "x, y".into())];
+        assert_eq!((set, remove), (expected.into(), vec!["c".to_owned()]));
+        assert_eq!(changes("", "team").expect_err("no value").field(), "labels");
+    }
+
+    #[test]
+    fn a_value_that_looks_like_two_labels_stays_one() {
+        let labels = read(lines(&line("a", "1,b=2"))).expect("valid labels");
+        assert_eq!(labels, [("a".into(), "1,b=2".into())].into());
+    }
+}

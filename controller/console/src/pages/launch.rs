@@ -1,0 +1,285 @@
+//! The launch form. Its price and quota come from a preview of the request as it is typed.
+
+pub mod size;
+
+use nube_client::error::{Error, Result};
+use nube_client::instance::LAUNCH_ATTEMPT_MAX;
+use nube_present::budget::runway;
+use nube_present::expiry::Expiry;
+use nube_present::text::{amount, money, plural};
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::network_service_client::NetworkServiceClient;
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1::{
+    HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview, ListNetworksRequest,
+    ListSecurityGroupsRequest,
+};
+use nube_types::Mib;
+use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
+
+use super::{image, instance, label, ssh_key};
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::with_query;
+use crate::view::{Button, Choice, Command, Control, Field, Form, Part, Tone, Value};
+use crate::visit::{Role, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![Route::action("/instances/launch", form, launch)]
+}
+
+/// `image` is a name or id, or empty.
+pub fn button(visit: &Visit, label: &str, image: &str) -> Button {
+    visit.button(
+        Role::Member,
+        label,
+        with_query("/instances/launch", [("image", image)]),
+    )
+}
+
+pub fn hourly(nanos: i64, currency: &str) -> String {
+    format!("{} {currency} per hour", money(nanos, 4))
+}
+
+pub fn count_field() -> Field {
+    Field::new(Control::Number, "count", "Number of instances")
+        .example(1)
+        .help("Several are named `NAME-1`, `NAME-2` and so on. All are created, or none.")
+        .flag("--count")
+        .advanced()
+}
+
+pub fn count(visit: &Visit) -> Result<u32> {
+    let count = visit.number::<std::num::NonZeroU32>("count")?;
+    Ok(count.map_or(1, u32::from))
+}
+
+pub fn disk_field() -> Field {
+    Field::text("disk_mib", "Disk size").flag("--disk")
+}
+
+/// 0 if the field is empty.
+pub fn disk_mib(visit: &Visit) -> Result<u64> {
+    let size = visit.parse("disk_mib", |text| Mib::parse(text, Mib::GIB))?;
+    Ok(size.unwrap_or_default().0)
+}
+
+pub fn protection_field() -> Field {
+    Field::new(Control::Checkbox, "delete_protection", "Protect it")
+        .help("A protected instance cannot be deleted, rebuilt or restored.")
+        .flag("--protect")
+}
+
+pub fn expiry_field() -> Field {
+    Field::text("expires", "Delete it automatically")
+        .help("A duration such as `8h` or `7d`, a time such as `2027-01-31T18:00Z`, or `never`.")
+        .flag("--expires")
+}
+
+/// One instance leads to its page, and several to the list.
+pub fn launched(instances: &[Instance]) -> Done {
+    match instances {
+        [one] => instance::done(one, "Launched"),
+        all => Done::go(
+            "/instances",
+            format!("Launched {}.", plural(all.len(), "instance")),
+        ),
+    }
+}
+
+fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
+    let expiry = visit.parse("expires", Expiry::parse)?.unwrap_or_default();
+    let on_host_failure = match visit.values.get("on_host_failure") {
+        "replace" => HostFailurePolicy::Replace,
+        _ => HostFailurePolicy::Keep,
+    };
+    let user_data = match visit.get("user_data") {
+        text if text.is_empty() => text,
+        text => text + "\n",
+    };
+    Ok(LaunchInstancesRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        image: visit.get("image"),
+        instance_type: visit.get("instance_type"),
+        ssh_keys: visit.all("ssh_keys"),
+        count: count(visit)?,
+        disk_mib: disk_mib(visit)?,
+        network: visit.get("network"),
+        security_groups: visit.all("security_groups"),
+        zone: visit.get("zone"),
+        user_data: user_data.into(),
+        labels: label::parse(visit)?,
+        on_host_failure: on_host_failure.into(),
+        delete_protection: visit.is_checked("delete_protection"),
+        expires_at_ms: expiry.at_ms,
+        expires_in_seconds: expiry.in_seconds,
+        ..Default::default()
+    })
+}
+
+async fn launch(visit: Visit) -> Result<Done> {
+    let made = call!(
+        visit.client,
+        "launch",
+        InstanceServiceClient.launch_instances(request(&visit)?),
+        LAUNCH_ATTEMPT_MAX
+    )?;
+    Ok(launched(&made.instances))
+}
+
+/// If some field is not valid yet, the preview has only the sizes, and the error as its refusal.
+async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
+    let ask = |request: Result<LaunchInstancesRequest>| async move {
+        let request = LaunchInstancesRequest {
+            image: image.to_owned(),
+            ..request?
+        };
+        call!(
+            visit.client,
+            "launch",
+            InstanceServiceClient.preview_launch(request)
+        )
+    };
+    let error: Error = match ask(request(visit)).await {
+        Ok(preview) => return preview,
+        Err(error) => error,
+    };
+    let sizes = LaunchInstancesRequest {
+        instance_type: visit.get("instance_type"),
+        count: count(visit).unwrap_or(1),
+        disk_mib: disk_mib(visit).unwrap_or(0),
+        ..Default::default()
+    };
+    LaunchPreview {
+        refusal: error.lines().collect::<Vec<_>>().join("; "),
+        ..ask(Ok(sizes)).await.unwrap_or_default()
+    }
+}
+
+fn summary(preview: &LaunchPreview) -> Vec<Part> {
+    let mut parts = Vec::new();
+    if !preview.refusal.is_empty() {
+        parts.push(Part::note(Tone::Warning, &preview.refusal));
+    }
+    if !preview.instance_type.is_empty() {
+        let currency = &preview.currency;
+        let hour = Value::from(hourly(preview.price_nanos_per_hour, currency));
+        let month = format!(
+            "{} {currency} per month of 730 hours",
+            amount(preview.price_nanos_per_month)
+        );
+        let funds = preview.runway.as_ref().map(runway).unwrap_or_default();
+        parts.push(Part::facts([
+            ("Type", Value::from(&preview.instance_type)),
+            ("Price while running", hour.detail(month)),
+            ("Funds", funds.into()),
+        ]));
+        parts.push(Part::Meters(
+            preview.quota.iter().map(size::meter).collect(),
+        ));
+    }
+    parts
+}
+
+async fn form(visit: Visit) -> Result<Form> {
+    let file = if visit.get("user_data").is_empty() {
+        ""
+    } else {
+        "FILE"
+    };
+    let command = Command::new("launch").option("--user-data", file);
+    let mut form =
+        Form::new("Launch an instance", "Launch", command).parent("Instances", "/instances");
+    let mut images = image::launchable(&visit).await?;
+    let mut image = Field::select("image", "Image", image::choices(&images))
+        .required()
+        .argument();
+    let chosen = image.clone().filled(&visit).value().to_owned();
+    if chosen.is_empty() {
+        form = form.note(image::none());
+    } else if images.iter().all(|it| it.name != chosen) {
+        // A link names one version, or the image of a snapshot.
+        let named = image::get(&visit, &chosen).await.ok();
+        let title = named.as_ref().map_or_else(|| chosen.clone(), image::title);
+        image = image.choices([Choice::new(&chosen, title)]);
+        images = named.into_iter().collect();
+    } else {
+        images.retain(|it| it.name == chosen);
+    }
+    let preview = match chosen.as_str() {
+        "" => LaunchPreview::default(),
+        chosen => preview(&visit, chosen).await,
+    };
+    let size = size::of_launch(&visit, &images, &preview.quota, count(&visit).unwrap_or(1)).await?;
+    let name = Field::text("name", "Name")
+        .example("web")
+        .help("Also the guest's host name. Empty for a generated one.")
+        .flag("--name");
+    form = form.field(name).field(image).field(size);
+    form = match keys(&visit).await? {
+        Some(keys) => form.field(keys),
+        None => form.note(ssh_key::offer(
+            "Without one, you log in through the terminal only.",
+        )),
+    };
+    let advanced = advanced(&visit).await?.into_iter().map(Field::advanced);
+    let form = advanced.fold(form, Form::field);
+    Ok(summary(&preview).into_iter().fold(form, Form::preview))
+}
+
+/// `None` if the project has no key.
+async fn keys(visit: &Visit) -> Result<Option<Field>> {
+    let keys = ssh_key::all(visit).await?;
+    let field = Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
+        .choices(keys.iter().map(ssh_key::choice))
+        .flag("--ssh-key");
+    Ok(match keys.as_slice() {
+        [] => None,
+        [only] => Some(
+            field
+                .initially(&only.name)
+                .help("A project's only key is always installed."),
+        ),
+        all if all.len() > SSH_KEYS_PER_INSTANCE_MAX => Some(field),
+        all => Some(all.iter().map(|it| &it.name).fold(field, Field::initially)),
+    })
+}
+
+async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
+    let request = ListNetworksRequest::default();
+    let networks = pages!(visit.client, "list networks", NetworkServiceClient.list_networks(request) -> networks);
+    let networks = networks.networks.iter().filter(|it| it.name != "default");
+    let request = ListSecurityGroupsRequest::default();
+    let groups = pages!(visit.client, "list security groups", SecurityGroupServiceClient.list_security_groups(request) -> security_groups);
+    let policies = [
+        Choice::new("", "Wait for the host, and keep the disk"),
+        Choice::new("replace", "Start on another host, with a new disk"),
+    ];
+    Ok(vec![
+        count_field(),
+        disk_field().help("Such as `20G`. Empty for the size of the type."),
+        Field::select("network", "Network", [Choice::new("", "default")])
+            .choices(networks.map(|it| Choice::plain(&it.name)))
+            .flag("--network"),
+        Field::new(Control::Checkboxes, "security_groups", "Security groups")
+            .choices(
+                groups
+                    .security_groups
+                    .iter()
+                    .map(|it| Choice::plain(&it.name)),
+            )
+            .help("Without a choice, the group `default` applies.")
+            .flag("--security-group"),
+        Field::new(Control::Area, "user_data", "User-data")
+            .example("#!/bin/sh")
+            .help("A script or cloud-config that runs once as root."),
+        label::field(),
+        Field::text("zone", "Zone")
+            .help("Empty for any zone.")
+            .flag("--zone"),
+        Field::select("on_host_failure", "If its host is lost", policies).flag("--on-host-failure"),
+        protection_field(),
+        expiry_field().example("never"),
+    ])
+}

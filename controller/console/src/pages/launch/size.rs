@@ -1,0 +1,168 @@
+//! Instance types as choices, with their prices and with the reason if one does not fit.
+
+use nube_client::error::Result;
+use nube_present::quota::UNLIMITED;
+use nube_present::text::{amount, amount_mib, mib};
+use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use nube_proto::v1::{
+    Image, Instance, InstanceKind, InstanceType, ListInstanceTypesRequest, QuotaLeft,
+};
+
+use crate::pages::{image, instance};
+use crate::view::{Choice, Control, Field, Meter};
+use crate::visit::Visit;
+
+/// For a launch of `count` instances from one of the `versions` of an image.
+pub async fn of_launch(
+    visit: &Visit,
+    versions: &[Image],
+    quota: &[QuotaLeft],
+    count: u32,
+) -> Result<Field> {
+    let chosen = visit.get("instance_type");
+    let offer = |size: &InstanceType| {
+        let suits = |it: &&Image| image::is_for_containers(it) == is_for_containers(size);
+        let image = versions
+            .iter()
+            .filter(suits)
+            .max_by_key(|it| it.created_at_ms);
+        let obstacle = match image {
+            // A choice that was made for another image stays visible, so that it can be changed.
+            None if size.name == chosen => Some("Not for this image".to_owned()),
+            None => return None,
+            Some(image) if image.memory_mib_min > size.memory_mib => Some(format!(
+                "The image needs {} of memory",
+                mib(image.memory_mib_min)
+            )),
+            Some(image) => beyond(quota, size, image.disk_mib_min, count),
+        };
+        Some(Choice {
+            obstacle,
+            ..choice(size)
+        })
+    };
+    let automatic = Choice::new("", "Automatic").detail("The smallest type that suits the image");
+    let offered = all(visit).await?;
+    let offered = offered.iter().filter(|it| !it.retired).filter_map(offer);
+    Ok(field([automatic].into_iter().chain(offered)))
+}
+
+/// The types of an instance's kind.
+pub async fn of_instance(visit: &Visit, instance: &Instance) -> Result<Field> {
+    let mut sizes = all(visit).await?;
+    sizes.retain(|it| {
+        let is_alike = is_for_containers(it) == instance::is_container(instance);
+        it.name == instance.instance_type || (is_alike && !it.retired)
+    });
+    Ok(field(sizes.iter().map(choice)))
+}
+
+async fn all(visit: &Visit) -> Result<Vec<InstanceType>> {
+    let request = ListInstanceTypesRequest {
+        include_retired: true,
+    };
+    let list = call!(
+        visit.client,
+        "list types",
+        InstanceTypeServiceClient.list_instance_types(request)
+    )?;
+    Ok(list.instance_types)
+}
+
+fn is_for_containers(size: &InstanceType) -> bool {
+    size.kind() == InstanceKind::Container
+}
+
+fn field(choices: impl Iterator<Item = Choice>) -> Field {
+    Field::new(Control::Radios, "instance_type", "Type")
+        .choices(choices)
+        .flag("--type")
+}
+
+fn choice(size: &InstanceType) -> Choice {
+    let kind = if is_for_containers(size) {
+        "Container"
+    } else {
+        "VM"
+    };
+    Choice::plain(&size.name).detail(format!(
+        "{kind} · {} vCPU · {} memory · {} disk · {} {} per month",
+        size.vcpus,
+        mib(size.memory_mib),
+        mib(size.disk_mib),
+        amount(size.price_nanos_per_month),
+        size.currency
+    ))
+}
+
+/// Names the first quota that `count` instances of this type would exceed.
+fn beyond(
+    quota: &[QuotaLeft],
+    size: &InstanceType,
+    disk_mib_min: u64,
+    count: u32,
+) -> Option<String> {
+    quota.iter().find_map(|row| {
+        let each = match row.resource.as_str() {
+            "vcpus" => size.vcpus.into(),
+            "memory_mib" => size.memory_mib,
+            "disk_mib" => size.disk_mib.max(disk_mib_min),
+            _ => 1,
+        };
+        let free = row.limit.saturating_sub(row.used);
+        (each.saturating_mul(count.into()) > free)
+            .then(|| format!("{} quota: {} left", name(row), quantity(row, free)))
+    })
+}
+
+/// The quota as it would be after the launch.
+pub fn meter(row: &QuotaLeft) -> Meter {
+    let used = row.used.saturating_add(row.asked);
+    let limit = Some(row.limit).filter(|it| *it != UNLIMITED);
+    let text = match limit {
+        Some(limit) => format!("{} of {}", quantity(row, used), quantity(row, limit)),
+        None => format!("{}, no limit", quantity(row, used)),
+    };
+    Meter::new(format!("{} quota", name(row)), used, limit, text)
+}
+
+fn name(row: &QuotaLeft) -> &str {
+    match row.resource.as_str() {
+        "instances" => "Instance",
+        "vcpus" => "vCPU",
+        "memory_mib" => "Memory",
+        "disk_mib" => "Disk",
+        other => other,
+    }
+}
+
+fn quantity(row: &QuotaLeft, number: u64) -> String {
+    match row.resource.ends_with("_mib") {
+        true => amount_mib(number),
+        false => number.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_type_beyond_the_quota_names_what_is_left() {
+        let quota = [QuotaLeft {
+            resource: "memory_mib".into(),
+            limit: 4096,
+            used: 2048,
+            ..QuotaLeft::default()
+        }];
+        let size = InstanceType {
+            memory_mib: 1024,
+            ..InstanceType::default()
+        };
+        assert_eq!(beyond(&quota, &size, 0, 2), None);
+        for count in [3, u32::MAX] {
+            let reason = beyond(&quota, &size, 0, count);
+            assert_eq!(reason.as_deref(), Some("Memory quota: 2 GiB left"));
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! The price book, for operators: current prices, scheduled changes, and changing one price.
+
+use nube_client::error::{Error, Result};
+use nube_present::price_book::parse_effective;
+use nube_present::text::{amount, kind_word, mib, money, percent, time};
+use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use nube_proto::v1::price_service_client::PriceServiceClient as Service;
+use nube_proto::v1::{
+    ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceType,
+    ListInstanceTypesRequest, PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit,
+    PriceVersion,
+};
+use nube_types::Nanos;
+
+use super::bill::cost;
+use super::controller::require_operator;
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{Card, Command, Field, Form, Page, Part, Problem, Table, Tone, Value};
+use crate::visit::{Role, Visit};
+
+const PATH: &str = "/prices";
+const PROJECTS_PREVIEWED: usize = 10;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, show),
+        Route::action("/prices/cancel", cancel_form, cancel),
+        Route::action("/prices/{id}/change", change_form, change),
+    ]
+}
+
+async fn get(visit: &Visit) -> Result<PriceBook> {
+    require_operator(visit).await?;
+    call!(
+        visit.client,
+        "price",
+        Service.get_prices(GetPricesRequest {})
+    )
+}
+
+fn find<'a>(version: &'a PriceVersion, resource: &str) -> Option<&'a Price> {
+    version.prices.iter().find(|it| it.resource == resource)
+}
+
+/// A price with its unit, and its monthly rules below it.
+fn describe(price: Option<&Price>, currency: &str) -> Value {
+    let Some(price) = price else {
+        return Value::badge("no price", Tone::Warning);
+    };
+    let unit = match price.unit() {
+        PriceUnit::GibHour => "GiB/h",
+        PriceUnit::Gib => "GiB",
+        PriceUnit::Hour | PriceUnit::Unspecified => "h",
+    };
+    let mut rules = Vec::new();
+    if price.monthly_cap_nanos != 0 {
+        rules.push(format!(
+            "at most {} a month",
+            money(price.monthly_cap_nanos, 2)
+        ));
+    }
+    if price.free_units != 0 {
+        rules.push(format!("{} free a month", price.free_units));
+    }
+    for tier in &price.tiers {
+        rules.push(format!(
+            "{} from {}",
+            money(tier.price_nanos, 4),
+            tier.from_units
+        ));
+    }
+    let text = format!("{} {currency}/{unit}", money(price.price_nanos, 4));
+    Value::from(text).detail(rules.join(", "))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let book = get(&visit).await?;
+    let request = ListInstanceTypesRequest {
+        include_retired: true,
+    };
+    let types = call!(
+        visit.client,
+        "list types",
+        InstanceTypeServiceClient.list_instance_types(request)
+    )?
+    .instance_types;
+    let current = book.versions.first().cloned().unwrap_or_default();
+    let price = |resource: &str| describe(find(&current, resource), &book.currency);
+    let change = |resource: &str| {
+        let path = format!("{PATH}/{}/change", segment(resource));
+        Value::buttons([visit.button(Role::ClusterAdmin, "Change", path)])
+    };
+    let type_row = |it: &InstanceType| {
+        let retired = if it.retired { ", retired" } else { "" };
+        vec![
+            Value::from(&it.name).detail(kind_word(it.kind()) + retired),
+            it.vcpus.into(),
+            mib(it.memory_mib).into(),
+            mib(it.disk_mib).into(),
+            price(&it.name),
+            cost(it.price_nanos_per_month, &it.currency).into(),
+            change(&it.name),
+        ]
+    };
+    let headings = [
+        "Type",
+        ">vCPUs",
+        ">Memory",
+        ">Disk",
+        ">Price",
+        ">730 hours",
+        "Actions",
+    ];
+    let type_table = Table::new("Instance types", &headings).rows(types.iter().map(type_row));
+    let all = current
+        .prices
+        .iter()
+        .map(|it| &it.resource)
+        .chain(&book.unpriced);
+    let others = all.filter(|name| types.iter().all(|it| it.name != **name));
+    let others = Table::new("Other resources", &["Resource", ">Price", "Actions"])
+        .rows(others.map(|name| vec![name.into(), price(name), change(name)]));
+    let mut page = Page::new("Prices").summary("Without VAT. Earlier usage keeps its price.");
+    if book.versions.len() > 1 {
+        let cancel = visit.button(Role::ClusterAdmin, "Cancel all", "/prices/cancel");
+        page = page.card(
+            Card::new("Scheduled changes")
+                .button(cancel)
+                .with(scheduled(&book)),
+        );
+    }
+    Ok(page
+        .card(Card::new("Instance types").with(type_table))
+        .card(Card::new("Other resources").half().with(others))
+        .card(Card::new("Terms").half().with(Part::facts(terms(&current))))
+        .command(Command::new("price show"))
+        .every(15))
+}
+
+fn terms(version: &PriceVersion) -> [(&'static str, Value); 4] {
+    let discounts = version.discounts.iter();
+    let discounts = Value {
+        chips: discounts
+            .map(|it| format!("{} {}", it.project, percent(it.basis_points)))
+            .collect(),
+        ..Value::default()
+    };
+    [
+        ("Version", version.version.into()),
+        ("In effect since", Value::time(version.effective_from_ms)),
+        (
+            "Minimum charge",
+            format!("{} s per run", version.minimum_seconds).into(),
+        ),
+        ("Discounts", discounts),
+    ]
+}
+
+/// What each scheduled version changes in the one before it.
+fn scheduled(book: &PriceBook) -> Table {
+    let mut rows = Vec::new();
+    for (old, new) in book.versions.iter().zip(book.versions.iter().skip(1)) {
+        let from = Value::time(new.effective_from_ms).detail(format!("Version {}", new.version));
+        for price in &new.prices {
+            let before = find(old, &price.resource);
+            if before != Some(price) {
+                let [before, after] = [before, Some(price)].map(|it| describe(it, &book.currency));
+                rows.push(vec![
+                    from.clone(),
+                    Value::from(&price.resource),
+                    before,
+                    after,
+                ]);
+            }
+        }
+        for ((name, before), (_, after)) in terms(old).into_iter().zip(terms(new)).skip(2) {
+            if (&before.text, &before.chips) != (&after.text, &after.chips) {
+                rows.push(vec![from.clone(), name.into(), before, after]);
+            }
+        }
+    }
+    Table::new(
+        "Scheduled changes",
+        &["From", "Change", ">Before", ">After"],
+    )
+    .rows(rows)
+}
+
+/// The newest version with the form's price. Applying the result does not change it, so a
+/// repeated submission sends the same request.
+fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
+    let price = visit.parse("price", Nanos::parse)?;
+    let Nanos(price_nanos) =
+        price.ok_or_else(|| Error::invalid("price", "A price is required."))?;
+    let mut version = book.versions.last().cloned().unwrap_or_default();
+    let resource = visit.parameter("id");
+    let old = find(&version, &resource).cloned().unwrap_or_default();
+    version.prices.retain(|it| it.resource != resource);
+    version.prices.push(Price {
+        resource,
+        price_nanos,
+        unit: PriceUnit::Unspecified.into(),
+        ..old
+    });
+    version.version = 0;
+    version.effective_from_ms = visit
+        .parse("effective_from_ms", parse_effective)?
+        .unwrap_or(0);
+    Ok(version)
+}
+
+async fn change_form(visit: Visit) -> Result<Form> {
+    let (book, resource) = (get(&visit).await?, visit.parameter("id"));
+    let newest = book.versions.last().cloned().unwrap_or_default();
+    let old = find(&newest, &resource);
+    let price = Field::text("price", format!("New price ({})", book.currency))
+        .required()
+        .initially(old.map(|it| money(it.price_nanos, 2)).unwrap_or_default());
+    let when = match book.versions.len() {
+        0 | 1 => "A UTC date or time. Leave it empty to change the price now.".to_owned(),
+        _ => format!(
+            "A UTC date or time after the change at {}.",
+            time(newest.effective_from_ms)
+        ),
+    };
+    let effective = Field::text("effective_from_ms", "Takes effect")
+        .example("YYYY-MM-DD")
+        .help(when)
+        .flag("--effective");
+    let title = format!("Change the price of {resource}");
+    let mut form = Form::new(title, "Change price", Command::new("price apply book.toml"))
+        .summary("Earlier usage keeps its price. Caps, free units and tiers stay as they are.")
+        .parent("Prices", PATH)
+        .field(price)
+        .field(effective)
+        .preview(Part::facts([("Before", describe(old, &book.currency))]));
+    if let Ok(version) = edited(&visit, &book) {
+        let refusal = |error| {
+            vec![Part::note(
+                Tone::Warning,
+                Problem::of(&error).lines.join(" "),
+            )]
+        };
+        let parts = preview(&visit, version).await.unwrap_or_else(refusal);
+        form = parts.into_iter().fold(form, Form::preview);
+    }
+    Ok(form.preview(Part::text(
+        "`book.toml` is the edited output of `cloudctl price show`.",
+    )))
+}
+
+async fn preview(visit: &Visit, version: PriceVersion) -> Result<Vec<Part>> {
+    let request = PreviewPricesRequest {
+        currency: String::new(),
+        version: Some(version),
+    };
+    let preview = call!(visit.client, "price", Service.preview_prices(request))?;
+    let row =
+        |name: &str, before, after| vec![name.into(), amount(before).into(), amount(after).into()];
+    let project = |it: &PriceChange| row(&it.project_name, it.before_nanos, it.after_nanos);
+    let table = Table::new("Effect of the change", &["Project", ">Before", ">After"])
+        .rows(preview.changes.iter().take(PROJECTS_PREVIEWED).map(project))
+        .rows([row(
+            "All projects",
+            preview.before_nanos,
+            preview.after_nanos,
+        )]);
+    let (month, currency) = (preview.month, preview.currency);
+    let text = format!("The usage of {month} in {currency}, if today's resources stay:");
+    Ok(vec![Part::text(text), table.into()])
+}
+
+async fn change(visit: Visit) -> Result<Done> {
+    let version = edited(&visit, &get(&visit).await?)?;
+    let notice = match version.effective_from_ms {
+        0 => "Changed the price.".to_owned(),
+        from => format!("The price changes at {}.", time(from)),
+    };
+    let request = ApplyPricesRequest {
+        request_id: visit.request_id(),
+        currency: String::new(),
+        version: Some(version),
+    };
+    call!(visit.client, "price", Service.apply_prices(request))?;
+    Ok(Done::go(PATH, notice))
+}
+
+async fn cancel_form(visit: Visit) -> Result<Form> {
+    let changes = scheduled(&get(&visit).await?).or(Part::text("No change is scheduled."));
+    let title = "Cancel the scheduled changes";
+    Ok(
+        Form::new(title, "Remove changes", Command::new("price cancel"))
+            .summary("These changes are removed, and the current prices stay.")
+            .parent("Prices", PATH)
+            .note(changes)
+            .danger(),
+    )
+}
+
+async fn cancel(visit: Visit) -> Result<Done> {
+    let request_id = visit.request_id();
+    call!(
+        visit.client,
+        "price",
+        Service.cancel_prices(CancelPricesRequest { request_id })
+    )?;
+    Ok(Done::go(PATH, "Removed the scheduled changes."))
+}

@@ -1,0 +1,187 @@
+//! SSH keys: list, add, generate and revoke.
+
+use nube_client::error::Result;
+use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
+use nube_proto::v1::{
+    GenerateSshKeyRequest, GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest,
+    RevokeSshKeyRequest, SshKey,
+};
+
+use super::label;
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/ssh-keys", list),
+        Route::action("/ssh-keys/add", add_form, add),
+        Route::action("/ssh-keys/generate", generate_form, generate),
+        Route::action("/ssh-keys/{id}/revoke", revoke_form, revoke),
+    ]
+}
+
+/// By name.
+pub async fn all(visit: &Visit) -> Result<Vec<SshKey>> {
+    let request = ListSshKeysRequest::default();
+    let mut all =
+        pages!(visit.client, "list keys", SshKeyServiceClient.list_ssh_keys(request) -> ssh_keys);
+    all.ssh_keys.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(all.ssh_keys)
+}
+
+pub fn choice(key: &SshKey) -> Choice {
+    Choice::plain(&key.name).detail(&key.algorithm)
+}
+
+/// For a form that has no key to choose.
+pub fn offer(reason: &str) -> Part {
+    let link = Value::link("Add an SSH key", "/ssh-keys/add");
+    Part::facts([("SSH keys", link.detail(reason))])
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListSshKeysRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list keys",
+        SshKeyServiceClient.list_ssh_keys(request)
+    )?;
+    let row = |key: &SshKey| {
+        let revoke = visit.button(
+            Role::Member,
+            "Revoke",
+            format!("/ssh-keys/{}/revoke", key.id),
+        );
+        vec![
+            Value::from(&key.name).detail(&key.algorithm),
+            Value::code(&key.fingerprint),
+            Value::labels(&key.labels),
+            Value::time(key.created_at_ms),
+            Value::buttons([label::button(&visit, "ssh_key", &key.id), revoke]),
+        ]
+    };
+    let add = visit
+        .button(Role::Member, "Add a key", "/ssh-keys/add")
+        .primary();
+    let next = "Add your public key, so that you can log in to the instances that you launch.";
+    let table = Table::new(
+        "SSH keys",
+        &["Name", "Fingerprint", "Labels", "Added", "Actions"],
+    )
+    .rows(list.ssh_keys.iter().map(row))
+    .paged(&visit, &list.next_page_token)
+    .or(Part::empty("No SSH keys yet", next, Some(add.clone())));
+    Ok(Page::new("SSH keys")
+        .summary("Public keys that Nube installs in your instances.")
+        .button(visit.button(Role::Member, "Generate a key", "/ssh-keys/generate"))
+        .button(add)
+        .card(Card::untitled().with(table))
+        .command(Command::new("ssh-key list"))
+        .watch(&["ssh_key"]))
+}
+
+fn name_field() -> Field {
+    Field::text("name", "Name").required().example("laptop")
+}
+
+async fn add_form(visit: Visit) -> Result<Form> {
+    let name = Some(visit.values.get("name")).filter(|it| !it.is_empty());
+    let command = Command::new("ssh-key import")
+        .argument(name.unwrap_or("NAME"))
+        .argument("FILE");
+    let key = Field::new(Control::Area, "public_key", "Public key")
+        .required()
+        .example("ssh-ed25519 AAAA…")
+        .help("Paste or drop a file such as `~/.ssh/id_ed25519.pub`.");
+    Ok(Form::new("Add an SSH key", "Add key", command)
+        .parent("SSH keys", "/ssh-keys")
+        .field(name_field())
+        .field(key))
+}
+
+async fn add(visit: Visit) -> Result<Done> {
+    let request = ImportSshKeyRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        public_key: visit.get("public_key"),
+    };
+    let key = call!(
+        visit.client,
+        "add key",
+        SshKeyServiceClient.import_ssh_key(request)
+    )?;
+    Ok(Done::go("/ssh-keys", format!("Added `{}`.", key.name)))
+}
+
+async fn generate_form(_: Visit) -> Result<Form> {
+    Ok(Form::new(
+        "Generate an SSH key",
+        "Generate key",
+        Command::new("ssh-key generate"),
+    )
+    .summary("Nube keeps the public key, and shows the private key once.")
+    .parent("SSH keys", "/ssh-keys")
+    .field(name_field().argument()))
+}
+
+async fn generate(visit: Visit) -> Result<Done> {
+    let request = GenerateSshKeyRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+    };
+    let made = call!(
+        visit.client,
+        "generate key",
+        SshKeyServiceClient.generate_ssh_key(request)
+    )?;
+    let warning =
+        "Save this as a file that only you can read (`chmod 600`). It is not shown again.";
+    let card = Card::new("Private key")
+        .with(Part::note(Tone::Warning, warning))
+        .with(Part::code("Private key", made.private_key));
+    Ok(Done::show(
+        Page::new(visit.get("name"))
+            .parent("SSH keys", "/ssh-keys")
+            .card(card),
+    ))
+}
+
+async fn revoke_form(visit: Visit) -> Result<Form> {
+    let request = GetSshKeyRequest {
+        ssh_key: visit.parameter("id"),
+    };
+    let key = call!(
+        visit.client,
+        "show key",
+        SshKeyServiceClient.get_ssh_key(request)
+    )?;
+    let command = Command::new("ssh-key revoke").argument(&key.name);
+    Ok(
+        Form::new(format!("Revoke {}", key.name), "Revoke key", command)
+            .parent("SSH keys", "/ssh-keys")
+            .note(Part::note(
+                Tone::Warning,
+                "The key is deleted, and removed from every instance.",
+            ))
+            .danger(),
+    )
+}
+
+async fn revoke(visit: Visit) -> Result<Done> {
+    let request = RevokeSshKeyRequest {
+        request_id: visit.request_id(),
+        ssh_key: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "revoke key",
+        SshKeyServiceClient.revoke_ssh_key(request)
+    )?;
+    Ok(Done::go("/ssh-keys", "Revoked the key."))
+}

@@ -1,0 +1,219 @@
+//! Forms that create, attach, detach, resize and delete a volume.
+
+use nube_client::error::Result;
+use nube_present::text::mib;
+use nube_proto::v1::volume_service_client::VolumeServiceClient;
+use nube_proto::v1::{
+    AttachVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, DetachVolumeRequest,
+    UpdateVolumeRequest, Volume, VolumeBackend,
+};
+use nube_types::Mib;
+
+use super::{get, path};
+use crate::action::Done;
+use crate::pages::choice;
+use crate::route::Route;
+use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::visit::Visit;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::action("/volumes/create", create_form, |visit| {
+            create(visit, String::new())
+        }),
+        Route::action("/volumes/{id}/attach", attach_form, attach),
+        Route::action("/volumes/{id}/detach", detach_form, detach),
+        Route::action("/volumes/{id}/resize", resize_form, resize),
+        Route::action("/volumes/{id}/delete", delete_form, delete),
+    ]
+}
+
+fn form(volume: &Volume, verb: &str, command: &'static str) -> Form {
+    let command = Command::new(command).argument(&volume.name);
+    Form::new(
+        format!("{verb} {}", volume.name),
+        format!("{verb} volume"),
+        command,
+    )
+    .parent(&volume.name, path(volume))
+}
+
+fn size_field(help: &str) -> Field {
+    Field::text("size_mib", "Size")
+        .example("10 GiB")
+        .help(format!("A bare number is GiB. {help}"))
+        .flag("--size")
+}
+
+/// 0 if the field is empty.
+fn size_mib(visit: &Visit) -> Result<u64> {
+    let size = visit.parse("size_mib", |text| Mib::parse(text, Mib::GIB))?;
+    Ok(size.map_or(0, |it| it.0))
+}
+
+/// The fields of a new volume. With a `source`, the size is optional.
+pub fn with_settings(form: Form, source: Option<&str>) -> Form {
+    let size = match source {
+        Some(source) => size_field(&format!("Leave it empty for the size of the {source}.")),
+        None => size_field("A volume can grow later.").required(),
+    };
+    let backends = [
+        Choice::new("local", "Local").detail("A file on one host. It is lost with that host."),
+        Choice::new("ceph", "Ceph").detail("In the operator's Ceph cluster, if there is one."),
+    ];
+    form.field(
+        Field::text("name", "Name")
+            .required()
+            .example("data")
+            .argument(),
+    )
+    .field(size)
+    .field(
+        Field::new(Control::Radios, "backend", "Backend")
+            .choices(backends)
+            .flag("--backend"),
+    )
+}
+
+async fn create_form(visit: Visit) -> Result<Form> {
+    let image = choice::image(&visit, "None: an empty volume").await?;
+    let form = Form::new(
+        "Create a volume",
+        "Create volume",
+        Command::new("volume create"),
+    )
+    .summary("Billing starts at once. The space is allocated at the first attachment.")
+    .parent("Volumes", "/volumes");
+    Ok(
+        with_settings(form, visit.is_checked("image").then_some("image")).field(
+            image
+                .help("An instance can boot from a copy of an image.")
+                .flag("--image"),
+        ),
+    )
+}
+
+/// `backup` is empty unless it is restored.
+pub async fn create(visit: Visit, backup: String) -> Result<Done> {
+    let backend = visit.parse("backend", |text| match text {
+        "local" => Ok(VolumeBackend::Local),
+        "ceph" => Ok(VolumeBackend::Ceph),
+        _ => Err("local or ceph"),
+    })?;
+    let request = CreateVolumeRequest {
+        request_id: visit.request_id(),
+        name: visit.get("name"),
+        size_mib: size_mib(&visit)?,
+        backend: backend.unwrap_or_default().into(),
+        image: visit.get("image"),
+        backup,
+        ..Default::default()
+    };
+    let volume = call!(
+        visit.client,
+        "create volume",
+        VolumeServiceClient.create_volume(request)
+    )?;
+    Ok(Done::go(
+        path(&volume),
+        format!("Created `{}`.", volume.name),
+    ))
+}
+
+async fn attach_form(visit: Visit) -> Result<Form> {
+    let volume = get(&visit).await?;
+    let mount = Field::text("path", "Mount point")
+        .example(format!("/mnt/{}", volume.name))
+        .help("Only for a container.")
+        .flag("--path");
+    Ok(form(&volume, "Attach", "volume attach")
+        .summary("A VM gets a block device, and a container a mounted file system.")
+        .field(choice::instance(&visit).await?)
+        .field(mount))
+}
+
+async fn attach(visit: Visit) -> Result<Done> {
+    let request = AttachVolumeRequest {
+        request_id: visit.request_id(),
+        volume: visit.parameter("id"),
+        instance: visit.get("instance"),
+        path: visit.get("path"),
+    };
+    let volume = call!(
+        visit.client,
+        "attach volume",
+        VolumeServiceClient.attach_volume(request)
+    )?;
+    Ok(Done::go(
+        path(&volume),
+        format!("Attaching it to `{}`.", volume.instance_name),
+    ))
+}
+
+async fn detach_form(visit: Visit) -> Result<Form> {
+    let warning = "In a VM, unmount the volume first, or unwritten data is lost. The volume \
+        stays, and is still billed.";
+    Ok(form(&get(&visit).await?, "Detach", "volume detach")
+        .note(Part::note(Tone::Warning, warning)))
+}
+
+async fn detach(visit: Visit) -> Result<Done> {
+    let request = DetachVolumeRequest {
+        request_id: visit.request_id(),
+        volume: visit.parameter("id"),
+    };
+    let volume = call!(
+        visit.client,
+        "detach volume",
+        VolumeServiceClient.detach_volume(request)
+    )?;
+    Ok(Done::go(path(&volume), "Detaching the volume."))
+}
+
+async fn resize_form(visit: Visit) -> Result<Form> {
+    let volume = get(&visit).await?;
+    let size = size_field("A volume cannot shrink.")
+        .required()
+        .initially(mib(volume.size_mib));
+    Ok(form(&volume, "Resize", "volume resize")
+        .summary("A VM must grow its own partitions and file systems afterwards.")
+        .field(size))
+}
+
+async fn resize(visit: Visit) -> Result<Done> {
+    let request = UpdateVolumeRequest {
+        request_id: visit.request_id(),
+        volume: visit.parameter("id"),
+        size_mib: size_mib(&visit)?,
+        ..Default::default()
+    };
+    let volume = call!(
+        visit.client,
+        "resize volume",
+        VolumeServiceClient.update_volume(request)
+    )?;
+    Ok(Done::go(
+        path(&volume),
+        format!("The size is {}.", mib(volume.size_mib)),
+    ))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let warning = "All data on the volume is lost. Its backups stay.";
+    Ok(form(&get(&visit).await?, "Delete", "volume delete")
+        .note(Part::note(Tone::Warning, warning))
+        .danger())
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteVolumeRequest {
+        request_id: visit.request_id(),
+        volume: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "delete volume",
+        VolumeServiceClient.delete_volume(request)
+    )?;
+    Ok(Done::go("/volumes", "Deleted the volume."))
+}

@@ -1,0 +1,209 @@
+//! Backups: list, create, restore and delete. They outlive their disk, so they have their own list.
+
+use std::cmp::Reverse;
+
+use nube_client::error::Result;
+use nube_present::operation;
+use nube_present::text::{amount_mib, mib};
+use nube_proto::v1::backup_service_client::BackupServiceClient;
+use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::v1::{
+    Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
+    ListBackupsRequest, ListOperationsRequest, OperationKind, OperationState, Volume,
+};
+
+use super::{action, button, monthly, path, tabbed};
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone, Value};
+use crate::visit::{PAGE_SIZE, Role, Visit};
+
+const LIST: &str = "/volumes/backups";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(LIST, list),
+        Route::action("/volumes/{id}/back-up", create_form, create),
+        Route::action("/volumes/backups/{id}/restore", restore_form, restore),
+        Route::action("/volumes/backups/{id}/delete", delete_form, delete),
+    ]
+}
+
+async fn get(visit: &Visit) -> Result<Backup> {
+    let request = GetBackupRequest {
+        backup: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "show backup",
+        BackupServiceClient.get_backup(request)
+    )
+}
+
+fn table(visit: &Visit, backups: &[Backup]) -> Table {
+    let row = |backup: &Backup| {
+        let button =
+            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", backup.id));
+        vec![
+            Value::from(&backup.name).detail(if backup.scheduled { "scheduled" } else { "" }),
+            Value::from(&backup.source_name).detail(mib(backup.size_mib)),
+            Value::time(backup.created_at_ms),
+            amount_mib(backup.stored_mib).into(),
+            monthly(backup.price_nanos_per_month, &backup.currency),
+            Value::buttons([button("Restore", "restore"), button("Delete", "delete")]),
+        ]
+    };
+    Table::new(
+        "Backups",
+        &[
+            "Name",
+            "Disk",
+            "Created",
+            ">Stored",
+            ">Per month",
+            "Actions",
+        ],
+    )
+    .rows(backups.iter().map(row))
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let request = ListBackupsRequest {
+        page_size: PAGE_SIZE,
+        page_token: visit.get("page"),
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list backups",
+        BackupServiceClient.list_backups(request)
+    )?;
+    let volumes = Button::new("Show volumes", "/volumes");
+    let table = table(&visit, &list.backups)
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty(
+            "No backups yet",
+            "Open a volume, and back it up.",
+            Some(volumes),
+        ));
+    Ok(tabbed(Page::new("Backups"))
+        .summary("Copies of disks. They stay when their disk is deleted.")
+        .card(Card::untitled().with(table))
+        .command(Command::new("backup list"))
+        .watch(&["backup"]))
+}
+
+/// The volume's newest backups, and its last attempt if that is running or has failed.
+pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
+    let request = ListOperationsRequest::default();
+    let all = pages!(visit.client, "list operations", OperationServiceClient.list_operations(request) -> operations);
+    let last = (all.operations.into_iter())
+        .filter(|it| it.kind() == OperationKind::Backup && it.resource_id == volume.id)
+        .max_by_key(|it| it.created_at_ms)
+        .unwrap_or_default();
+    let is_running = operation::is_running(&last);
+    let back_up =
+        button(visit, volume, "Back up", "back-up").disabled_if(is_running, "A backup is running");
+    let mut card = Card::new("Backups").button(back_up);
+    if is_running {
+        card = card.with(Part::note(
+            Tone::Busy,
+            format!("A backup is running: {}.", operation::summary(&last)),
+        ));
+    } else if last.state() == OperationState::Failed {
+        card = card.with(Part::note(
+            Tone::Bad,
+            format!("The last backup failed: {}", last.problem),
+        ));
+    }
+
+    let request = ListBackupsRequest::default();
+    let mut backups =
+        pages!(visit.client, "list backups", BackupServiceClient.list_backups(request) -> backups)
+            .backups;
+    backups.retain(|it| it.source_id == volume.id);
+    backups.sort_by_key(|it| Reverse(it.created_at_ms));
+    if backups.len() > PAGE_SIZE as usize {
+        backups.truncate(PAGE_SIZE as usize);
+        card = card.button(Button::new("All backups", LIST));
+    }
+    let next = "Back up the volume to keep a copy of its data in the object store.";
+    Ok(card.with(table(visit, &backups).or(Part::empty("No backups yet", next, None))))
+}
+
+async fn create_form(visit: Visit) -> Result<Form> {
+    let volume = super::get(&visit).await?;
+    let command = Command::new("backup create").option("--volume", &volume.name);
+    let name = Field::text("name", "Name")
+        .help("Leave it empty for the volume's name and the time.")
+        .flag("--name");
+    Ok(Form::new(
+        format!("Back up {}", volume.name),
+        "Back up volume",
+        command,
+    )
+    .summary("Only data that the last backup does not have is stored and billed.")
+    .parent(&volume.name, path(&volume))
+    .field(name))
+}
+
+async fn create(visit: Visit) -> Result<Done> {
+    let source = BackupSource {
+        volume: visit.parameter("id"),
+        ..Default::default()
+    };
+    let request = CreateBackupRequest {
+        request_id: visit.request_id(),
+        source: Some(source),
+        name: visit.get("name"),
+    };
+    let started = call!(
+        visit.client,
+        "back up",
+        BackupServiceClient.create_backup(request)
+    )?;
+    Ok(Done::go(
+        format!("/volumes/{}", started.resource_id),
+        "Started the backup.",
+    ))
+}
+
+async fn restore_form(visit: Visit) -> Result<Form> {
+    let backup = get(&visit).await?;
+    let command = Command::new("backup restore").argument(&backup.name);
+    let form = Form::new(format!("Restore {}", backup.name), "Create volume", command)
+        .summary("The backup is restored to a new volume. Its original disk does not change.")
+        .parent("Backups", LIST);
+    Ok(action::with_settings(form, Some("backup")))
+}
+
+async fn restore(visit: Visit) -> Result<Done> {
+    let backup = visit.parameter("id");
+    action::create(visit, backup).await
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let backup = get(&visit).await?;
+    let command = Command::new("backup delete").argument(&backup.name);
+    let warning =
+        "This state of the disk can no longer be restored. Its other backups stay complete.";
+    Ok(
+        Form::new(format!("Delete {}", backup.name), "Delete backup", command)
+            .parent("Backups", LIST)
+            .note(Part::note(Tone::Warning, warning))
+            .danger(),
+    )
+}
+
+async fn delete(visit: Visit) -> Result<Done> {
+    let request = DeleteBackupRequest {
+        request_id: visit.request_id(),
+        backup: visit.parameter("id"),
+    };
+    call!(
+        visit.client,
+        "delete backup",
+        BackupServiceClient.delete_backup(request)
+    )?;
+    Ok(Done::go(LIST, "Deleted the backup."))
+}

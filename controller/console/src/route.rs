@@ -1,0 +1,203 @@
+//! Binds the functions of `pages` to URLs, and authenticates their requests. Each route also exists
+//! under `/p/PROJECT`, so that two tabs can show two projects.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, RawPathParams, Request, State};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, on};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use nube_client::error::{Error, Exit, Result};
+use nube_proto::v1::WhoAmIRequest;
+use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
+
+use crate::action::{self, Done};
+use crate::values::Values;
+use crate::view::{self, Form, Page};
+use crate::visit::{Context, Visit, base_of};
+use crate::{Access, access, login};
+
+pub type Call<T> = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<T>> + Send + Sync>;
+type Handler = Arc<dyn Fn(Visit, Parts) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+
+pub struct Route {
+    path: &'static str,
+    methods: MethodFilter,
+    handler: Handler,
+}
+
+/// A file that the browser saves.
+pub struct Download {
+    pub name: String,
+    pub content_type: &'static str,
+    pub bytes: Vec<u8>,
+}
+
+fn boxed<T, F>(function: fn(Visit) -> F) -> Call<T>
+where
+    F: Future<Output = Result<T>> + Send + 'static,
+{
+    Arc::new(move |visit| function(visit).boxed())
+}
+
+impl Route {
+    /// Answers GET with any response.
+    pub fn raw<F>(
+        path: &'static str,
+        handler: impl Fn(Visit, Parts) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Response>> + Send + 'static,
+    {
+        let handler: Handler = Arc::new(move |visit, parts| handler(visit, parts).boxed());
+        let methods = MethodFilter::GET;
+        Self {
+            path,
+            methods,
+            handler,
+        }
+    }
+
+    pub fn page<F>(path: &'static str, page: fn(Visit) -> F) -> Self
+    where
+        F: Future<Output = Result<Page>> + Send + 'static,
+    {
+        Self::of_page(path, boxed(page))
+    }
+
+    fn of_page(path: &'static str, page: Call<Page>) -> Self {
+        Self::raw(path, move |visit, _| {
+            page(visit.clone()).map(move |page| Ok(view::respond(&visit, StatusCode::OK, &page?)))
+        })
+    }
+
+    /// GET shows the form. POST runs `submit`, and shows the form again after an error.
+    pub fn action<F, S>(path: &'static str, form: fn(Visit) -> F, submit: fn(Visit) -> S) -> Self
+    where
+        F: Future<Output = Result<Form>> + Send + 'static,
+        S: Future<Output = Result<Done>> + Send + 'static,
+    {
+        Self::of_action(path, boxed(form), boxed(submit))
+    }
+
+    fn of_action(path: &'static str, form: Call<Form>, submit: Call<Done>) -> Self {
+        let run = move |visit, _| action::run(visit, Arc::clone(&form), Arc::clone(&submit));
+        Self {
+            methods: MethodFilter::GET.or(MethodFilter::POST),
+            ..Self::raw(path, run)
+        }
+    }
+
+    pub fn download<F>(path: &'static str, file: fn(Visit) -> F) -> Self
+    where
+        F: Future<Output = Result<Download>> + Send + 'static,
+    {
+        Self::raw(path, move |visit, _| {
+            file(visit).map(|it| it.map(attachment))
+        })
+    }
+
+    pub fn add_to(self, router: Router<Arc<Access>>) -> Router<Arc<Access>> {
+        let handler = self.handler;
+        let serve = move |State(access), request| serve(access, request, Arc::clone(&handler));
+        let served = on(self.methods, serve);
+        let in_project = format!("/p/{{in_project}}{}", self.path.trim_end_matches('/'));
+        router
+            .route(self.path, served.clone())
+            .route(&in_project, served)
+    }
+}
+
+fn attachment(file: Download) -> Response {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+    let name = file.name.replace(|it| !is_plain(it), "_");
+    let headers = [
+        (header::CONTENT_TYPE, file.content_type.to_owned()),
+        (
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}\""),
+        ),
+    ];
+    (headers, file.bytes).into_response()
+}
+
+async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let values = match parts.method {
+        Method::POST => match Values::read(body).await {
+            Ok(values) => values,
+            Err(refusal) => return *refusal,
+        },
+        _ => Values::parse(parts.uri.query().unwrap_or_default().as_bytes()),
+    };
+    let asked = login::Asked::of(&parts, &values);
+    let visit = match identify(&access, &mut parts, values).await {
+        Ok(Some(visit)) => visit,
+        Ok(None) => return login::ask(&access, &asked),
+        Err(error) if error.is_unauthenticated() => return login::ask(&access, &asked),
+        Err(error) => return view::failure(None, &error, &asked),
+    };
+    match handler(visit.clone(), parts).await {
+        Ok(response) => response,
+        Err(error) if error.is_unauthenticated() => login::ask(&access, &asked),
+        Err(error) => view::failure(Some(&visit), &error, &asked),
+    }
+}
+
+/// `None` without a session.
+async fn identify(
+    access: &Arc<Access>,
+    parts: &mut Parts,
+    values: Values,
+) -> Result<Option<Visit>> {
+    let Some(session) = access.session(parts).map(str::to_owned) else {
+        return Ok(None);
+    };
+    let absent = || Error::new(Exit::NotFound, "This address is not valid.");
+    let parameters = RawPathParams::from_request_parts(parts, &()).await;
+    let parameters = parameters.map_err(|_| absent())?;
+    let project = parameters
+        .iter()
+        .find(|it| it.0 == "in_project")
+        .map(|it| it.1);
+    let client = access.client(parts, &session)?;
+    let client = client.in_project(project).map_err(|_| absent())?;
+    let who = call!(
+        client,
+        "log in",
+        AccessKeyServiceClient.who_am_i(WhoAmIRequest {})
+    )?;
+    let skipped = if project.is_some() { 3 } else { 1 };
+    let path = parts.uri.path().splitn(skipped + 1, '/').nth(skipped);
+    let notice = access::cookie(&parts.headers, &access.cookie_name("notice"));
+    let decode = |it| {
+        percent_encoding::percent_decode_str(it)
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    Ok(Some(Visit(Arc::new(Context {
+        client,
+        who,
+        values,
+        is_posted: parts.method == Method::POST,
+        base: project.map(base_of).unwrap_or_default(),
+        path: format!("/{}", path.unwrap_or_default()),
+        parameters: parameters.iter().map(owned).collect(),
+        // A refresh by the script must not use up a notice that is meant for another tab.
+        notice: notice
+            .filter(|_| !parts.headers.contains_key("nube-refresh"))
+            .map(decode),
+        access: Arc::clone(access),
+        session,
+    }))))
+}
+
+pub async fn not_found() -> Response {
+    let text = "There is no page at this address.";
+    view::plain(StatusCode::NOT_FOUND, "Page not found", text)
+}

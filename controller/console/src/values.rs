@@ -1,0 +1,84 @@
+//! The fields of a query string or a submitted form, and how to write them into a URL.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::Response;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::view::plain;
+
+/// Percent-encoding triples the largest user-data.
+const BODY_BYTES_MAX: usize = 512 << 10;
+const FIELDS_MAX: usize = 1_000;
+const BODY_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Default)]
+pub struct Values(Vec<(String, String)>);
+
+impl Values {
+    /// Browsers send every line break as CRLF.
+    pub fn parse(encoded: &[u8]) -> Self {
+        let pairs = form_urlencoded::parse(encoded).take(FIELDS_MAX + 1);
+        let pairs = pairs.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n")));
+        Self(pairs.collect())
+    }
+
+    pub async fn read(body: Body) -> Result<Self, Box<Response>> {
+        let reading = tokio::time::timeout(BODY_WAIT, axum::body::to_bytes(body, BODY_BYTES_MAX));
+        let read = reading.await.ok().and_then(Result::ok);
+        let values = read.map(|bytes| Self::parse(&bytes));
+        values.filter(|it| it.0.len() <= FIELDS_MAX).ok_or_else(|| {
+            let text = format!(
+                "A form has at most {} KiB and {FIELDS_MAX} fields, and must arrive within {} s. \
+                 Nothing was changed. Go back and shorten it.",
+                BODY_BYTES_MAX >> 10,
+                BODY_WAIT.as_secs()
+            );
+            Box::new(plain(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "Form too large",
+                &text,
+            ))
+        })
+    }
+
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (&**name, &**value))
+    }
+
+    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let pairs = self.pairs();
+        pairs.filter_map(move |(key, value)| (key == name).then_some(value))
+    }
+
+    /// As typed; empty if absent.
+    pub fn raw(&self, name: &str) -> &str {
+        let mut pairs = self.pairs();
+        pairs.find(|(key, _)| *key == name).map_or("", |it| it.1)
+    }
+
+    /// Without the spaces and byte order mark that pasting adds.
+    pub fn get(&self, name: &str) -> &str {
+        let text = self.raw(name);
+        text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
+    }
+}
+
+/// Text as one path segment or query value.
+pub fn segment(text: &str) -> impl Display {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, RESERVED)
+}
+
+/// Leaves out empty values.
+pub fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(pairs.into_iter().filter(|it| !it.1.is_empty()));
+    match query.finish() {
+        query if query.is_empty() => path.to_owned(),
+        query => format!("{path}?{query}"),
+    }
+}

@@ -1,0 +1,122 @@
+//! What a page is made of. Pages only fill in these types; the templates write all markup and
+//! escape all text.
+
+mod field;
+mod form;
+mod frame;
+mod page;
+mod part;
+
+use askama::Template;
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse, Response};
+use nube_client::error::{Error, Exit};
+
+pub use self::field::{Choice, Control, Field};
+pub use self::form::{Command, Filled, Form};
+pub use self::frame::respond;
+pub use self::page::{Button, Card, Page};
+pub use self::part::{Meter, Part, Table, Tile, Tone, Value};
+use crate::login::Asked;
+use crate::visit::Visit;
+
+/// An error as people read it.
+#[derive(Debug, Clone, Default)]
+pub struct Problem {
+    pub lines: Vec<String>,
+    pub next_step: String,
+    /// The field that it is about, if any.
+    pub field: String,
+}
+
+impl Problem {
+    pub fn of(error: &Error) -> Self {
+        Self {
+            lines: error.lines().map(str::to_owned).collect(),
+            next_step: error.next_step().unwrap_or_default().to_owned(),
+            field: error.field().to_owned(),
+        }
+    }
+}
+
+/// Splits text at backticks, which messages use for names and commands. True marks such a part.
+pub fn spans(text: &str) -> impl Iterator<Item = (bool, &str)> {
+    let parts = text.split('`').enumerate();
+    parts.map(|(index, part)| (index % 2 == 1, part))
+}
+
+/// A page without navigation, for a caller who is not known.
+#[derive(Template)]
+#[template(path = "plain.html")]
+struct Plain<'a> {
+    title: &'a str,
+    problem: Problem,
+    asked: &'a Asked,
+}
+
+pub fn html(status: StatusCode, template: &impl Template) -> Response {
+    match template.render() {
+        Ok(text) => (status, Html(text)).into_response(),
+        Err(error) => {
+            tracing::error!(%error, "a console page could not be rendered");
+            StatusCode::INTERNAL_SERVER_ERROR.into_response()
+        }
+    }
+}
+
+pub fn plain(status: StatusCode, title: &str, text: &str) -> Response {
+    let (problem, asked) = (Problem::of(&Error::failed(text)), &Asked::default());
+    html(
+        status,
+        &Plain {
+            title,
+            problem,
+            asked,
+        },
+    )
+}
+
+pub fn status_of(error: &Error) -> StatusCode {
+    match error.exit() {
+        Exit::Forbidden if error.is_unauthenticated() => StatusCode::UNAUTHORIZED,
+        Exit::Forbidden => StatusCode::FORBIDDEN,
+        Exit::NotFound => StatusCode::NOT_FOUND,
+        Exit::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Exit::Conflict => StatusCode::CONFLICT,
+        Exit::Failed | Exit::Usage | Exit::NoCapacity => StatusCode::UNPROCESSABLE_ENTITY,
+    }
+}
+
+/// A submitted form is kept, with a button that sends it again.
+pub fn failure(visit: Option<&Visit>, error: &Error, asked: &Asked) -> Response {
+    let title = match error.exit() {
+        Exit::Forbidden => "Not permitted",
+        Exit::NotFound => "Not found",
+        Exit::Unavailable => "The cluster does not answer",
+        _ => "That did not work",
+    };
+    let (status, problem) = (status_of(error), Problem::of(error));
+    match visit.filter(|_| asked.kept.is_empty()) {
+        Some(visit) => {
+            let page = Page::new(title).card(Card::untitled().with(Part::Problem(problem)));
+            let is_brief = error.exit() == Exit::Unavailable;
+            respond(
+                visit,
+                status,
+                &if is_brief {
+                    page.every(5)
+                } else {
+                    page.fixed()
+                },
+            )
+        }
+        None => html(
+            status,
+            &Plain {
+                title,
+                problem,
+                asked,
+            },
+        ),
+    }
+}

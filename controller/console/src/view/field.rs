@@ -1,0 +1,175 @@
+//! The fields of forms and filters.
+
+use std::fmt::Display;
+
+use crate::visit::Visit;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Control {
+    Text,
+    Number,
+    /// Several lines, which may be read from a file.
+    Area,
+    Checkbox,
+    Select,
+    /// One of a few choices that have details.
+    Radios,
+    /// Any of the choices.
+    Checkboxes,
+    Hidden,
+}
+
+#[derive(Debug, Clone)]
+pub struct Choice {
+    pub value: String,
+    pub label: String,
+    pub detail: String,
+    /// Why it cannot be chosen.
+    pub obstacle: Option<String>,
+}
+
+impl Choice {
+    pub fn new(value: impl Display, label: impl Display) -> Self {
+        let (value, label) = (value.to_string(), label.to_string());
+        Self {
+            value,
+            label,
+            detail: String::new(),
+            obstacle: None,
+        }
+    }
+
+    pub fn plain(value: impl Display) -> Self {
+        Self::new(&value, &value)
+    }
+
+    pub fn detail(self, text: impl Display) -> Self {
+        Self {
+            detail: text.to_string(),
+            ..self
+        }
+    }
+}
+
+/// Name a field like the API's field, so that the API's error is shown beside it.
+#[derive(Debug, Clone)]
+pub struct Field {
+    pub name: &'static str,
+    pub label: String,
+    pub control: Control,
+    pub help: String,
+    pub example: String,
+    pub is_required: bool,
+    /// Hidden under "More options" until it has a value.
+    pub is_advanced: bool,
+    pub is_changed: bool,
+    pub choices: Vec<Choice>,
+    pub values: Vec<String>,
+    /// Its option in the form's command. Empty for an argument.
+    pub flag: Option<&'static str>,
+}
+
+impl Field {
+    pub fn new(control: Control, name: &'static str, label: impl Display) -> Self {
+        Self {
+            name,
+            label: label.to_string(),
+            control,
+            help: String::new(),
+            example: String::new(),
+            is_required: false,
+            is_advanced: false,
+            is_changed: false,
+            choices: Vec::new(),
+            values: Vec::new(),
+            flag: None,
+        }
+    }
+
+    pub fn text(name: &'static str, label: impl Display) -> Self {
+        Self::new(Control::Text, name, label)
+    }
+
+    /// Its first choice is the default.
+    pub fn select(
+        name: &'static str,
+        label: impl Display,
+        choices: impl IntoIterator<Item = Choice>,
+    ) -> Self {
+        Self::new(Control::Select, name, label).choices(choices)
+    }
+
+    pub fn choices(mut self, choices: impl IntoIterator<Item = Choice>) -> Self {
+        self.choices.extend(choices);
+        self
+    }
+
+    pub fn help(self, text: impl Display) -> Self {
+        Self {
+            help: text.to_string(),
+            ..self
+        }
+    }
+
+    pub fn example(self, text: impl Display) -> Self {
+        Self {
+            example: text.to_string(),
+            ..self
+        }
+    }
+
+    pub fn required(self) -> Self {
+        Self {
+            is_required: true,
+            ..self
+        }
+    }
+
+    pub fn advanced(self) -> Self {
+        Self {
+            is_advanced: true,
+            ..self
+        }
+    }
+
+    /// Adds an initial value. Any text checks a checkbox.
+    pub fn initially(mut self, value: impl Display) -> Self {
+        self.values.push(value.to_string());
+        self
+    }
+
+    /// An option of the form's command. It is repeated for each choice or line.
+    pub fn flag(self, flag: &'static str) -> Self {
+        Self {
+            flag: Some(flag),
+            ..self
+        }
+    }
+
+    /// An argument of the form's command.
+    pub fn argument(self) -> Self {
+        self.flag("")
+    }
+
+    /// With what was submitted, or given in the query.
+    pub fn filled(mut self, visit: &Visit) -> Self {
+        let given: Vec<String> = visit.values.all(self.name).map(str::to_owned).collect();
+        if visit.is_posted || !given.is_empty() {
+            self.is_changed = given.concat() != self.values.concat();
+            self.values = given;
+        }
+        if self.values.is_empty() && matches!(self.control, Control::Select | Control::Radios) {
+            let first = self.choices.iter().find(|it| it.obstacle.is_none());
+            self.values.extend(first.map(|it| it.value.clone()));
+        }
+        self
+    }
+
+    pub fn value(&self) -> &str {
+        self.values.first().map_or("", |it| it)
+    }
+
+    pub fn has(&self, choice: &Choice) -> bool {
+        self.values.contains(&choice.value)
+    }
+}

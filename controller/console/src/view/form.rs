@@ -1,0 +1,206 @@
+//! A form, and the `cloudctl` command that does the same.
+
+use std::fmt::{self, Display};
+
+use nube_present::text::shell_word;
+
+use super::{Button, Card, Control, Field, Page, Part, Problem};
+use crate::visit::Visit;
+
+/// A command line whose arguments are quoted for a shell.
+#[derive(Debug, Clone)]
+pub struct Command(Vec<String>);
+
+impl Command {
+    /// `words` follow `cloudctl`, and are not quoted.
+    pub fn new(words: &'static str) -> Self {
+        Self(vec![words.to_owned()])
+    }
+
+    pub fn argument(mut self, value: impl Display) -> Self {
+        self.0.push(shell_word(&value.to_string()));
+        self
+    }
+
+    /// Left out if the value is empty.
+    pub fn option(mut self, flag: &'static str, value: impl Display) -> Self {
+        match shell_word(&value.to_string()) {
+            value if value.is_empty() => {}
+            value if value.starts_with('-') => self.0.push(format!("{flag}={value}")),
+            value => self.0.push(format!("{flag} {value}")),
+        }
+        self
+    }
+
+    pub fn switch(mut self, flag: &'static str, is_set: bool) -> Self {
+        self.0.extend(is_set.then(|| flag.to_owned()));
+        self
+    }
+
+    fn with(self, field: &Field) -> Self {
+        let lines = field.values.iter().flat_map(|it| it.lines());
+        let given: Vec<&str> = lines.map(str::trim).filter(|it| !it.is_empty()).collect();
+        let placeholder = field.name.to_uppercase();
+        let values = match given.is_empty() && field.is_required {
+            true => vec![placeholder.as_str()],
+            false => given,
+        };
+        values
+            .into_iter()
+            .fold(self, |command, value| match field.flag {
+                None => command,
+                Some("") => command.argument(value),
+                Some(flag) if field.control == Control::Checkbox => command.switch(flag, true),
+                Some(flag) => command.option(flag, value),
+            })
+    }
+
+    /// The whole line, with the project if the URL names one.
+    pub fn line(&self, visit: &Visit) -> String {
+        let project = if visit.base.is_empty() {
+            ""
+        } else {
+            &visit.who.project_name
+        };
+        let mut command = Self::new("cloudctl").option("--project", project);
+        command.0.extend(self.0.iter().cloned());
+        command.to_string()
+    }
+}
+
+impl Display for Command {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0.join(" "))
+    }
+}
+
+/// It is built again after each change in the browser, so anything in it may follow the values.
+pub struct Form {
+    title: String,
+    summary: String,
+    back: Button,
+    submit: Button,
+    command: Command,
+    notes: Vec<Part>,
+    fields: Vec<Field>,
+    preview: Vec<Part>,
+}
+
+/// A form with its values and token.
+pub struct Filled {
+    pub action: String,
+    pub request_id: String,
+    pub token: String,
+    pub problem: Option<Problem>,
+    pub fields: Vec<Field>,
+    pub submit: Button,
+    pub back: String,
+}
+
+impl Form {
+    /// `submit` is the button's label. Fields with a flag are appended to the command.
+    pub fn new(title: impl Display, submit: impl Display, command: Command) -> Self {
+        Self {
+            title: title.to_string(),
+            summary: String::new(),
+            back: Button::new("Overview", "/"),
+            submit: Button::new(submit, "").primary(),
+            command,
+            notes: Vec::new(),
+            fields: Vec::new(),
+            preview: Vec::new(),
+        }
+    }
+
+    pub fn summary(self, text: impl Display) -> Self {
+        Self {
+            summary: text.to_string(),
+            ..self
+        }
+    }
+
+    /// Where "Cancel" leads.
+    pub fn parent(self, label: impl Display, path: impl Display) -> Self {
+        Self {
+            back: Button::new(label, path),
+            ..self
+        }
+    }
+
+    /// It destroys something.
+    pub fn danger(self) -> Self {
+        Self {
+            submit: self.submit.danger(),
+            ..self
+        }
+    }
+
+    /// Shown above the fields.
+    pub fn note(mut self, part: Part) -> Self {
+        self.notes.push(part);
+        self
+    }
+
+    pub fn field(mut self, field: Field) -> Self {
+        self.fields.push(field);
+        self
+    }
+
+    /// Shown beside the fields: the price, the quota.
+    pub fn preview(mut self, part: impl Into<Part>) -> Self {
+        self.preview.push(part.into());
+        self
+    }
+
+    pub fn page(self, visit: &Visit, request_id: &str, problem: Option<Problem>) -> Page {
+        let fields: Vec<Field> = self.fields.into_iter().map(|it| it.filled(visit)).collect();
+        let command = fields.iter().fold(self.command, Command::with);
+        let action = visit.link(&visit.path);
+        let filled = Filled {
+            token: visit.form_token(&action, request_id),
+            action,
+            request_id: request_id.to_owned(),
+            problem,
+            fields,
+            submit: self.submit,
+            back: self.back.path.clone(),
+        };
+        let form = Card {
+            parts: self.notes,
+            ..Card::untitled()
+        }
+        .with(Part::Form(Box::new(filled)));
+        let title = if self.preview.is_empty() {
+            "Command line"
+        } else {
+            "Summary"
+        };
+        let aside = Card {
+            parts: self.preview,
+            ..Card::new(title)
+        }
+        .with(Part::Command(command));
+        let page = Page::new(self.title).summary(self.summary).fixed();
+        page.parent(self.back.label, self.back.path)
+            .card(form)
+            .card(aside)
+    }
+}
+
+impl Filled {
+    /// Whether the error is about this field.
+    pub fn blames(&self, field: &Field) -> bool {
+        self.problem
+            .as_ref()
+            .is_some_and(|it| it.field == field.name)
+    }
+
+    pub fn has_advanced(&self) -> bool {
+        self.fields.iter().any(|it| it.is_advanced)
+    }
+
+    pub fn shows_advanced(&self) -> bool {
+        let mut advanced = self.fields.iter().filter(|it| it.is_advanced);
+        advanced.any(|it| it.is_changed || self.blames(it))
+    }
+}

@@ -1,0 +1,126 @@
+//! The frame around every page: navigation, the caller, and the page's event stream.
+
+use askama::Template;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use super::{Button, Control, Page, Part};
+use crate::guard::TERMINAL_POLICY;
+use crate::values::with_query;
+use crate::visit::{Role, Visit};
+
+/// Label and path.
+type Entry = (&'static str, &'static str);
+
+const TENANT: &[(&str, &[Entry])] = &[
+    ("", &[("Overview", "/")]),
+    (
+        "Compute",
+        &[
+            ("Instances", "/instances"),
+            ("Scaling groups", "/groups"),
+            ("Images", "/images"),
+            ("SSH keys", "/ssh-keys"),
+        ],
+    ),
+    (
+        "Storage",
+        &[("Volumes", "/volumes"), ("Snapshots", "/snapshots")],
+    ),
+    (
+        "Network",
+        &[
+            ("Networks", "/networks"),
+            ("Firewall", "/firewall"),
+            ("Addresses", "/addresses"),
+            ("Load balancers", "/load-balancers"),
+        ],
+    ),
+    (
+        "Account",
+        &[
+            ("Bill", "/bill"),
+            ("Access keys", "/access-keys"),
+            ("Audit", "/audit"),
+        ],
+    ),
+];
+
+const OPERATOR: (&str, &[Entry]) = (
+    "Cluster",
+    &[
+        ("Hosts", "/hosts"),
+        ("Controllers", "/controllers"),
+        ("Health", "/health"),
+        ("Projects", "/projects"),
+        ("Prices", "/prices"),
+    ],
+);
+
+#[derive(Template)]
+#[template(path = "page.html")]
+struct Frame<'a> {
+    visit: &'a Visit,
+    page: &'a Page,
+}
+
+impl Frame<'_> {
+    fn menu(&self) -> Vec<(&'static str, &'static [Entry])> {
+        let operator = self.visit.has(Role::Operator).then_some(OPERATOR);
+        TENANT.iter().copied().chain(operator).collect()
+    }
+
+    fn is_in(&self, section: &str) -> bool {
+        let rest = self.visit.path.strip_prefix(section);
+        rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
+    }
+
+    fn is_at(&self, tab: &Button) -> bool {
+        tab.path.split('?').next() == Some(&self.visit.path)
+    }
+
+    fn role(&self) -> String {
+        let who = &self.visit.who;
+        match self.visit.has(Role::Operator) {
+            true => format!("cluster {}", nube_present::text::role(who.cell_role())),
+            false => nube_present::text::role(who.project_role()),
+        }
+    }
+
+    fn events(&self) -> String {
+        let kinds = self.page.kinds.iter().map(|it| ("kind", *it));
+        let all = ("all", if self.page.all_projects { "1" } else { "" });
+        self.visit.link(&with_query("/events", kinds.chain([all])))
+    }
+
+    fn has(&self, is_wanted: fn(&Part) -> bool) -> bool {
+        self.page
+            .cards
+            .iter()
+            .flat_map(|it| &it.parts)
+            .any(is_wanted)
+    }
+
+    fn has_terminal(&self) -> bool {
+        self.has(|it| matches!(it, Part::Terminal(_)))
+    }
+
+    fn has_form(&self) -> bool {
+        self.has(|it| matches!(it, Part::Form(_)))
+    }
+}
+
+pub fn respond(visit: &Visit, status: StatusCode, page: &Page) -> Response {
+    let frame = Frame { visit, page };
+    let mut response = super::html(status, &frame);
+    if frame.has_terminal() {
+        let policy = HeaderValue::from_static(TERMINAL_POLICY);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
+    match visit.notice {
+        Some(_) => (visit.access.set_cookie("notice", "", 0), response).into_response(),
+        None => response,
+    }
+}

@@ -1,0 +1,294 @@
+//! The contents of cards. In sentences, text between backticks is shown as code.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use nube_present::text;
+
+use super::{Button, Command, Field, Filled, Problem};
+use crate::visit::Visit;
+
+pub enum Part {
+    Text(String),
+    Note(Tone, String),
+    Problem(Problem),
+    Facts(Vec<(String, Value)>),
+    Tiles(Vec<Tile>),
+    Meters(Vec<Meter>),
+    Table(Table),
+    /// A GET form, so that filters are in the URL.
+    Filter(Vec<Field>),
+    /// Preformatted text with its label. A log scrolls, and follows its end.
+    Code {
+        label: String,
+        text: String,
+        is_log: bool,
+    },
+    Command(Command),
+    /// Inline SVG with its description. Only from `nube_present`, which escapes its text.
+    Picture {
+        label: String,
+        svg: String,
+    },
+    /// What is missing, and what to do next.
+    Empty {
+        title: String,
+        text: String,
+        button: Option<Button>,
+    },
+    Form(Box<Filled>),
+    /// With the path of its WebSocket.
+    Terminal(String),
+}
+
+impl Part {
+    pub fn text(text: impl Display) -> Self {
+        Self::Text(text.to_string())
+    }
+
+    pub fn note(tone: Tone, text: impl Display) -> Self {
+        Self::Note(tone, text.to_string())
+    }
+
+    /// Facts with an empty value are left out.
+    pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Value)>) -> Self {
+        let given = facts.into_iter().filter(|it| !it.1.is_empty());
+        Self::Facts(
+            given
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
+        )
+    }
+
+    /// Facts in the wording of `nube_present`.
+    pub fn details(details: impl IntoIterator<Item = (&'static str, String)>) -> Self {
+        let given = details.into_iter().filter(|it| !it.1.is_empty());
+        let fact = |(name, value)| (text::capitalized(name), Value::from(value));
+        Self::Facts(given.map(fact).collect())
+    }
+
+    pub fn filter(visit: &Visit, fields: impl IntoIterator<Item = Field>) -> Self {
+        Self::Filter(fields.into_iter().map(|it| it.filled(visit)).collect())
+    }
+
+    /// Has a button that copies it.
+    pub fn code(label: impl Display, text: impl Display) -> Self {
+        Self::Code {
+            label: label.to_string(),
+            text: text.to_string(),
+            is_log: false,
+        }
+    }
+
+    pub fn log(label: impl Display, text: impl Display) -> Self {
+        Self::Code {
+            label: label.to_string(),
+            text: text.to_string(),
+            is_log: true,
+        }
+    }
+
+    pub fn empty(title: impl Display, text: impl Display, button: Option<Button>) -> Self {
+        Self::Empty {
+            title: title.to_string(),
+            text: text.to_string(),
+            button,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tone {
+    Good,
+    /// On its way.
+    Busy,
+    Warning,
+    Bad,
+    Neutral,
+}
+
+impl Tone {
+    pub fn class(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Busy => "busy",
+            Self::Warning => "warning",
+            Self::Bad => "bad",
+            Self::Neutral => "neutral",
+        }
+    }
+}
+
+/// A table's field, or a fact.
+#[derive(Debug, Clone, Default)]
+pub struct Value {
+    pub text: String,
+    pub path: Option<String>,
+    pub badge: Option<Tone>,
+    pub is_code: bool,
+    /// A smaller second line.
+    pub detail: String,
+    pub chips: Vec<String>,
+    pub buttons: Vec<Button>,
+}
+
+impl<T: Display> From<T> for Value {
+    fn from(text: T) -> Self {
+        Self {
+            text: text.to_string(),
+            ..Self::default()
+        }
+    }
+}
+
+impl Value {
+    pub fn link(text: impl Display, path: impl Display) -> Self {
+        Self {
+            path: Some(path.to_string()),
+            ..text.into()
+        }
+    }
+
+    pub fn badge(text: impl Display, tone: Tone) -> Self {
+        Self {
+            badge: Some(tone),
+            ..text.into()
+        }
+    }
+
+    /// An id, address or fingerprint.
+    pub fn code(text: impl Display) -> Self {
+        Self {
+            is_code: true,
+            ..text.into()
+        }
+    }
+
+    /// Empty for 0.
+    pub fn time(ms: u64) -> Self {
+        if ms == 0 {
+            Self::default()
+        } else {
+            text::time(ms).into()
+        }
+    }
+
+    pub fn labels(labels: &BTreeMap<String, String>) -> Self {
+        let chips = labels.iter().map(|(key, value)| format!("{key}={value}"));
+        Self {
+            chips: chips.collect(),
+            ..Self::default()
+        }
+    }
+
+    pub fn buttons(buttons: impl IntoIterator<Item = Button>) -> Self {
+        Self {
+            buttons: buttons.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub fn detail(self, text: impl Display) -> Self {
+        Self {
+            detail: text.to_string(),
+            ..self
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.text.is_empty() && self.chips.is_empty() && self.buttons.is_empty()
+    }
+}
+
+/// One large number.
+pub struct Tile {
+    pub label: String,
+    pub value: Value,
+}
+
+impl Tile {
+    pub fn new(label: impl Display, value: impl Into<Value>) -> Self {
+        Self {
+            label: label.to_string(),
+            value: value.into(),
+        }
+    }
+}
+
+/// How much of a limit is used.
+pub struct Meter {
+    pub label: String,
+    pub text: String,
+    /// Thousandths; `None` without a limit.
+    pub share: Option<u64>,
+}
+
+impl Meter {
+    pub fn new(label: impl Display, used: u64, limit: Option<u64>, text: impl Display) -> Self {
+        let share = |limit| {
+            used.saturating_mul(1000)
+                .checked_div(limit)
+                .unwrap_or(1000)
+                .min(1000)
+        };
+        Self {
+            label: label.to_string(),
+            text: text.to_string(),
+            share: limit.map(share),
+        }
+    }
+}
+
+pub struct Table {
+    /// For screen readers.
+    pub label: String,
+    /// Heading and CSS class.
+    pub columns: Vec<(&'static str, &'static str)>,
+    pub rows: Vec<Vec<Value>>,
+    pub next_page: Option<String>,
+}
+
+impl Table {
+    /// A heading that starts with `>` is that of a column of numbers. `Actions` is for buttons.
+    pub fn new(label: impl Display, headings: &[&'static str]) -> Self {
+        let column = |heading: &&'static str| match heading.strip_prefix('>') {
+            Some(heading) => (heading, "number"),
+            None if *heading == "Actions" => (*heading, "actions"),
+            None => (*heading, ""),
+        };
+        let columns = headings.iter().map(column).collect();
+        Self {
+            label: label.to_string(),
+            columns,
+            rows: Vec::new(),
+            next_page: None,
+        }
+    }
+
+    pub fn rows(mut self, rows: impl IntoIterator<Item = Vec<Value>>) -> Self {
+        self.rows.extend(rows);
+        self
+    }
+
+    pub fn paged(self, visit: &Visit, next_page_token: &str) -> Self {
+        Self {
+            next_page: visit.next_page(next_page_token),
+            ..self
+        }
+    }
+
+    /// The other part if there are no rows.
+    pub fn or(self, empty: Part) -> Part {
+        if self.rows.is_empty() {
+            empty
+        } else {
+            self.into()
+        }
+    }
+}
+
+impl From<Table> for Part {
+    fn from(table: Table) -> Self {
+        Self::Table(table)
+    }
+}

@@ -1,0 +1,48 @@
+//! Session tokens, which act as an access key until they expire or are ended. A token is sealed
+//! with the cluster secret, so every controller can open it and none has to store it.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nube_state::AccessKey;
+use nube_state::session::Session;
+use nube_types::{AccessKeyId, TimestampMs};
+
+use super::Credentials;
+use super::secret::Secret;
+
+const PREFIX: &str = "nube1.session.";
+
+/// The token, in characters that are valid in a cookie. It is bound to the cluster's id, because a
+/// restored cluster has the same secret and lacks the logouts since its backup.
+#[must_use]
+pub fn token(secret: &Secret, cluster: &str, key: &AccessKey, session: Session) -> String {
+    let numbers = [key.id.0, session.id, session.issued, session.expires_at.0];
+    let clear = [
+        &key.secret_hash,
+        numbers.map(u64::to_be_bytes).as_flattened(),
+    ]
+    .concat();
+    let sealed = secret.seal_session(cluster, &clear);
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(sealed))
+}
+
+/// Reads `Bearer TOKEN`. `None` unless this cluster has issued the token.
+pub(super) fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Credentials> {
+    let text = value.strip_prefix("Bearer ")?.trim().strip_prefix(PREFIX)?;
+    let clear = secret.open_session(cluster, &URL_SAFE_NO_PAD.decode(text).ok()?)?;
+    let (secret_hash, numbers) = clear.split_first_chunk()?;
+    let (&[key, id, issued, expires_at], []) = numbers.as_chunks::<8>() else {
+        return None;
+    };
+    let [key, id, issued, expires_at] = [key, id, issued, expires_at].map(u64::from_be_bytes);
+    let session = Session {
+        id,
+        issued,
+        expires_at: TimestampMs(expires_at),
+    };
+    Some(Credentials::Session(
+        AccessKeyId(key),
+        *secret_hash,
+        session,
+    ))
+}

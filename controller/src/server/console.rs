@@ -1,0 +1,151 @@
+//! Serves the web console to browsers, on ports and with connection limits of its own. Its pages
+//! call the API in process, through the same layers as calls from the network.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use nube_console::{Access, Services};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::transport::server::{Connected, TlsConnectInfo};
+use tower::{Layer, Service, ServiceExt};
+
+use super::RESETS_MAX;
+use super::listener::{self, Connection, Limits};
+use super::observe::Observe;
+use crate::api;
+use crate::auth::Authorise;
+use crate::context::SharedContext;
+
+/// Lifetime of a connection without a login. It must load the login page over a slow link.
+const PROOF: Duration = Duration::from_secs(30);
+/// Time for the headers of an HTTP/1.1 request, including the wait since the previous one.
+const HEADER: Duration = Duration::from_secs(15);
+/// Browsers also send the cookies of other programs on the same host name.
+const HEADER_BYTES_MAX: u16 = 32 << 10;
+const STREAMS_PER_CONNECTION: u32 = 32;
+/// Bounds the unread request bodies of a connection.
+const WINDOW_BYTES: u32 = 128 << 10;
+/// Connections without a login. Each of their streams can hold headers and a small form.
+const UNPROVEN_MAX: usize = 128;
+const PING: Duration = Duration::from_secs(20);
+/// After this, a connection takes no new requests, and closes when its open ones have ended. This
+/// removes idle HTTP/2 connections, which answer pings forever.
+const AGE_MAX: Duration = Duration::from_secs(300);
+
+/// Divides the file descriptors between the API and the console, in that order.
+pub fn limits(has_console: bool) -> (Limits, Option<Limits>) {
+    let api = Limits::default();
+    if !has_console {
+        return (api.fit_files(), None);
+    }
+    let connections = api.connections + api.connections / 4;
+    let both = Limits { connections, ..api }.fit_files().connections;
+    let console = Limits {
+        proof: PROOF,
+        unproven: api.at_most(both / 5).unproven.min(UNPROVEN_MAX),
+        ..api.at_most(both / 5)
+    };
+    (api.at_most(both - both / 5), Some(console))
+}
+
+/// An address that cannot be bound is skipped: the cluster needs this controller more than its
+/// console.
+pub async fn start(context: &SharedContext, tls: &TlsAcceptor, limits: Limits) -> io::Result<()> {
+    let mut sockets = Vec::new();
+    for address in &context.config.console_listen {
+        match TcpListener::bind(address).await {
+            Ok(socket) => {
+                tracing::info!("the console is served at https://{address}");
+                sockets.push(socket);
+            }
+            Err(error) => tracing::error!("console_listen: cannot listen on {address}: {error}"),
+        }
+    }
+    let incoming = listener::serve(sockets, tls, limits)?;
+    let context = Arc::clone(context);
+    let routes = api::routes(&context).add_service(api::watch::Service(Arc::clone(&context)));
+    let routes = routes.prepare();
+    let services = move |peer| services(&context, &routes, peer);
+    tokio::spawn(serve(incoming, services));
+    Ok(())
+}
+
+/// The API as one connection calls it. Its first authorized call proves the connection.
+fn services(
+    context: &SharedContext,
+    routes: &Routes,
+    peer: TlsConnectInfo<Connection>,
+) -> Services {
+    let stack = Observe.layer(Authorise(Arc::clone(context)).layer(routes.clone()));
+    Services(Arc::new(move |mut request: Request<Body>| {
+        request.extensions_mut().insert(peer.clone());
+        // Routes are always ready.
+        let answer = stack.clone().call(request);
+        Box::pin(async move {
+            let Ok(response) = answer.await;
+            Ok(response.map(Body::new))
+        })
+    }))
+}
+
+async fn serve(
+    mut incoming: listener::Incoming,
+    services: impl Fn(TlsConnectInfo<Connection>) -> Services,
+) {
+    let (router, http) = (nube_console::router(Access::Sessions), Arc::new(http()));
+    while let Some(arrived) = incoming.next().await {
+        let Ok(stream) = arrived else { continue };
+        let services = services(stream.connect_info());
+        let (router, http) = (router.clone(), Arc::clone(&http));
+        let pages = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(services.clone());
+            router.clone().oneshot(request)
+        });
+        tokio::spawn(async move {
+            let mut served = pin!(http.serve_connection_with_upgrades(TokioIo::new(stream), pages));
+            let ended = match tokio::time::timeout(AGE_MAX, served.as_mut()).await {
+                Ok(ended) => ended,
+                Err(_) => {
+                    served.as_mut().graceful_shutdown();
+                    served.await
+                }
+            };
+            if let Err(error) = ended {
+                tracing::debug!("a console connection failed: {error}");
+            }
+        });
+    }
+}
+
+/// HTTP/2 does not offer extended CONNECT, so browsers open WebSockets over HTTP/1.1.
+fn http() -> Builder<TokioExecutor> {
+    let mut http = Builder::new(TokioExecutor::new());
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER)
+        .max_buf_size(HEADER_BYTES_MAX.into());
+    http.http2()
+        .timer(TokioTimer::new())
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .max_header_list_size(HEADER_BYTES_MAX.into())
+        .max_pending_accept_reset_streams(RESETS_MAX)
+        .max_local_error_reset_streams(RESETS_MAX)
+        .keep_alive_interval(PING)
+        .keep_alive_timeout(PING);
+    http
+}
+
+#[cfg(test)]
+mod test;

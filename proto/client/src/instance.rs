@@ -1,0 +1,131 @@
+//! Calls about one instance: its power, its serial log and its timeline.
+
+use std::time::Duration;
+
+use nube_present::instance::Timeline;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{
+    ChangeInstanceRequest, GetInstanceRequest, Instance, InstanceState, ListEventsRequest,
+    ReadSerialLogRequest,
+};
+
+use crate::error::{Exit, Result};
+use crate::{Client, call, event};
+
+/// A launch takes one log entry, but a new leader may have to be elected first.
+pub const LAUNCH_ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// A clone, snapshot or restore responds only after the disk is copied.
+pub const COPY_ATTEMPT_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PowerAction {
+    Start,
+    Stop,
+    Reboot,
+    Delete,
+}
+
+impl PowerAction {
+    pub fn verb(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Reboot => "reboot",
+            Self::Delete => "delete",
+        }
+    }
+
+    /// The state in which the action is complete.
+    pub fn goal(self) -> InstanceState {
+        match self {
+            Self::Start | Self::Reboot => InstanceState::Running,
+            Self::Stop => InstanceState::Stopped,
+            Self::Delete => InstanceState::Deleted,
+        }
+    }
+}
+
+pub async fn ask(
+    client: &Client,
+    action: PowerAction,
+    request: ChangeInstanceRequest,
+) -> Result<Instance> {
+    let change = |channel| {
+        let request = request.clone();
+        async move {
+            let mut client = InstanceServiceClient::new(channel);
+            match action {
+                PowerAction::Start => client.start_instance(request).await,
+                PowerAction::Stop => client.stop_instance(request).await,
+                PowerAction::Reboot => client.reboot_instance(request).await,
+                PowerAction::Delete => client.delete_instance(request).await,
+            }
+        }
+    };
+    client.call(action.verb(), change).await
+}
+
+/// The newest bytes of the serial log.
+pub async fn serial_log(client: &Client, instance: &str, bytes_max: u64) -> Result<Vec<u8>> {
+    let request = ReadSerialLogRequest {
+        instance: instance.to_owned(),
+        bytes_max,
+        follow: false,
+    };
+    // Buffer the whole log within one attempt, so that a retry does not print anything twice.
+    let read = |channel| {
+        let request = request.clone();
+        async move {
+            let mut client = InstanceServiceClient::new(channel);
+            let mut stream = client.read_serial_log(request).await?.into_inner();
+            let mut bytes = Vec::new();
+            while let Some(chunk) = stream.message().await? {
+                bytes.extend_from_slice(&chunk.data);
+                if bytes.len() as u64 > 2 * nube_types::limits::SERIAL_RING_BYTES {
+                    return Err(tonic::Status::out_of_range("the log does not end"));
+                }
+            }
+            Ok(tonic::Response::new(bytes))
+        }
+    };
+    client.call("logs", read).await
+}
+
+/// `instance` is `None` if its record is gone. The newest events are kept.
+pub async fn timeline(
+    client: &Client,
+    name: String,
+    id: String,
+    instance: Option<Instance>,
+    events_max: usize,
+) -> Result<Timeline> {
+    let query = ListEventsRequest {
+        resource: id.clone(),
+        ..ListEventsRequest::default()
+    };
+    let mut known = event::newest(client, query, events_max).await?;
+    known.events.reverse();
+    let request = GetInstanceRequest {
+        instance: id.clone(),
+        with_user_data_state: false,
+    };
+    let explained = call!(
+        client,
+        "explain",
+        InstanceServiceClient.explain_instance(request)
+    );
+    let placement = match explained {
+        Ok(placement) => Some(placement),
+        // The placement is deleted with the instance's record.
+        Err(error) if error.exit() == Exit::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    Ok(Timeline {
+        name,
+        id,
+        instance,
+        events: known.events,
+        placement,
+        oldest_revision: known.oldest_revision,
+    })
+}

@@ -1,0 +1,87 @@
+//! Reads security groups and changes their rules.
+
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1::{
+    AddSecurityRuleRequest, GetSecurityGroupRequest, RemoveSecurityRuleRequest, SecurityGroup,
+    SecurityRule,
+};
+
+use crate::Client;
+use crate::error::Result;
+
+pub async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
+    let request = GetSecurityGroupRequest { security_group };
+    crate::call!(
+        client,
+        "show security group",
+        SecurityGroupServiceClient.get_security_group(request)
+    )
+}
+
+/// Adds all rules or none. `request_id` gets a different name for each mutation.
+pub async fn add_rules(
+    client: &Client,
+    group: &str,
+    rules: &[SecurityRule],
+    request_id: impl Fn(&str) -> String,
+) -> Result<SecurityGroup> {
+    if let [rule] = rules {
+        return add_rule(client, request_id("add 0"), group, rule).await;
+    }
+    let before = get(client, group.to_owned()).await?;
+    let mut now = before.clone();
+    for (index, rule) in rules.iter().enumerate() {
+        let error = match add_rule(client, request_id(&format!("add {index}")), group, rule).await {
+            Ok(group) => {
+                now = group;
+                continue;
+            }
+            Err(error) => error,
+        };
+        for added in now.rules {
+            let ports = (added.port_min, added.port_max);
+            let has_ports = rules.iter().any(|it| (it.port_min, it.port_max) == ports);
+            if has_ports && !before.rules.contains(&added) {
+                remove_rule(client, request_id(&added.id), now.id.clone(), added.id).await?;
+            }
+        }
+        return Err(error);
+    }
+    Ok(now)
+}
+
+async fn add_rule(
+    client: &Client,
+    request_id: String,
+    group: &str,
+    rule: &SecurityRule,
+) -> Result<SecurityGroup> {
+    let request = AddSecurityRuleRequest {
+        request_id,
+        rule: Some(rule.clone()),
+        security_group: group.to_owned(),
+    };
+    crate::call!(
+        client,
+        "add rule",
+        SecurityGroupServiceClient.add_security_rule(request)
+    )
+}
+
+pub async fn remove_rule(
+    client: &Client,
+    request_id: String,
+    security_group: String,
+    rule_id: String,
+) -> Result<SecurityGroup> {
+    let request = RemoveSecurityRuleRequest {
+        request_id,
+        security_group,
+        rule_id,
+    };
+    crate::call!(
+        client,
+        "remove rule",
+        SecurityGroupServiceClient.remove_security_rule(request)
+    )
+}

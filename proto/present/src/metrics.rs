@@ -1,0 +1,6 @@
+//! Formats what an instance uses.
+
+/// The share of all vCPUs that is busy.
+pub fn percent(millicores: u64, vcpus: u32) -> String {
+    format!("{}%", (millicores / u64::from(vcpus.max(1)) + 5) / 10)
+}

@@ -1,0 +1,64 @@
+//! Describes the rules of security groups, and builds them from what people type.
+
+use std::ops::RangeInclusive;
+
+use nube_proto::v1::{SecurityRule, TrafficDirection};
+
+pub fn ports(rule: &SecurityRule) -> String {
+    match (rule.port_min, rule.port_max) {
+        (0, 0) => "all".to_owned(),
+        (min, max) if min == max => min.to_string(),
+        (min, max) => format!("{min}-{max}"),
+    }
+}
+
+/// The other end: a range or a group.
+pub fn peer(rule: &SecurityRule) -> String {
+    [rule.cidr.as_str(), rule.group.as_str()].concat()
+}
+
+/// One rule for each port range; without `ports`, one for all ports.
+pub fn rules(
+    direction: TrafficDirection,
+    protocol: &str,
+    ports: Option<Vec<RangeInclusive<u16>>>,
+    peer: &str,
+) -> Vec<SecurityRule> {
+    let (cidr, group) = if is_range(peer) {
+        (peer, "")
+    } else {
+        ("", peer)
+    };
+    let rule = |ports: RangeInclusive<u16>| SecurityRule {
+        direction: direction.into(),
+        protocol: protocol.to_owned(),
+        port_min: (*ports.start()).into(),
+        port_max: (*ports.end()).into(),
+        cidr: cidr.to_owned(),
+        group: group.to_owned(),
+        ..SecurityRule::default()
+    };
+    ports.unwrap_or(vec![0..=0]).into_iter().map(rule).collect()
+}
+
+/// Treats anything that looks like an address as one, so that a typo gives an address error. A
+/// group with such a name must be given by id.
+fn is_range(peer: &str) -> bool {
+    let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
+    peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn ranges_and_groups_are_told_apart() {
+        for range in ["0.0.0.0/0", "::/0", "192.0.2.7", "300.1.1.1", "fd00::1"] {
+            assert!(is_range(range), "{range}");
+        }
+        for group in ["web", "default", "sg-0000000000000001"] {
+            assert!(!is_range(group), "{group}");
+        }
+    }
+}
