@@ -69,7 +69,7 @@ async fn list(visit: Visit) -> Result<Page> {
     };
     let create = Button::new("Create a key", "/access-keys/create").primary();
     let next = "Create a key for each program or person, so that you can revoke one at a time.";
-    let headings = ["Key", "Principal", "Role", "Created", "Expires", "Actions"];
+    let headings = ["Key", "Owner", "Role", "Created", "Expires", "Actions"];
     let table = Table::new("Access keys", &headings)
         .rows(list.access_keys.iter().map(row))
         .paged(&visit, &list.next_page_token)
@@ -109,7 +109,7 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
         .with(Part::code("Token", token))
         .with(Part::facts([
             ("Key", Value::code(&key.id)),
-            ("Principal", Value::from(&key.principal_name)),
+            ("Owner", Value::from(&key.principal_name)),
             ("Role", Value::from(role(key.role())).detail(scope(key))),
             ("Expires", expires(key)),
         ]))
@@ -122,17 +122,19 @@ async fn create_form(visit: Visit) -> Result<Form> {
         .filter(|it| is_operator || it.0 != AccessRole::Operator);
     let roles = Field::new(Control::Radios, "role", "Role")
         .choices(offered.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
-        .help("At most the role of the key's principal.")
+        .help("At most the role of the key's owner.")
         .flag("--role");
     let mut form = Form::new(
         "Create an access key",
         "Create key",
         Command::new("access-key create"),
     )
-    .summary("The token is shown once. The key is revoked with the key that creates it.")
+    .summary(
+        "The token is shown once. Deleting the key that you logged in with revokes this one too.",
+    )
     .parent("Access keys", PATH);
     if visit.has(Role::ClusterAdmin) {
-        let principal = Field::text("principal", "Principal").flag("--principal");
+        let principal = Field::text("principal", "Owner").flag("--principal");
         form = form.field(match visit.who.access_key_id.is_empty() {
             true => principal
                 .required()

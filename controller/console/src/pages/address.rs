@@ -8,7 +8,7 @@ use nube_proto::v1::{
     GetAddressRequest, ListAddressesRequest, ReleaseAddressRequest,
 };
 
-use super::{choice, label};
+use super::{choice, label, price};
 use crate::action::Done;
 use crate::route::Route;
 use crate::view::{Card, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
@@ -119,7 +119,8 @@ async fn form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> 
     .parent("Addresses", LIST))
 }
 
-async fn allocate_form(_: Visit) -> Result<Form> {
+async fn allocate_form(visit: Visit) -> Result<Form> {
+    let price = price::current(&visit, "address").await?;
     let name = Field::text("name", "Name")
         .example("www")
         .help("Leave it empty for a generated name.")
@@ -129,9 +130,10 @@ async fn allocate_form(_: Visit) -> Result<Form> {
         "Allocate address",
         Command::new("address allocate"),
     )
-    .summary("It is billed per hour until you release it, also while it is unused.")
+    .summary("It is billed until you release it, even while it is unused.")
     .parent("Addresses", LIST)
-    .field(name))
+    .field(name)
+    .preview(Part::facts([("Price", price)])))
 }
 
 async fn allocate(visit: Visit) -> Result<Done> {

@@ -1,5 +1,7 @@
 //! A month's bill, the explanation of one of its lines, and its verification.
 
+use std::cmp::Reverse;
+
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
@@ -9,7 +11,7 @@ use nube_present::chart;
 use nube_present::text::{amount, capitalized, hms, money, time};
 use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
 use nube_proto::v1::{
-    Bill, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
+    Bill, BillLine, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
 };
 
 use crate::route::Route;
@@ -18,6 +20,7 @@ use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile,
 use crate::visit::{PAGE_SIZE, Visit};
 
 const MONTHS_OFFERED: usize = 24;
+const LISTED_NANOS_MIN: i64 = 100_000;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -37,6 +40,14 @@ pub fn section() -> Page {
 
 pub fn cost(nanos: i64, currency: &str) -> String {
     format!("{} {currency}", amount(nanos))
+}
+
+/// A cost in a table, where long runs of zeros make the rows hard to compare.
+pub fn listed_cost(nanos: i64, currency: &str) -> String {
+    match nanos {
+        1..LISTED_NANOS_MIN => format!("< {}", cost(LISTED_NANOS_MIN, currency)),
+        _ => cost(nanos, currency),
+    }
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -62,8 +73,8 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let bill = call!(visit.client, "bill", Service.get_bill(request))?;
     let rows = [
-        Choice::new("", "One per resource"),
-        Choice::new("line", "One per day"),
+        Choice::new("", "Per resource"),
+        Choice::new("line", "Per day"),
     ];
     let filter = [
         months(report.as_of_ms, month),
@@ -126,59 +137,72 @@ fn totals(report: &Report) -> Part {
     Part::Tiles(tiles)
 }
 
+fn name_of(line: &BillLine) -> &str {
+    match line.resource_name.as_str() {
+        "" => line.resource_id.as_str(),
+        name => name,
+    }
+}
+
+fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
+    let line = sum.last;
+    let (path, days) = match sum.lines {
+        1 => (
+            format!("/bill/lines/{}", segment(&line.id)),
+            line.day.clone(),
+        ),
+        count => {
+            // The API filters only by instance.
+            let only = match line.instance_id.as_str() {
+                "" => ("resource", line.resource_id.as_str()),
+                id => ("instance", id),
+            };
+            let query = [("month", month), ("by", "line"), only];
+            (with_query("/bill", query), format!("{count} lines"))
+        }
+    };
+    let minimum = match sum.minimum_seconds {
+        0 => String::new(),
+        seconds => format!("+{} minimum", hms(seconds)),
+    };
+    let accruing = if sum.open { "accruing" } else { "" };
+    vec![
+        Value::link(name_of(line), path).detail(&line.resource_id),
+        Value::from(&line.resource),
+        days.into(),
+        bill::price(line).into(),
+        Value::from(bill::used(sum)).detail(minimum),
+        Value::from(listed_cost(sum.amount_nanos, currency)).detail(accruing),
+    ]
+}
+
 /// The API returns the whole month, so the page token is the number of rows to skip.
 fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     let (by_line, month) = (is_by_line(visit), visit.get("month"));
-    let sums = match by_line {
+    let (instance, resource) = (visit.get("instance"), visit.get("resource"));
+    let mut sums = match by_line {
         true => bill::sums(bill, |line| line.id.clone()),
         false => bill::sums(bill, bill::thing),
     };
-    let row = |sum: &Sum<'_>| {
-        let line = sum.last;
-        let (path, days) = match sum.lines {
-            1 => (
-                format!("/bill/lines/{}", segment(&line.id)),
-                line.day.clone(),
-            ),
-            count => {
-                let instance = ("instance", &*line.instance_id);
-                let query = [("month", &*month), ("by", "line"), instance];
-                (with_query("/bill", query), format!("{count} lines"))
-            }
-        };
-        let name = Some(&line.resource_name).filter(|it| !it.is_empty());
-        let minimum = match sum.minimum_seconds {
-            0 => String::new(),
-            seconds => format!("+{} minimum", hms(seconds)),
-        };
-        vec![
-            Value::link(name.unwrap_or(&line.resource_id), path).detail(&line.resource_id),
-            Value::from(&line.resource),
-            days.into(),
-            bill::price(line).into(),
-            Value::from(bill::used(sum)).detail(minimum),
-            Value::from(cost(sum.amount_nanos, &bill.currency)).detail(if sum.open {
-                "accruing"
-            } else {
-                ""
-            }),
-        ]
-    };
+    sums.retain(|it| resource.is_empty() || it.last.resource_id == resource);
+    sums.sort_by_key(|it| Reverse((by_line.then(|| it.last.day.clone()), it.amount_nanos)));
+    let row = |sum: &Sum<'_>| line_row(sum, &month, &bill.currency);
     let skipped: usize = visit.number("page")?.unwrap_or(0);
     let end = skipped.saturating_add(PAGE_SIZE as usize);
     let next = (end < sums.len()).then(|| end.to_string());
-    let headings = ["Name", "Resource", "Day", ">Price", ">Used", ">Amount"];
+    let headings = ["Name", "Billed as", "Day", ">Price", ">Used", ">Amount"];
     let advice =
         "Resources appear here as soon as they cost something. You can also choose another month.";
     let table = Table::new("Lines of the bill", &headings)
         .rows(sums.iter().take(end).skip(skipped).map(row))
         .paged(visit, &next.unwrap_or_default())
         .or(Part::empty("Nothing was used in this month", advice, None));
-    let card = match visit.get("instance").as_str() {
+    let card = match [instance, resource].concat().as_str() {
         "" => Card::new("Lines"),
-        instance => {
+        id => {
+            let name = sums.first().map_or(id, |it| name_of(it.last));
             let all = Button::new("Show all", with_query("/bill", [("month", &*month)]));
-            Card::new(format!("Lines of {instance}")).button(all)
+            Card::new(format!("Lines of {name}")).button(all)
         }
     };
     Ok(card.with(table))
@@ -197,9 +221,9 @@ async fn explain(visit: Visit) -> Result<Page> {
     let steps = found.steps.iter().map(|step| Part::text(capitalized(step)));
     let calculation = steps.fold(Card::new("Calculation").half(), Card::with);
     let details = Part::details(bill::explained(&line, found.price_effective_from_ms));
-    let page = Page::new(format!("{} on {}", line.resource, line.day))
+    let page = Page::new(format!("{} on {}", name_of(&line), line.day))
         .parent("Bill", "/bill")
-        .card(Card::new("Line").half().with(details))
+        .card(Card::new("Details").half().with(details))
         .card(calculation.with(Part::code("Formula", bill::formula(&found))))
         .command(command)
         .every(if line.open { 30 } else { 0 });

@@ -126,16 +126,22 @@ async fn show(visit: Visit) -> Result<Page> {
 
 async fn set_form(visit: Visit) -> Result<Form> {
     let budget = get(&visit).await?;
-    let percents = |action| {
-        let chosen = budget.thresholds.iter().filter(|it| it.action() == action);
-        chosen
-            .map(|it| it.percent.to_string())
-            .collect::<Vec<_>>()
-            .join(",")
+    let percents = |action: BudgetAction| {
+        let all = budget.thresholds.iter();
+        all.filter(move |it| it.action() == action)
+            .map(|it| it.percent)
     };
+    // The API accepts several limits of one kind, of which the lowest acts first.
+    let limit = |action: BudgetAction| {
+        let lowest = percents(action).min();
+        lowest.map(|it| it.to_string()).unwrap_or_default()
+    };
+    let warnings: Vec<String> = percents(BudgetAction::Warn)
+        .map(|it| it.to_string())
+        .collect();
     let (amount, warn) = match budget.monthly_nanos {
         0 => (String::new(), "80,100".to_owned()),
-        nanos => (money(nanos, 2), percents(BudgetAction::Warn)),
+        nanos => (money(nanos, 2), warnings.join(",")),
     };
     let amount = Field::text("amount", format!("Amount per month ({})", budget.currency))
         .required()
@@ -148,12 +154,12 @@ async fn set_form(visit: Visit) -> Result<Form> {
         .initially(warn)
         .flag("--warn");
     let refuse = Field::text("refuse", "Refuse new resources at (%)")
-        .help("Starts are refused too. Leave it empty for no limit.")
-        .initially(percents(BudgetAction::Refuse))
+        .help("One percentage. Starts are refused too. Leave it empty for no limit.")
+        .initially(limit(BudgetAction::Refuse))
         .flag("--refuse");
     let stop = Field::text("stop", "Stop all instances at (%)")
-        .help("The spending limit. Disks are kept. Leave it empty for no limit.")
-        .initially(percents(BudgetAction::Stop))
+        .help("One percentage. Disks are kept. Leave it empty for no limit.")
+        .initially(limit(BudgetAction::Stop))
         .flag("--stop");
     Ok(
         Form::new("Set the budget", "Set budget", Command::new("budget set"))
@@ -165,7 +171,7 @@ async fn set_form(visit: Visit) -> Result<Form> {
             .field(stop)
             .preview(Part::facts([
                 (
-                    "This month so far",
+                    "Spent so far",
                     cost(budget.spent_nanos, &budget.currency).into(),
                 ),
                 (
@@ -179,25 +185,23 @@ async fn set_form(visit: Visit) -> Result<Form> {
 async fn set(visit: Visit) -> Result<Done> {
     let amount = visit.parse("amount", parse_positive_amount)?;
     let amount = amount.ok_or_else(|| Error::invalid("amount", "An amount is required."))?;
-    let mut thresholds = Vec::new();
-    for (field, action) in [
-        ("warn", BudgetAction::Warn),
-        ("refuse", BudgetAction::Refuse),
-        ("stop", BudgetAction::Stop),
-    ] {
-        let percents: Option<Vec<u32>> =
-            visit.parse(field, |text| text.split(',').map(parse_percent).collect())?;
-        thresholds.extend(
-            percents
-                .into_iter()
-                .flatten()
-                .map(|percent| BudgetThreshold {
-                    percent,
-                    action: action.into(),
-                    reached: false,
-                }),
-        );
-    }
+    let warn: Option<Vec<u32>> =
+        visit.parse("warn", |text| text.split(',').map(parse_percent).collect())?;
+    let (refuse, stop) = (
+        visit.parse("refuse", parse_percent)?,
+        visit.parse("stop", parse_percent)?,
+    );
+    let warn = warn.into_iter().flatten();
+    let thresholds: Vec<BudgetThreshold> = warn
+        .map(|it| (it, BudgetAction::Warn))
+        .chain(refuse.map(|it| (it, BudgetAction::Refuse)))
+        .chain(stop.map(|it| (it, BudgetAction::Stop)))
+        .map(|(percent, action)| BudgetThreshold {
+            percent,
+            action: action.into(),
+            reached: false,
+        })
+        .collect();
     let currency = replace(&visit, amount, thresholds).await?.currency;
     let notice = format!("The budget is {} {currency} per month.", money(amount, 2));
     Ok(Done::go(PATH, notice))

@@ -2,13 +2,14 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_client::survey;
+use nube_present::health::Verdict;
 use nube_present::health::cluster::{Standing, best_view, known_margin, standing};
 use nube_present::node::controller_role;
 use nube_present::text::capitalized;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{Cluster, GetClusterRequest, Member};
 
-use super::health::{tone, with_advice};
+use super::health::with_advice;
 use crate::route::Route;
 use crate::view::{Card, Command, Page, Part, Table, Tile, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -63,12 +64,11 @@ async fn show(visit: Visit) -> Result<Page> {
     ];
     let table = Table::new("Controllers", &headings).rows(cluster.members.iter().map(row));
     let quorum = known_margin(&answers, cluster);
-    let word = match cluster.leader_id {
-        0 => Value::badge("no leader", Tone::Bad),
-        _ => Value::badge(
-            format!("quorum {}", quorum.verdict.word()),
-            tone(quorum.verdict),
-        ),
+    let word = match quorum.verdict {
+        _ if cluster.leader_id == 0 => Value::badge("no leader", Tone::Bad),
+        Verdict::Ok => Value::badge("quorum", Tone::Good),
+        Verdict::Warn => Value::badge("quorum at risk", Tone::Warning),
+        Verdict::Fail => Value::badge("no quorum", Tone::Bad),
     };
     let page = Page::new("Controllers")
         .summary(capitalized(&quorum.found) + ".")

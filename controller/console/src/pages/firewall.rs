@@ -3,7 +3,7 @@
 mod action;
 
 use nube_client::error::Result;
-use nube_present::security_group::{peer, ports};
+use nube_present::security_group::ports;
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     Instance, ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection,
@@ -44,6 +44,33 @@ fn rules_of(
         .rules
         .iter()
         .filter(move |it| it.direction() == direction)
+}
+
+/// Rules refer to groups by id, so their names come from this list.
+async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
+    let request = ListSecurityGroupsRequest {
+        page_size: choice::CHOICES_MAX,
+        ..Default::default()
+    };
+    let list = call!(
+        visit.client,
+        "list security groups",
+        SecurityGroupServiceClient.list_security_groups(request)
+    )?;
+    Ok(list.security_groups)
+}
+
+fn peer(rule: &SecurityRule, groups: &[SecurityGroup]) -> Value {
+    match rule.cidr.as_str() {
+        "" => {
+            let found = groups.iter().find(|it| it.id == rule.group);
+            let name = found.map_or(&rule.group, |it| &it.name);
+            Value::from(name).detail("instances with this security group")
+        }
+        range @ "0.0.0.0/0" => Value::code(range).detail("any IPv4 address"),
+        range @ "::/0" => Value::code(range).detail("any IPv6 address"),
+        range => Value::code(range),
+    }
 }
 
 async fn list(visit: Visit) -> Result<Page> {
@@ -104,6 +131,7 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let group = get(&visit).await?;
+    let groups = first_groups(&visit).await?;
     let delete = button(&visit, &group, "Delete", "delete")
         .disabled_if(group.is_default, "The default group cannot be deleted")
         .disabled_if(group.instances > 0, "Remove it from its instances first");
@@ -118,15 +146,20 @@ async fn show(visit: Visit) -> Result<Page> {
         .summary("Replies to allowed traffic pass. Changes reach running instances at once.")
         .parent("Firewall", "/firewall")
         .button(delete.danger())
-        .card(rules(&visit, &group, TrafficDirection::Ingress))
-        .card(rules(&visit, &group, TrafficDirection::Egress))
+        .card(rules(&visit, &group, &groups, TrafficDirection::Ingress))
+        .card(rules(&visit, &group, &groups, TrafficDirection::Egress))
         .card(instances(&visit, &group).await?)
         .card(details)
         .command(Command::new("security-group show").argument(&group.name))
         .watch(&["security_group", "instance"]))
 }
 
-fn rules(visit: &Visit, group: &SecurityGroup, direction: TrafficDirection) -> Card {
+fn rules(
+    visit: &Visit,
+    group: &SecurityGroup,
+    groups: &[SecurityGroup],
+    direction: TrafficDirection,
+) -> Card {
     let (title, other_end, word) = match direction {
         TrafficDirection::Egress => ("Outbound rules", "To", "outbound"),
         _ => ("Inbound rules", "From", "inbound"),
@@ -136,7 +169,7 @@ fn rules(visit: &Visit, group: &SecurityGroup, direction: TrafficDirection) -> C
         vec![
             Value::from(&rule.protocol),
             ports(rule).into(),
-            Value::code(peer(rule)),
+            peer(rule, groups),
             Value::buttons([remove]),
         ]
     };

@@ -26,7 +26,12 @@ pub fn tone(verdict: Verdict) -> Tone {
 }
 
 fn badge(verdict: Verdict) -> Value {
-    Value::badge(verdict.word(), tone(verdict))
+    let word = match verdict {
+        Verdict::Ok => "ok",
+        Verdict::Warn => "warning",
+        Verdict::Fail => "failed",
+    };
+    Value::badge(word, tone(verdict))
 }
 
 /// Adds a card with the suggested fixes, worst first, if there are any.
@@ -67,9 +72,10 @@ async fn show(visit: Visit) -> Result<Page> {
         true => checks.extend(survey::check_usage(&visit.client, |_| {}).await),
         false => checks.push(load::unchecked()),
     }
+    checks.sort_by_key(|it| Reverse(it.verdict));
     let row = |check: &Check| {
         vec![
-            Value::from(capitalized(&check.name)).detail(check.area_word()),
+            Value::from(capitalized(&check.name)),
             badge(check.verdict),
             Value::from(&check.found),
         ]

@@ -2,7 +2,7 @@
 
 use nube_client::error::Result;
 use nube_present::health::Check;
-use nube_present::text::{amount_mib, gib_of, plural};
+use nube_present::text::{amount_mib, plural};
 use nube_present::{node, operation};
 use nube_proto::v1::node_service_client::NodeServiceClient as Service;
 use nube_proto::v1::operation_service_client::OperationServiceClient;
@@ -43,6 +43,10 @@ fn drain_button(host: &Node) -> Button {
         true => Button::new("Undrain", path(&host.id) + "/undrain"),
         false => Button::new("Drain", path(&host.id) + "/drain"),
     }
+}
+
+fn size_of_total(used_mib: u64, total_mib: u64) -> Value {
+    format!("{} of {}", amount_mib(used_mib), amount_mib(total_mib)).into()
 }
 
 fn capacity(hosts: &[Node]) -> Part {
@@ -91,11 +95,11 @@ async fn list(visit: Visit) -> Result<Page> {
         vec![
             Value::link(&host.name, path(&host.id)).detail(&host.zone),
             state(host).detail(problems),
-            Value::from(&host.accelerator),
+            Value::from(host.accelerator.to_uppercase()),
             host.instances.into(),
-            node::vcpus(host).into(),
-            gib_of(host.memory_mib_used, host.memory_mib_total).into(),
-            gib_of(host.disk_mib_used, host.disk_mib_total).into(),
+            format!("{} of {}", host.vcpus_used, node::vcpus_max(host)).into(),
+            size_of_total(host.memory_mib_used, host.memory_mib_total),
+            size_of_total(host.disk_mib_used, host.disk_mib_total),
             Value::buttons([drain_button(host)]),
         ]
     };
@@ -105,8 +109,8 @@ async fn list(visit: Visit) -> Result<Page> {
         "Accelerator",
         ">Instances",
         ">vCPUs",
-        ">Memory (GiB)",
-        ">Disk (GiB)",
+        ">Memory",
+        ">Disk",
         "Actions",
     ];
     let next = "Run `cloudctl node add NAME`, which prints the command that joins a host.";
@@ -157,7 +161,12 @@ async fn show(visit: Visit) -> Result<Page> {
         page = page.card(Card::new("Latest moves from this host").with(moves));
     }
     let details = node::details(&host).into_iter();
-    let details = details.filter(|it| !matches!(it.0, "name" | "problem"));
+    let details = details.filter(|it| match it.0 {
+        "name" | "problem" | "memory" | "revision" => false,
+        // The meter does not show the overcommit.
+        "disk" => host.disk_overcommit_percent > 100,
+        _ => true,
+    });
     Ok(page
         .card(Card::new("Details").with(Part::details(details)))
         .command(Command::new("node show").argument(&host.name))

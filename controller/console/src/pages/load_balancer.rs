@@ -3,11 +3,13 @@
 mod action;
 
 use nube_client::error::Result;
-use nube_present::load_balancer::{health_check, healthy, listeners};
+use nube_present::load_balancer::{health_check, healthy};
 use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
-use nube_proto::v1::{GetLoadBalancerRequest, ListLoadBalancersRequest, LoadBalancer, Target};
+use nube_proto::v1::{
+    GetLoadBalancerRequest, ListLoadBalancersRequest, Listener, LoadBalancer, Target,
+};
 
-use super::label;
+use super::{label, network};
 use crate::route::Route;
 use crate::view::{Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{PAGE_SIZE, Role, Visit};
@@ -42,6 +44,9 @@ fn path(balancer: &LoadBalancer) -> String {
 }
 
 fn health(balancer: &LoadBalancer) -> Value {
+    if balancer.targets.is_empty() {
+        return Value::badge("no targets", Tone::Neutral);
+    }
     let has = |state: &str| balancer.targets.iter().any(|it| it.state == state);
     let tone = match (has("healthy"), has("unhealthy")) {
         (true, false) => Tone::Good,
@@ -53,7 +58,8 @@ fn health(balancer: &LoadBalancer) -> Value {
 }
 
 fn listener_chips(balancer: &LoadBalancer) -> Value {
-    let chips = listeners(balancer).split(',').map(str::to_owned).collect();
+    let chip = |it: &Listener| format!("{} {} → {}", it.protocol, it.port, it.target_port);
+    let chips = balancer.listeners.iter().map(chip).collect();
     Value {
         chips,
         ..Value::default()
@@ -118,18 +124,22 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let balancer = get(&visit).await?;
-    let network = &balancer.network_id;
+    let network = network::find(&visit, balancer.network_id.clone()).await?;
+    let public = match balancer.elastic_address.as_str() {
+        "" => Value::from("None").detail("Only instances of its network reach it"),
+        address => Value::code(address),
+    };
     let details = Card::new("Details")
         .button(label::button(&visit, "load_balancer", &balancer.id))
         .with(Part::facts([
-            ("Public address", Value::code(&balancer.elastic_address)),
+            ("Public address", public),
             ("Private address", Value::code(&balancer.private_ip)),
             ("Listeners", listener_chips(&balancer)),
             ("Target labels", Value::labels(&balancer.target_labels)),
             ("Health check", health_check(&balancer).into()),
             (
                 "Network",
-                Value::link(network, format!("/networks/{network}")),
+                Value::link(&network.name, network::path(&network)),
             ),
             ("Labels", Value::labels(&balancer.labels)),
             ("Created", Value::time(balancer.created_at_ms)),
@@ -154,8 +164,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .parent("Load balancers", LIST)
         .status(health(&balancer))
         .button(delete.danger())
-        .card(details)
         .card(Card::new("Targets").with(targets))
+        .card(details)
         .command(Command::new("load-balancer show").argument(&balancer.name))
         .watch(KINDS)
         .every(HEALTH_SECONDS))

@@ -28,9 +28,11 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn get(visit: &Visit) -> Result<Network> {
-    let request = GetNetworkRequest {
-        network: visit.parameter("id"),
-    };
+    find(visit, visit.parameter("id")).await
+}
+
+pub async fn find(visit: &Visit, network: String) -> Result<Network> {
+    let request = GetNetworkRequest { network };
     call!(
         visit.client,
         "show network",
@@ -38,7 +40,7 @@ async fn get(visit: &Visit) -> Result<Network> {
     )
 }
 
-fn path(network: &Network) -> String {
+pub fn path(network: &Network) -> String {
     format!("/networks/{}", network.id)
 }
 

@@ -2,11 +2,11 @@
 
 use nube_client::error::{Error, Result};
 use nube_present::price_book::parse_effective;
-use nube_present::text::{amount, kind_word, mib, money, percent, time};
+use nube_present::text::{amount, mib, money, percent, time};
 use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
 use nube_proto::v1::price_service_client::PriceServiceClient as Service;
 use nube_proto::v1::{
-    ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceType,
+    ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceKind, InstanceType,
     ListInstanceTypesRequest, PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit,
     PriceVersion,
 };
@@ -33,6 +33,10 @@ pub fn routes() -> Vec<Route> {
 
 async fn get(visit: &Visit) -> Result<PriceBook> {
     require_operator(visit).await?;
+    read(visit).await
+}
+
+async fn read(visit: &Visit) -> Result<PriceBook> {
     call!(
         visit.client,
         "price",
@@ -40,19 +44,34 @@ async fn get(visit: &Visit) -> Result<PriceBook> {
     )
 }
 
+/// The price in effect, which tenants may read too.
+pub async fn current(visit: &Visit, resource: &str) -> Result<Value> {
+    let book = read(visit).await?;
+    Ok(
+        match book.versions.first().and_then(|it| find(it, resource)) {
+            None => Value::from("Free"),
+            price => describe(price, &book.currency),
+        },
+    )
+}
+
 fn find<'a>(version: &'a PriceVersion, resource: &str) -> Option<&'a Price> {
     version.prices.iter().find(|it| it.resource == resource)
+}
+
+fn unit(price: &Price, currency: &str) -> String {
+    let per = match price.unit() {
+        PriceUnit::GibHour => "GiB/h",
+        PriceUnit::Gib => "GiB",
+        PriceUnit::Hour | PriceUnit::Unspecified => "h",
+    };
+    format!("{currency}/{per}")
 }
 
 /// A price with its unit, and its monthly rules below it.
 fn describe(price: Option<&Price>, currency: &str) -> Value {
     let Some(price) = price else {
         return Value::badge("no price", Tone::Warning);
-    };
-    let unit = match price.unit() {
-        PriceUnit::GibHour => "GiB/h",
-        PriceUnit::Gib => "GiB",
-        PriceUnit::Hour | PriceUnit::Unspecified => "h",
     };
     let mut rules = Vec::new();
     if price.monthly_cap_nanos != 0 {
@@ -71,7 +90,7 @@ fn describe(price: Option<&Price>, currency: &str) -> Value {
             tier.from_units
         ));
     }
-    let text = format!("{} {currency}/{unit}", money(price.price_nanos, 4));
+    let text = format!("{} {}", money(price.price_nanos, 4), unit(price, currency));
     Value::from(text).detail(rules.join(", "))
 }
 
@@ -94,8 +113,12 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let type_row = |it: &InstanceType| {
         let retired = if it.retired { ", retired" } else { "" };
+        let kind = match it.kind() {
+            InstanceKind::Container => "container",
+            _ => "VM",
+        };
         vec![
-            Value::from(&it.name).detail(kind_word(it.kind()) + retired),
+            Value::from(&it.name).detail(format!("{kind}{retired}")),
             it.vcpus.into(),
             mib(it.memory_mib).into(),
             mib(it.disk_mib).into(),
@@ -110,7 +133,7 @@ async fn show(visit: Visit) -> Result<Page> {
         ">Memory",
         ">Disk",
         ">Price",
-        ">730 hours",
+        ">Month (730 h)",
         "Actions",
     ];
     let type_table = Table::new("Instance types", &headings).rows(types.iter().map(type_row));
@@ -215,7 +238,8 @@ async fn change_form(visit: Visit) -> Result<Form> {
     let (book, resource) = (get(&visit).await?, visit.parameter("id"));
     let newest = book.versions.last().cloned().unwrap_or_default();
     let old = find(&newest, &resource);
-    let price = Field::text("price", format!("New price ({})", book.currency))
+    let per = old.map_or_else(|| book.currency.clone(), |it| unit(it, &book.currency));
+    let price = Field::text("price", format!("New price ({per})"))
         .required()
         .initially(old.map(|it| money(it.price_nanos, 2)).unwrap_or_default());
     let when = match book.versions.len() {

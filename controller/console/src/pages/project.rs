@@ -10,7 +10,7 @@ use nube_proto::v1::{
 };
 
 use super::access_key;
-use super::bill::cost;
+use super::bill::{cost, listed_cost};
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
@@ -114,7 +114,8 @@ async fn list(visit: Visit) -> Result<Page> {
                 .take(4)
                 .map(|it| used(it).into()),
         );
-        row.push(money(revenue.map_or(0, |it| it.amount_nanos)));
+        let nanos = revenue.map_or(0, |it| it.amount_nanos);
+        row.push(listed_cost(nanos, &report.currency).into());
         row.push(Value::buttons([quota_button(&visit, project)]));
         row
     };

@@ -2,7 +2,7 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_client::security_group as calls;
-use nube_present::security_group::{peer, ports, rules};
+use nube_present::security_group::{ports, rules};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
@@ -11,7 +11,7 @@ use nube_proto::v1::{
 };
 use nube_types::port::parse_ranges;
 
-use super::{get, path};
+use super::{first_groups, get, path, peer};
 use crate::action::Done;
 use crate::pages::choice;
 use crate::route::Route;
@@ -126,6 +126,7 @@ async fn remove_rule_form(visit: Visit) -> Result<Form> {
     let (group, id) = (get(&visit).await?, visit.parameter("rule"));
     let rule = group.rules.iter().find(|it| it.id == id);
     let rule = rule.ok_or_else(|| Error::new(Exit::NotFound, "The group has no such rule."))?;
+    let groups = first_groups(&visit).await?;
     let other_end = match rule.direction() {
         TrafficDirection::Egress => "To",
         _ => "From",
@@ -137,7 +138,7 @@ async fn remove_rule_form(visit: Visit) -> Result<Form> {
         .note(Part::facts([
             ("Protocol", rule.protocol.as_str().into()),
             ("Ports", ports(rule).into()),
-            (other_end, peer(rule).into()),
+            (other_end, peer(rule, &groups)),
         ]))
         .note(Part::note(
             Tone::Warning,
