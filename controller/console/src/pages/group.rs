@@ -156,9 +156,10 @@ async fn members(visit: &Visit, group: &ScalingGroup) -> Result<Card> {
     .rows(list.members.iter().map(member_row))
     .paged(visit, &list.next_page_token)
     .or(Part::empty("No members", next, None));
-    Ok(card
-        .with(Part::text(format!("{}.", words::summary(group))))
-        .with(table))
+    if group.desired > 0 || !list.members.is_empty() {
+        card = card.with(Part::text(format!("{}.", words::summary(group))));
+    }
+    Ok(card.with(table))
 }
 
 fn member_row(member: &ScalingGroupMember) -> Vec<Value> {

@@ -111,12 +111,13 @@ fn path(image: &Image, rest: &str) -> String {
     format!("/images/{}{rest}", segment(&image.id))
 }
 
-/// Only the owner pays for the storage.
-fn stored(image: &Image) -> Value {
+/// Only the owner pays for the storage. An image for clones or a snapshot has no price of its own.
+fn stored(image: &Image, currency: &str) -> Value {
     let size = Value::from(amount_mib(image.stored_mib));
-    match image.offered_by.as_str() {
-        "" => size.detail(format!("{} per month", amount(image.price_nanos_per_month))),
-        _ => size,
+    let price = amount(image.price_nanos_per_month);
+    match image.offered_by.is_empty() && image.clones_of.is_empty() {
+        true => size.detail(format!("{price} {currency} per month")),
+        false => size,
     }
 }
 
@@ -132,6 +133,7 @@ async fn list(visit: Visit) -> Result<Page> {
         ImageServiceClient.list_images(request)
     )?;
     list.images.sort_by_cached_key(title);
+    let currency = launch::prices(&visit).await?.currency;
     let row = |it: &Image| {
         let purpose = if it.clones_of.is_empty() {
             ""
@@ -142,7 +144,7 @@ async fn list(visit: Visit) -> Result<Page> {
             Value::link(&it.name, path(it, "")).detail(&it.version),
             Value::from(kind(it)).detail(purpose),
             sharing(it).into(),
-            stored(it),
+            stored(it, &currency),
             Value::time(it.created_at_ms),
             Value::buttons([launch::button(&visit, "Launch", &it.id)]),
         ]
@@ -171,6 +173,7 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let it = get(&visit, &visit.parameter("id")).await?;
+    let currency = launch::prices(&visit).await?.currency;
     let is_foreign = !it.offered_by.is_empty();
     let least = format!(
         "{} memory, {} disk",
@@ -189,7 +192,7 @@ async fn show(visit: Visit) -> Result<Page> {
         ("Needs at least", least.into()),
         ("Listens on", it.exposed_ports.join(", ").into()),
         ("Copy", consistency(it.disk_use()).into()),
-        ("Stored", stored(&it)),
+        ("Stored", stored(&it, &currency)),
         ("Shared", sharing(&it).into()),
         ("Labels", Value::labels(&it.labels)),
         ("Created", Value::time(it.created_at_ms)),
@@ -200,8 +203,8 @@ async fn show(visit: Visit) -> Result<Page> {
     let delete = visit.button(Role::Member, "Delete", path(&it, "/delete"));
     let page = Page::new(title(&it))
         .parent("Images", "/images")
-        .button(delete.danger().disabled_if(is_foreign, FOREIGN))
         .button(launch::button(&visit, "Launch", &it.id).primary())
+        .button(delete.danger().disabled_if(is_foreign, FOREIGN))
         .card(Card::new("Image").button(labels).with(facts))
         .command(Command::new("image show").argument(&it.id))
         .watch(&["image"]);
@@ -237,7 +240,7 @@ fn shares(visit: &Visit, image: &Image) -> Card {
 async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
     let image = get(visit, &visit.parameter("id")).await?;
     let command = Command::new(words).argument(&image.id);
-    let form = Form::new(format!("{label} {}", title(&image)), label, command);
+    let form = Form::new(format!("{label} image {}", title(&image)), label, command);
     Ok(form.parent(title(&image), path(&image, "")))
 }
 

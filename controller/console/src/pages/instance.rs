@@ -125,6 +125,13 @@ fn word(state: InstanceState) -> String {
     enum_word(state.as_str_name(), "INSTANCE_STATE")
 }
 
+fn kind(instance: &Instance) -> String {
+    match instance.kind() {
+        InstanceKind::Machine => "VM".to_owned(),
+        other => kind_word(other),
+    }
+}
+
 fn path(instance: &Instance, rest: &str) -> String {
     format!("/instances/{}{rest}", segment(&instance.id))
 }
@@ -150,8 +157,12 @@ async fn get(visit: &Visit) -> Result<Instance> {
 }
 
 fn form(instance: &Instance, label: &str, command: Command) -> Form {
-    Form::new(format!("{label} {}", instance.name), label, command)
-        .parent(&instance.name, path(instance, ""))
+    Form::new(
+        format!("{label} instance {}", instance.name),
+        label,
+        command,
+    )
+    .parent(&instance.name, path(instance, ""))
 }
 
 fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button {
@@ -194,14 +205,19 @@ fn row(it: &Instance) -> Vec<Value> {
         reason => state(it).detail(reason),
     };
     let size = format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib));
+    let price = format!("{} {}", money(it.price_nanos_per_hour, 4), it.currency);
+    let condition = match it.state() {
+        InstanceState::Running if !is_paused(it) => "",
+        _ => "only while it runs",
+    };
     vec![
         Value::link(&it.name, path(it, "")),
         state,
         Value::from(&it.instance_type).detail(size),
-        Value::from(&it.image_name).detail(kind_word(it.kind())),
+        Value::from(&it.image_name).detail(kind(it)),
         Value::code(&it.private_ip).detail(&it.elastic_address),
         Value::labels(&it.labels),
-        format!("{} {}", money(it.price_nanos_per_hour, 4), it.currency).into(),
+        Value::from(price).detail(condition),
     ]
 }
 

@@ -9,10 +9,11 @@ use nube_present::expiry::Expiry;
 use nube_present::text::{amount, money, plural};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::network_service_client::NetworkServiceClient;
+use nube_proto::v1::price_service_client::PriceServiceClient;
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
-    HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview, ListNetworksRequest,
-    ListSecurityGroupsRequest,
+    GetPricesRequest, HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview,
+    ListNetworksRequest, ListSecurityGroupsRequest, PriceBook,
 };
 use nube_types::Mib;
 use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
@@ -39,6 +40,14 @@ pub fn button(visit: &Visit, label: &str, image: &str) -> Button {
 
 pub fn hourly(nanos: i64, currency: &str) -> String {
     format!("{} {currency} per hour", money(nanos, 4))
+}
+
+pub async fn prices(visit: &Visit) -> Result<PriceBook> {
+    call!(
+        visit.client,
+        "show prices",
+        PriceServiceClient.get_prices(GetPricesRequest {})
+    )
 }
 
 pub fn count_field() -> Field {
@@ -166,7 +175,7 @@ fn summary(preview: &LaunchPreview) -> Vec<Part> {
         let currency = &preview.currency;
         let hour = Value::from(hourly(preview.price_nanos_per_hour, currency));
         let month = format!(
-            "{} {currency} per month of 730 hours",
+            "{} {currency} per month (730 h)",
             amount(preview.price_nanos_per_month)
         );
         let funds = preview.runway.as_ref().map(runway).unwrap_or_default();
@@ -175,9 +184,10 @@ fn summary(preview: &LaunchPreview) -> Vec<Part> {
             ("Price while running", hour.detail(month)),
             ("Funds", funds.into()),
         ]));
-        parts.push(Part::Meters(
-            preview.quota.iter().map(size::meter).collect(),
-        ));
+        let meters: Vec<_> = preview.quota.iter().filter_map(size::meter).collect();
+        if !meters.is_empty() {
+            parts.extend([Part::text("After the launch:"), Part::Meters(meters)]);
+        }
     }
     parts
 }

@@ -27,7 +27,7 @@ async fn show(visit: Visit) -> Result<Page> {
     )?;
     let launch = visit.button(Role::Member, "Launch an instance", "/instances/launch");
     let page = Page::new("Overview")
-        .summary(format!("Project `{}`", project.name))
+        .summary("The costs, instances and recent activity of this project.")
         .button(launch.primary());
     let used = project.used.unwrap_or_default();
     let page = match used.instances {
@@ -98,13 +98,14 @@ async fn instances(visit: &Visit) -> Result<Card> {
         vec![
             Value::link(&it.name, format!("/instances/{}", segment(&it.id))),
             instance::state(it),
-            Value::from(&it.instance_type).detail(&it.image_name),
+            Value::from(&it.instance_type),
+            Value::from(&it.image_name),
             Value::code(&it.private_ip),
             Value::time(it.created_at_ms),
         ]
     };
-    let table = Table::new(title, &["Name", "State", "Type", "Address", "Launched"])
-        .rows(list.instances.iter().take(ROWS).map(row));
+    let headings = ["Name", "State", "Type", "Image", "Address", "Launched"];
+    let table = Table::new(title, &headings).rows(list.instances.iter().take(ROWS).map(row));
     Ok(Card::new(title)
         .button(Button::new("All instances", "/instances"))
         .with(table))

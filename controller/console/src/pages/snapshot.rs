@@ -38,11 +38,12 @@ async fn list(visit: Visit) -> Result<Page> {
     )?;
     list.snapshots
         .sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
+    let currency = launch::prices(&visit).await?.currency;
     let next = "Open an instance and take a snapshot, such as before an upgrade.";
     let instances = Button::new("Show instances", "/instances").primary();
     let headings = ["Name", "Instance", "Taken", ">Stored", "Labels", "Actions"];
     let table = Table::new("Snapshots", &headings)
-        .rows(list.snapshots.iter().map(|it| row(&visit, it)))
+        .rows(list.snapshots.iter().map(|it| row(&visit, it, &currency)))
         .paged(&visit, &list.next_page_token)
         .or(Part::empty("No snapshots yet", next, Some(instances)));
     Ok(Page::new("Snapshots")
@@ -52,7 +53,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["snapshot", "instance"]))
 }
 
-fn row(visit: &Visit, it: &Snapshot) -> Vec<Value> {
+fn row(visit: &Visit, it: &Snapshot, currency: &str) -> Vec<Value> {
     let action = |label, verb| {
         visit.button(
             Role::Member,
@@ -68,7 +69,7 @@ fn row(visit: &Visit, it: &Snapshot) -> Vec<Value> {
             format!("/instances/{}", segment(&it.instance_id)),
         ),
     };
-    let price = format!("{} per month", amount(it.price_nanos_per_month));
+    let price = format!("{} {currency} per month", amount(it.price_nanos_per_month));
     vec![
         Value::from(&it.name),
         source,
@@ -99,12 +100,14 @@ async fn form(
         SnapshotServiceClient.get_snapshot(request)
     )?;
     let command = Command::new(words).argument(&snapshot.name);
-    Ok(
-        Form::new(format!("{label} {}", snapshot.name), label, command)
-            .parent("Snapshots", "/snapshots")
-            .note(Part::note(Tone::Warning, lost(&snapshot)))
-            .danger(),
+    Ok(Form::new(
+        format!("{label} snapshot {}", snapshot.name),
+        label,
+        command,
     )
+    .parent("Snapshots", "/snapshots")
+    .note(Part::note(Tone::Warning, lost(&snapshot)))
+    .danger())
 }
 
 async fn restore_form(visit: Visit) -> Result<Form> {

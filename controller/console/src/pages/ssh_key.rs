@@ -59,8 +59,8 @@ async fn list(visit: Visit) -> Result<Page> {
             format!("/ssh-keys/{}/revoke", key.id),
         );
         vec![
-            Value::from(&key.name).detail(&key.algorithm),
-            Value::code(&key.fingerprint),
+            Value::from(&key.name),
+            Value::code(&key.fingerprint).detail(&key.algorithm),
             Value::labels(&key.labels),
             Value::time(key.created_at_ms),
             Value::buttons([label::button(&visit, "ssh_key", &key.id), revoke]),
@@ -162,15 +162,17 @@ async fn revoke_form(visit: Visit) -> Result<Form> {
         SshKeyServiceClient.get_ssh_key(request)
     )?;
     let command = Command::new("ssh-key revoke").argument(&key.name);
-    Ok(
-        Form::new(format!("Revoke {}", key.name), "Revoke key", command)
-            .parent("SSH keys", "/ssh-keys")
-            .note(Part::note(
-                Tone::Warning,
-                "The key is deleted, and removed from every instance.",
-            ))
-            .danger(),
+    Ok(Form::new(
+        format!("Revoke SSH key {}", key.name),
+        "Revoke key",
+        command,
     )
+    .parent("SSH keys", "/ssh-keys")
+    .note(Part::note(
+        Tone::Warning,
+        "The key is deleted, and removed from every instance.",
+    ))
+    .danger())
 }
 
 async fn revoke(visit: Visit) -> Result<Done> {

@@ -39,7 +39,7 @@ fn path(volume: &Volume) -> String {
     format!("/volumes/{}", volume.id)
 }
 
-fn state(volume: &Volume) -> Value {
+pub fn state(volume: &Volume) -> Value {
     let tone = match volume.state() {
         VolumeState::Lost => Tone::Bad,
         _ if !volume.problem.is_empty() => Tone::Warning,

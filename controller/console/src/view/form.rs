@@ -40,7 +40,8 @@ impl Command {
     fn with(self, field: &Field) -> Self {
         let lines = field.values.iter().flat_map(|it| it.lines());
         let given: Vec<&str> = lines.map(str::trim).filter(|it| !it.is_empty()).collect();
-        let placeholder = field.name.to_uppercase();
+        // Sizes are typed with a unit, and a bare number is GiB.
+        let placeholder = field.name.trim_end_matches("_mib").to_uppercase();
         let values = match given.is_empty() && field.is_required {
             true => vec![placeholder.as_str()],
             false => given,

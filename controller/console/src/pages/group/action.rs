@@ -27,7 +27,7 @@ pub fn routes() -> Vec<Route> {
 
 fn form(group: &ScalingGroup, verb: &str, command: Command) -> Form {
     Form::new(
-        format!("{verb} {}", group.name),
+        format!("{verb} group {}", group.name),
         format!("{verb} group"),
         command.argument(&group.name),
     )
@@ -201,9 +201,13 @@ async fn update(visit: Visit) -> Result<Done> {
 
 async fn delete_form(visit: Visit) -> Result<Form> {
     let group = get(&visit).await?;
-    let members = plural(member_count(&group), "member");
-    let warning =
-        format!("The group and its {members} are deleted at once, with all data on their disks.");
+    let warning = match member_count(&group) {
+        0 => "The group is deleted at once. It has no members.".to_owned(),
+        count => format!(
+            "The group and its {} are deleted at once, with all data on their disks.",
+            plural(count, "member")
+        ),
+    };
     Ok(form(&group, "Delete", Command::new("scaling-group delete"))
         .note(Part::note(Tone::Warning, warning))
         .danger())

@@ -35,7 +35,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
     let time = |name, label, flag, help| Field::text(name, label).help(help).flag(flag).advanced();
     let seconds = |value: Option<u32>| value.map(|it| format!("{it}s"));
     let target = Field::text("cpu_target_percent", "CPU target")
-        .help("The size follows this average CPU use, such as `60%`. `off` keeps the size.")
+        .help("The average CPU use to maintain, such as `60%`, or `off` for a fixed size.")
         .flag("--cpu-target");
     let percent = now.cpu_target_percent.map(|percent| match percent {
         0 => "off".to_owned(),
@@ -43,11 +43,11 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
     });
     let fields = [
         (
-            count("min", "Smallest size", "--min"),
+            count("min", "Minimum number of members", "--min"),
             now.min.map(|it| it.to_string()),
         ),
         (
-            count("max", "Largest size", "--max"),
+            count("max", "Maximum number of members", "--max"),
             now.max.map(|it| it.to_string()),
         ),
         (target, percent),

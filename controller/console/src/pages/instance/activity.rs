@@ -75,15 +75,21 @@ fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
         ("Out", |it| it.network_out_bytes_per_second),
     ];
     let share = |millicores| percent(millicores, metrics.vcpus);
-    let rate = |amount| format!("{}/s", bytes(amount));
+    let rate = |amount| format!("{}/s", size(amount));
     let of_mib = |mib: u64| mib.saturating_mul(1 << 20);
+    let touched = "Measured on the host. Memory that a VM has used counts until the VM stops.";
+    let written = "Measured on the host, without the image.";
     [
         chart("CPU", &cpu, u64::from(metrics.vcpus) * 1000, &share),
-        chart("Memory", &memory, of_mib(metrics.memory_mib), &bytes),
+        chart("Memory", &memory, of_mib(metrics.memory_mib), &size).with(Part::text(touched)),
         chart("Network", &network, RATE_TOP_MIN, &rate),
         chart("Disk transfer", &disk, RATE_TOP_MIN, &rate),
-        chart("Disk space", &space, of_mib(metrics.disk_mib), &bytes),
+        chart("Disk space", &space, of_mib(metrics.disk_mib), &size).with(Part::text(written)),
     ]
+}
+
+fn size(count: u64) -> String {
+    bytes(count).replace(".00 ", " ")
 }
 
 pub async fn timeline(visit: Visit) -> Result<Page> {

@@ -95,7 +95,7 @@ pub async fn edit_form(visit: Visit) -> Result<Form> {
         ms => time(ms),
     };
     Ok(
-        Form::new(format!("Edit {}", instance.name), "Save", command)
+        Form::new(format!("Edit instance {}", instance.name), "Save", command)
             .parent(&instance.name, path(&instance, ""))
             .field(name)
             .field(launch::protection_field().initially(if is_protected { "1" } else { "" }))
@@ -120,7 +120,10 @@ pub async fn attach_form(visit: Visit) -> Result<Form> {
     let mut keys = ssh_key::all(&visit).await?;
     keys.retain(|it| !instance.ssh_key_ids.contains(&it.id));
     let field = Field::select("add_ssh_keys", "SSH key", keys.iter().map(ssh_key::choice));
-    let field = field.required().filled(&visit);
+    let none = keys
+        .is_empty()
+        .then(|| Choice::new("", "Add an SSH key first"));
+    let field = field.choices(none).required().filled(&visit);
     let key = Some(field.value()).filter(|it| !it.is_empty());
     let command = Command::new("ssh-key attach")
         .argument(key.unwrap_or("KEY"))
@@ -160,7 +163,7 @@ pub async fn detach_form(visit: Visit) -> Result<Form> {
         Field::new(Control::Checkbox, "force", "Even if it is the last key").flag("--force");
     let lost = "The key can no longer log in to this instance. Open sessions continue.";
     Ok(Form::new(
-        format!("Remove {key} from {}", instance.name),
+        format!("Remove key {key} from {}", instance.name),
         "Remove key",
         command,
     )

@@ -17,8 +17,8 @@ use crate::values::segment;
 use crate::view::{Command, Control, Field, Form, Part, Tone};
 use crate::visit::{Role, Visit};
 
-const PATIENCE: &str = "The instance keeps running. A large disk takes minutes to copy; keep this \
-                        page open until then.";
+const PATIENCE: &str = "A running instance keeps running. A large disk takes minutes to copy; \
+                        keep this page open until then.";
 
 fn name_field(example: &str) -> Field {
     Field::text("name", "Name")

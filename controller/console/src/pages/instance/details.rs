@@ -1,9 +1,9 @@
 //! The first tab of an instance: what it is, how to reach it, and what can be done with it.
 
 use nube_client::error::Result;
-use nube_present::instance::{key_state, size_line, state_line, user_data_line};
+use nube_present::instance::{key_state, state_line, user_data_line};
 use nube_present::operation::summary;
-use nube_present::text::{bytes, enum_word, kind_word, mib};
+use nube_present::text::{bytes, mib};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::volume_service_client::VolumeServiceClient;
@@ -12,8 +12,8 @@ use nube_proto::v1::{
     InstanceState, ListVolumesRequest, SshKeyState, Volume,
 };
 
-use super::{PROTECTED, action, command, frame};
-use crate::pages::{label, launch, ssh_key};
+use super::{PROTECTED, action, command, frame, kind, state};
+use crate::pages::{label, launch, ssh_key, volume};
 use crate::values::segment;
 use crate::view::{Button, Card, Meter, Page, Part, Table, Tone, Value};
 use crate::visit::Visit;
@@ -78,14 +78,16 @@ fn facts(visit: &Visit, it: &Instance) -> Card {
     } else {
         ""
     };
+    // The heading already shows the plain state.
+    let progress = Some(state_line(it)).filter(|line| *line != state(it).text);
+    let (memory, disk) = (mib(it.memory_mib), mib(it.disk_mib));
+    let size = format!("{} vCPU, {memory} memory, {disk} disk", it.vcpus);
     let facts = [
-        ("State", state_line(it).into()),
-        (
-            "Type",
-            Value::from(size_line(it)).detail(kind_word(it.kind())),
-        ),
+        ("State", Value::from(progress.unwrap_or_default())),
+        ("Type", Value::from(&it.instance_type).detail(size)),
+        ("Type at next start", Value::from(&it.next_instance_type)),
         ("Price", price.detail("while it runs")),
-        ("Image", Value::link(&it.image_name, image)),
+        ("Image", Value::link(&it.image_name, image).detail(kind(it))),
         ("Host", Value::from(&it.node_name).detail(on_failure)),
         ("Zone", Value::from(&it.zone)),
         ("Scaling group", Value::link(&it.scaling_group_id, group)),
@@ -106,7 +108,7 @@ fn facts(visit: &Visit, it: &Instance) -> Card {
 fn network(it: &Instance) -> Card {
     let network = format!("/networks/{}", segment(&it.network_id));
     let public = match it.elastic_address.as_str() {
-        "" => Value::link("None", "/addresses"),
+        "" => Value::link("Associate an address", "/addresses"),
         address => Value::code(address),
     };
     let (out, into) = (it.internet_bytes_out, it.internet_bytes_in);
@@ -178,7 +180,7 @@ async fn volumes(visit: &Visit, instance: &Instance) -> Result<Card> {
         let place = if it.is_root { "boot volume" } else { &it.path };
         vec![
             Value::link(&it.name, format!("/volumes/{}", segment(&it.id))).detail(place),
-            enum_word(it.state().as_str_name(), "VOLUME_STATE").into(),
+            volume::state(it),
             mib(it.size_mib).into(),
         ]
     };

@@ -5,7 +5,8 @@ use nube_client::instance::{PowerAction, ask};
 use nube_proto::v1::ChangeInstanceRequest;
 
 use crate::action::Done;
-use crate::view::{Control, Field, Form, Part, Tone};
+use crate::pages::launch;
+use crate::view::{Control, Field, Form, Part, Tone, Value};
 use crate::visit::Visit;
 
 pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
@@ -15,9 +16,17 @@ pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
         .help("The guest does not shut down, and loses what it has not written to its disk.")
         .flag("--force");
     Ok(match action {
-        PowerAction::Start => form("Start").summary("Billing resumes when the instance runs."),
+        PowerAction::Start => {
+            let price = launch::hourly(instance.price_nanos_per_hour, &instance.currency);
+            form("Start")
+                .summary("Billing resumes when the instance runs.")
+                .note(Part::facts([("Price", Value::from(price))]))
+        }
         PowerAction::Stop => form("Stop")
-            .summary("Its running time is no longer billed. Its disk and addresses are kept.")
+            .summary(
+                "Its disk and addresses are kept. Its running time is no longer billed, but its \
+                 volumes and extra disk space are.",
+            )
             .field(force),
         PowerAction::Reboot => form("Reboot")
             .summary("The guest shuts down and boots again. Its disk and addresses are kept.")

@@ -86,7 +86,7 @@ fn choice(size: &InstanceType) -> Choice {
         "VM"
     };
     Choice::plain(&size.name).detail(format!(
-        "{kind} · {} vCPU · {} memory · {} disk · {} {} per month",
+        "{kind} · {} vCPU · {} memory\n{} disk · {} {} per month",
         size.vcpus,
         mib(size.memory_mib),
         mib(size.disk_mib),
@@ -115,15 +115,13 @@ fn beyond(
     })
 }
 
-/// The quota as it would be after the launch.
-pub fn meter(row: &QuotaLeft) -> Meter {
+/// The quota as it would be after the launch; `None` without a limit.
+pub fn meter(row: &QuotaLeft) -> Option<Meter> {
     let used = row.used.saturating_add(row.asked);
-    let limit = Some(row.limit).filter(|it| *it != UNLIMITED);
-    let text = match limit {
-        Some(limit) => format!("{} of {}", quantity(row, used), quantity(row, limit)),
-        None => format!("{}, no limit", quantity(row, used)),
-    };
-    Meter::new(format!("{} quota", name(row)), used, limit, text)
+    let limit = Some(row.limit).filter(|it| *it != UNLIMITED)?;
+    let text = format!("{} of {}", quantity(row, used), quantity(row, limit));
+    let label = format!("{} quota", name(row));
+    Some(Meter::new(label, used, Some(limit), text))
 }
 
 fn name(row: &QuotaLeft) -> &str {

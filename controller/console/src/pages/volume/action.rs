@@ -1,7 +1,7 @@
 //! Forms that create, attach, detach, resize and delete a volume.
 
 use nube_client::error::Result;
-use nube_present::text::mib;
+use nube_present::text::{amount, mib, money};
 use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     AttachVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, DetachVolumeRequest,
@@ -11,9 +11,9 @@ use nube_types::Mib;
 
 use super::{get, path};
 use crate::action::Done;
-use crate::pages::choice;
+use crate::pages::{choice, launch};
 use crate::route::Route;
-use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::view::{Choice, Command, Control, Field, Form, Part, Tone, Value};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -31,7 +31,7 @@ pub fn routes() -> Vec<Route> {
 fn form(volume: &Volume, verb: &str, command: &'static str) -> Form {
     let command = Command::new(command).argument(&volume.name);
     Form::new(
-        format!("{verb} {}", volume.name),
+        format!("{verb} volume {}", volume.name),
         format!("{verb} volume"),
         command,
     )
@@ -49,6 +49,21 @@ fn size_field(help: &str) -> Field {
 fn size_mib(visit: &Visit) -> Result<u64> {
     let size = visit.parse("size_mib", |text| Mib::parse(text, Mib::GIB))?;
     Ok(size.map_or(0, |it| it.0))
+}
+
+/// The list price of disk space, before any free amount, tier or discount.
+pub async fn price(visit: &Visit) -> Result<Part> {
+    let book = launch::prices(visit).await?;
+    let current = book.versions.first();
+    let disk = current.and_then(|now| now.prices.iter().find(|it| it.resource == "disk"));
+    let (nanos, currency) = (disk.map_or(0, |it| it.price_nanos), &book.currency);
+    let hour = format!("{} {currency} per GiB and hour", money(nanos, 4));
+    let month = amount(nanos.saturating_mul(730));
+    let month = format!("{month} {currency} per GiB and month");
+    Ok(Part::facts([(
+        "List price",
+        Value::from(month).detail(hour),
+    )]))
 }
 
 /// The fields of a new volume. With a `source`, the size is optional.
@@ -83,7 +98,8 @@ async fn create_form(visit: Visit) -> Result<Form> {
         Command::new("volume create"),
     )
     .summary("Billing starts at once. The space is allocated at the first attachment.")
-    .parent("Volumes", "/volumes");
+    .parent("Volumes", "/volumes")
+    .preview(price(&visit).await?);
     Ok(
         with_settings(form, visit.is_checked("image").then_some("image")).field(
             image
@@ -177,6 +193,7 @@ async fn resize_form(visit: Visit) -> Result<Form> {
         .initially(mib(volume.size_mib));
     Ok(form(&volume, "Resize", "volume resize")
         .summary("A VM must grow its own partitions and file systems afterwards.")
+        .preview(price(&visit).await?)
         .field(size))
 }
 

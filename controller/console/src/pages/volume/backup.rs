@@ -138,7 +138,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
         .help("Leave it empty for the volume's name and the time.")
         .flag("--name");
     Ok(Form::new(
-        format!("Back up {}", volume.name),
+        format!("Back up volume {}", volume.name),
         "Back up volume",
         command,
     )
@@ -171,9 +171,14 @@ async fn create(visit: Visit) -> Result<Done> {
 async fn restore_form(visit: Visit) -> Result<Form> {
     let backup = get(&visit).await?;
     let command = Command::new("backup restore").argument(&backup.name);
-    let form = Form::new(format!("Restore {}", backup.name), "Create volume", command)
-        .summary("The backup is restored to a new volume. Its original disk does not change.")
-        .parent("Backups", LIST);
+    let form = Form::new(
+        format!("Restore backup {}", backup.name),
+        "Create volume",
+        command,
+    )
+    .summary("The backup is restored to a new volume. Its original disk does not change.")
+    .parent("Backups", LIST)
+    .preview(action::price(&visit).await?);
     Ok(action::with_settings(form, Some("backup")))
 }
 
@@ -187,12 +192,14 @@ async fn delete_form(visit: Visit) -> Result<Form> {
     let command = Command::new("backup delete").argument(&backup.name);
     let warning =
         "This state of the disk can no longer be restored. Its other backups stay complete.";
-    Ok(
-        Form::new(format!("Delete {}", backup.name), "Delete backup", command)
-            .parent("Backups", LIST)
-            .note(Part::note(Tone::Warning, warning))
-            .danger(),
+    Ok(Form::new(
+        format!("Delete backup {}", backup.name),
+        "Delete backup",
+        command,
     )
+    .parent("Backups", LIST)
+    .note(Part::note(Tone::Warning, warning))
+    .danger())
 }
 
 async fn delete(visit: Visit) -> Result<Done> {
