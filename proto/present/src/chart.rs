@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::civil::{Date, Weekday};
 use nube_proto::v1::{Report, ReportRow};
 
-pub use self::picture::svg;
+pub use self::picture::{svg, svg_without_totals};
 use crate::text::{amount, escape};
 
 const ROWS: usize = 6;

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 const INSTALL: &str = "run `tests/browser-tools`";
-const FLAGS: [&str; 9] = [
+const FLAGS: [&str; 10] = [
     "--headless",
     // The tests run as root, and Chromium's sandbox refuses that.
     "--no-sandbox",
@@ -30,6 +30,7 @@ const FLAGS: [&str; 9] = [
     "--disable-component-update",
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--hide-scrollbars",
     "--window-size=1280,900",
 ];
 const AXE_RUN: &str = "

@@ -16,11 +16,16 @@ pub fn routes() -> Vec<Route> {
 pub fn table(events: &[Event]) -> Table {
     let row = |event: &Event| {
         let name = Some(&event.resource_name).filter(|it| !it.is_empty());
+        // The filter needs the exact actor, so it stays visible.
+        let actor = match event.actor.starts_with("agent/") {
+            true => Value::from("Host").detail(&event.actor),
+            false => Value::from(&event.actor).detail(&event.source),
+        };
         vec![
             Value::time(event.time_ms),
             Value::code(&event.action),
             Value::from(name.unwrap_or(&event.resource_id)).detail(&event.detail),
-            Value::from(&event.actor).detail(&event.source),
+            actor,
         ]
     };
     Table::new("Events", &["Time", "Action", "Resource", "Actor"]).rows(events.iter().map(row))

@@ -85,7 +85,7 @@ async fn show(visit: Visit) -> Result<Page> {
     if report.total_nanos != 0 {
         let (from, to) = (&report.from_day, &report.to_day);
         let label = format!("Cost per day from {from} to {to}, and the largest costs");
-        let svg = chart::svg(&report);
+        let svg = chart::svg_without_totals(&report);
         summary = summary.with(Part::Picture { label, svg });
     }
     Ok(section()

@@ -45,12 +45,12 @@ pub fn spending(budget: &Budget) -> Card {
             Card::untitled().with(Part::note(Tone::Bad, text))
         }
     };
+    // Rounded to the four decimals of hourly prices, because storage adds many more.
+    let steps = budget.cost_nanos_per_hour.saturating_add(50_000) / 100_000;
+    let hourly = money(steps.saturating_mul(100_000), 4);
+    let hourly = Value::from(format!("{hourly} {}", budget.currency));
     card.with(Part::Tiles(vec![
-        tile(
-            "Cost per hour",
-            budget.cost_nanos_per_hour,
-            "Without traffic",
-        ),
+        Tile::new("Cost per hour", hourly.detail("Without traffic")),
         tile("This month so far", budget.spent_nanos, "Without VAT"),
         tile("Forecast", budget.forecast_nanos, "For the whole month"),
     ]))

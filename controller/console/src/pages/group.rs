@@ -11,7 +11,7 @@ use nube_proto::v1::{
     ScalingGroupMember, ScalingGroupState, ScalingMemberState,
 };
 
-use super::label;
+use super::{label, load_balancer, network};
 use crate::route::Route;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{PAGE_SIZE, Role, Visit};
@@ -118,7 +118,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .button(button(&visit, &group, "Change", "change"))
         .button(button(&visit, &group, "Delete", "delete").danger())
         .card(members(&visit, &group).await?)
-        .card(details(&visit, &group))
+        .card(details(&visit, &group).await)
         .command(Command::new("scaling-group show").argument(&group.name))
         .watch(&["scaling_group", "instance"])
         .every(HEALTH_SECONDS))
@@ -185,10 +185,26 @@ fn member_row(member: &ScalingGroupMember) -> Vec<Value> {
     ]
 }
 
-fn details(visit: &Visit, group: &ScalingGroup) -> Card {
+async fn details(visit: &Visit, group: &ScalingGroup) -> Card {
     let policy = group.policy.unwrap_or_default();
     let template = group.template.clone().unwrap_or_default();
-    let link = |list, id: &str| Value::link(id, format!("{list}/{id}"));
+    // The page is still of use without a name, so a failed lookup shows the id.
+    let network = match template.network_id.as_str() {
+        "" => Value::default(),
+        id => {
+            let found = network::find(visit, id.to_owned()).await;
+            let name = found.map_or_else(|_| id.to_owned(), |it| it.name);
+            Value::link(name, format!("/networks/{id}"))
+        }
+    };
+    let balancer = match group.load_balancer_id.as_str() {
+        "" => Value::default(),
+        id => {
+            let found = load_balancer::find(visit, id.to_owned()).await;
+            let name = found.map_or_else(|_| id.to_owned(), |it| it.name);
+            Value::link(name, format!("/load-balancers/{id}"))
+        }
+    };
     let facts = Part::facts([
         ("Range", range(group).into()),
         ("CPU target", words::cpu_target(&policy).into()),
@@ -196,11 +212,8 @@ fn details(visit: &Visit, group: &ScalingGroup) -> Card {
         ("Image", template.image_name.into()),
         ("Type", template.instance_type.into()),
         ("Zone", template.zone.into()),
-        ("Network", link("/networks", &template.network_id)),
-        (
-            "Load balancer",
-            link("/load-balancers", &group.load_balancer_id),
-        ),
+        ("Network", network),
+        ("Load balancer", balancer),
         ("Member labels", Value::labels(&template.labels)),
         ("Labels", Value::labels(&group.labels)),
         ("Last scaled", Value::time(group.scaled_at_ms)),

@@ -77,7 +77,7 @@ async fn show(visit: Visit) -> Result<Page> {
         vec![
             Value::from(capitalized(&check.name)),
             badge(check.verdict),
-            Value::from(&check.found),
+            Value::sentence(&check.found),
         ]
     };
     let table = Table::new("Checks", &["Check", "Result", "Found"]).rows(checks.iter().map(row));

@@ -96,7 +96,10 @@ async fn show(visit: Visit) -> Result<Page> {
         ("Credited since", credited),
     ];
     let notes = document.notes.iter().chain(&document.hashes);
-    let lines = Card::new(format!("Amounts in {}", invoice.currency)).with(lines(&document));
+    let totals = document.subtotals.iter().chain([&document.total]);
+    let lines = Card::new(format!("Amounts in {}", invoice.currency))
+        .with(lines(&document))
+        .with(Part::Totals(totals.cloned().collect()));
     let ubl = Button::new("Download UBL", path(&id) + "/ubl");
     let obstacle = invoice::ubl(&invoice).err();
     Ok(Page::new(document.heading())
@@ -125,20 +128,11 @@ fn lines(document: &Document) -> Table {
             amount.into(),
         ]
     };
-    let sum = |(what, amount): &(String, String)| {
-        vec![
-            what.into(),
-            Value::default(),
-            Value::default(),
-            amount.into(),
-        ]
-    };
     Table::new(
         "Lines",
         &["Description", ">Quantity", ">Unit price", ">Amount"],
     )
     .rows(document.rows.iter().map(line))
-    .rows(document.subtotals.iter().chain([&document.total]).map(sum))
 }
 
 async fn pdf(visit: Visit) -> Result<Download> {

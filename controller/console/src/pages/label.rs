@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use nube_client::error::{Error, Result};
+use nube_present::text::capitalized;
 use nube_proto::v1::label_service_client::LabelServiceClient;
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
 use nube_types::{Labels, label};
@@ -105,9 +106,13 @@ async fn edit_form(visit: Visit) -> Result<Form> {
         .argument(now.kind.replace('_', "-"))
         .argument(&now.id);
     let command = edits.fold(command, Command::argument);
+    let back = match now.kind.as_str() {
+        "ssh_key" => "SSH keys".to_owned(),
+        kind => capitalized(&kind.replace('_', " ")),
+    };
     Ok(Form::new("Edit labels", "Save labels", command)
         .summary("Past usage keeps the labels that it had.")
-        .parent(&now.id, origin(&now.kind, &now.id))
+        .parent(back, origin(&now.kind, &now.id))
         .field(area().initially(&text))
         .field(Field::new(Control::Hidden, "before", "").initially(text)))
 }

@@ -281,7 +281,7 @@ async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
             )
             .help("Without a choice, the group `default` applies.")
             .flag("--security-group"),
-        Field::new(Control::Area, "user_data", "User-data")
+        Field::new(Control::FileArea, "user_data", "User-data")
             .example("#!/bin/sh")
             .help("A script or cloud-config that runs once as root."),
         label::field(),

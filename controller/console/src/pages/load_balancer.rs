@@ -29,9 +29,11 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn get(visit: &Visit) -> Result<LoadBalancer> {
-    let request = GetLoadBalancerRequest {
-        load_balancer: visit.parameter("id"),
-    };
+    find(visit, visit.parameter("id")).await
+}
+
+pub async fn find(visit: &Visit, load_balancer: String) -> Result<LoadBalancer> {
+    let request = GetLoadBalancerRequest { load_balancer };
     call!(
         visit.client,
         "show load balancer",

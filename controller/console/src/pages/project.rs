@@ -75,7 +75,7 @@ pub fn meters(project: &Project) -> Part {
             capitalized(it.name),
             it.used,
             None,
-            used(&it) + ", no limit",
+            used(&it) + " used (no limit)",
         ),
         limit => Meter::new(capitalized(it.name), it.used, Some(limit), used(&it)),
     };

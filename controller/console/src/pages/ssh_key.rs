@@ -95,7 +95,7 @@ async fn add_form(visit: Visit) -> Result<Form> {
     let command = Command::new("ssh-key import")
         .argument(name.unwrap_or("NAME"))
         .argument("FILE");
-    let key = Field::new(Control::Area, "public_key", "Public key")
+    let key = Field::new(Control::FileArea, "public_key", "Public key")
         .required()
         .example("ssh-ed25519 AAAA…")
         .help("Paste or drop a file such as `~/.ssh/id_ed25519.pub`.");

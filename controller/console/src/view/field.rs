@@ -8,8 +8,10 @@ use crate::visit::Visit;
 pub enum Control {
     Text,
     Number,
-    /// Several lines, which may be read from a file.
+    /// Several lines.
     Area,
+    /// Several lines, which may be read from a file.
+    FileArea,
     Checkbox,
     Select,
     /// One of a few choices that have details.

@@ -56,8 +56,8 @@ impl Command {
             })
     }
 
-    /// The whole line, with the project if the URL names one.
-    pub fn line(&self, visit: &Visit) -> String {
+    /// The whole line, split at its spaces, with the project if the URL names one.
+    pub fn words(&self, visit: &Visit) -> Vec<String> {
         let project = if visit.base.is_empty() {
             ""
         } else {
@@ -65,7 +65,7 @@ impl Command {
         };
         let mut command = Self::new("cloudctl").option("--project", project);
         command.0.extend(self.0.iter().cloned());
-        command.to_string()
+        command.to_string().split(' ').map(str::to_owned).collect()
     }
 }
 

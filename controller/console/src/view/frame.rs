@@ -71,7 +71,12 @@ impl Frame<'_> {
     }
 
     fn is_in(&self, section: &str) -> bool {
-        let rest = self.visit.path.strip_prefix(section);
+        // The labels form serves all sections.
+        let path = match &self.page.parent {
+            Some(parent) if self.visit.path.starts_with("/labels/") => &parent.path,
+            _ => &self.visit.path,
+        };
+        let rest = path.strip_prefix(section);
         rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
     }
 

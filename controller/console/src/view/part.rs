@@ -13,6 +13,8 @@ pub enum Part {
     Note(Tone, String),
     Problem(Problem),
     Facts(Vec<(String, Value)>),
+    /// Names and amounts below a table. The last is the grand total.
+    Totals(Vec<(String, String)>),
     Tiles(Vec<Tile>),
     Meters(Vec<Meter>),
     Table(Table),
@@ -126,6 +128,7 @@ pub struct Value {
     pub path: Option<String>,
     pub badge: Option<Tone>,
     pub is_code: bool,
+    pub is_sentence: bool,
     /// A smaller second line.
     pub detail: String,
     pub chips: Vec<String>,
@@ -160,6 +163,14 @@ impl Value {
     pub fn code(text: impl Display) -> Self {
         Self {
             is_code: true,
+            ..text.into()
+        }
+    }
+
+    /// A message, whose backticks mark code.
+    pub fn sentence(text: impl Display) -> Self {
+        Self {
+            is_sentence: true,
             ..text.into()
         }
     }

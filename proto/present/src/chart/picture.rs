@@ -43,6 +43,16 @@ const MUTED: Paint = paint("muted", "#64748b");
 /// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
 #[must_use]
 pub fn svg(report: &Report) -> String {
+    format!("{}\n", document(report, true))
+}
+
+/// For a page that shows the totals itself.
+#[must_use]
+pub fn svg_without_totals(report: &Report) -> String {
+    document(report, false).set("class", "costs").to_string()
+}
+
+fn document(report: &Report, has_totals: bool) -> Document {
     let (period, columns) = merge(&days(report), COLUMNS_MAX);
     let mut rows: Vec<&ReportRow> = report.rows.iter().collect();
     if rows.iter().all(|row| report.days.contains(row)) {
@@ -54,7 +64,7 @@ pub fn svg(report: &Report) -> String {
         0 => BOTTOM + 52.0,
         count => BARS_TOP + count as f64 * BAR_PITCH + 24.0,
     };
-    let picture = Document::new()
+    Document::new()
         .set("viewBox", (0, 0, WIDTH, height))
         .set("width", WIDTH)
         .set("height", height)
@@ -62,10 +72,9 @@ pub fn svg(report: &Report) -> String {
         .set("font-size", 12)
         .set("fill", TEXT.color)
         .add(area(0.0, 0.0, WIDTH, height, BACKGROUND))
-        .add(header(report, period))
+        .add(header(report, period, has_totals))
         .add(plot(&columns, period))
-        .add(bars(&rows, &report.currency));
-    format!("{picture}\n")
+        .add(bars(&rows, &report.currency))
 }
 
 fn pixels(length: f64) -> f64 {
@@ -103,7 +112,7 @@ fn heading(x: f64, y: f64, anchor: &str, text: &str, size: u32) -> Text {
         .set("font-weight", "bold")
 }
 
-fn header(report: &Report, period: &str) -> Group {
+fn header(report: &Report, period: &str, has_totals: bool) -> Group {
     let currency = &report.currency;
     let (from, to) = (&report.from_day, &report.to_day);
     let dates = format!("{from} to {to} (UTC), without VAT");
@@ -126,6 +135,9 @@ fn header(report: &Report, period: &str) -> Group {
                 text,
             ));
         }
+    }
+    if !has_totals {
+        return group;
     }
     for (at, (name, nanos)) in totals.into_iter().rev().enumerate() {
         let x = RIGHT - at as f64 * 250.0;

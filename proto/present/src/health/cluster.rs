@@ -288,7 +288,8 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
 pub fn margin(voters: usize, good: usize) -> Check {
     let name = "quorum";
     let majority = voters / 2 + 1;
-    let found = format!("{good} of {voters} controllers are healthy, {majority} are needed");
+    let verb = if majority == 1 { "is" } else { "are" };
+    let found = format!("{good} of {voters} controllers are healthy, {majority} {verb} needed");
     match good.checked_sub(majority) {
         None => {
             let todo = "writes have stopped: bring controllers back, or restore a backup";

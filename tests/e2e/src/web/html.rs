@@ -40,7 +40,11 @@ pub fn tags<'a>(html: &'a str, name: &'a str) -> impl Iterator<Item = Tag<'a>> {
 /// The lines that a page offers as its `cloudctl` equivalents.
 pub fn commands(html: &str) -> impl Iterator<Item = String> {
     let blocks = html.split("<div class=\"command\">").skip(1);
-    blocks.filter_map(|block| Some(tags(block, "code").next()?.text()))
+    blocks.filter_map(|block| {
+        let (line, _) = block.split_once("</code>")?;
+        let words: Vec<String> = tags(line, "span").map(|it| it.text()).collect();
+        Some(words.join(" "))
+    })
 }
 
 fn unescape(text: &str) -> String {

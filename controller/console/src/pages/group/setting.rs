@@ -94,7 +94,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
 }
 
 pub fn user_data(help: &str) -> Field {
-    Field::new(Control::Area, "user_data", "User-data")
+    Field::new(Control::FileArea, "user_data", "User-data")
         .example("#!/bin/sh")
         .help(help)
         .advanced()
