@@ -83,7 +83,8 @@ impl Scenario {
         let _ = self.require(name, host, check);
     }
 
-    pub fn finish(self) -> Result<()> {
+    /// It borrows the scenario, so that the lock outlasts the hosts and the removal of their disks.
+    pub fn finish(&self) -> Result<()> {
         report("", "total", self.started);
         ensure!(self.failed.is_empty(), "failed: {}", self.failed.join("; "));
         Ok(())
