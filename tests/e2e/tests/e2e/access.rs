@@ -150,6 +150,10 @@ fn a_closed_port_is_named(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     // Without the file, init does not restart the server.
     let stop = "rm /run/nube/prepared; killall dropbear";
     let _ = cloud.try_ctl(&["ssh", name, "--", stop])?;
+    // The port stays open until the server has acted on the signal.
+    eventually("the server has exited", WITHIN, || {
+        cloud.ctl(&["exec", name, "--", "sh", "-c", "! pidof dropbear"])
+    })?;
     let login = cloud.try_ctl(&["ssh", "--boot-wait", "3", name, "--", "true"])?;
     let error = login.refused(255)?;
     assert!(error.contains("its port 22 did not open"), "{error}");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use nube_e2e::ask;
 use nube_e2e::registry::Registry;
-use nube_harness::{Cloud, Internet, Size, eventually, run};
+use nube_harness::{Cloud, Internet, PATIENCE, Size, eventually, run};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, Header};
@@ -88,11 +88,13 @@ fn an_application_serves_its_neighbours_and_tells_how_it_ends() -> anyhow::Resul
     );
     cloud.ctl(&["launch", "micro-container", "--name", "reader"])?;
     let page = ["wget", "-q", "-O", "-", "http://web.default.internal:8080/"];
-    let page = eventually("it serves", Duration::from_secs(20), || {
-        cloud.ssh("reader", &page)
-    })?;
+    let page = eventually("it serves", PATIENCE, || cloud.ssh("reader", &page))?;
     assert_eq!(page, "served from a layer");
-    assert!(cloud.ctl(&["logs", "web"])?.contains("response:200"));
+    eventually("the request is logged", PATIENCE, || {
+        let said = cloud.ctl(&["logs", "web"])?;
+        anyhow::ensure!(said.contains("response:200"), "{said}");
+        Ok(())
+    })?;
     behind_a_load_balancer(&cloud, &internet, "page")?;
 
     // Override the command and environment. The exit code must be reported.
@@ -122,7 +124,7 @@ fn an_application_serves_its_neighbours_and_tells_how_it_ends() -> anyhow::Resul
     let words = ["--restart=on-failure", "--command=ash", "--command=-c"];
     let script = ["--command", "echo begun; sleep 0.2; exit 1"];
     cloud.ctl(&[&launch[..], &words, &script].concat())?;
-    eventually("it restarts", Duration::from_secs(30), || {
+    eventually("it restarts", PATIENCE, || {
         let said = cloud.ctl(&["logs", "again"])?;
         anyhow::ensure!(said.matches("begun").count() >= 3, "{said}");
         Ok(())

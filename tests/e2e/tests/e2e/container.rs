@@ -4,12 +4,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Leftovers, Process, Size, eventually, shim_of};
+use nube_harness::{Cloud, Leftovers, PATIENCE, Process, Size, eventually, shim_of};
 
 const ONE: Size = Size {
     controllers: 1,
     nodes: 1,
 };
+
+/// Less than the minute after which the agent checks all rules anyway.
+const RULES_APPLY: Duration = Duration::from_secs(45);
 
 fn cloud(size: Size) -> anyhow::Result<Cloud> {
     let cloud = Cloud::up(size)?;
@@ -42,7 +45,7 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
         assert_eq!(cloud.ssh(from, &["hostname"])?, from);
         let name = format!("{to}.default.internal");
         // A new guest does not answer on its IPv6 address until duplicate address detection ends.
-        eventually("no packet is lost", Duration::from_secs(20), || {
+        eventually("no packet is lost", PATIENCE, || {
             let said = cloud.ssh(from, &["ping", "-c", "2", "-W", "5", &name])?;
             anyhow::ensure!(said.contains(" 0% packet loss"), "{from} to {to}: {said}");
             Ok(())
@@ -108,18 +111,21 @@ fn one_group(cloud: &Cloud) -> anyhow::Result<()> {
         anyhow::Ok(cloud.try_ctl(&ping)?.code == Some(0))
     };
     for (from, to) in [("vm", "box"), ("box", "vm")] {
-        assert!(reaches(from, to)?);
+        let allowed = || {
+            eventually("traffic is allowed", RULES_APPLY, || {
+                anyhow::ensure!(reaches(from, to)?, "{from} does not reach {to}");
+                Ok(())
+            })
+        };
+        allowed()?;
         cloud.ctl(&["security-group", "attach", to, "shut"])?;
         cloud.ctl(&["security-group", "detach", to, "default"])?;
-        eventually("traffic is blocked", Duration::from_secs(10), || {
+        eventually("traffic is blocked", RULES_APPLY, || {
             anyhow::ensure!(!reaches(from, to)?, "{from} still reaches {to}");
             Ok(())
         })?;
         cloud.ctl(&["security-group", "attach", to, "default"])?;
-        eventually("traffic is allowed", Duration::from_secs(10), || {
-            anyhow::ensure!(reaches(from, to)?, "{from} does not reach {to}");
-            Ok(())
-        })?;
+        allowed()?;
     }
     Ok(())
 }
@@ -129,7 +135,12 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let record = launch(&cloud, "box", &[])?;
     let first = shim(&record)?;
-    assert!(cloud.ctl(&["logs", "box"])?.contains("ssh ready"));
+    // The guest prints this after its port has opened.
+    eventually("the boot is logged", PATIENCE, || {
+        let log = cloud.ctl(&["logs", "box"])?;
+        anyhow::ensure!(log.contains("ssh ready"), "{log}");
+        Ok(())
+    })?;
     cloud.ssh("box", &["echo kept > /srv/file"])?;
     let boot = || cloud.ssh("box", &["stat", "-c", "%Z", "/proc/1"]);
 
@@ -148,7 +159,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     cloud.ctl(&["start", "box"])?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
     let kept = || {
-        eventually("it is back", Duration::from_secs(30), || {
+        eventually("it is back", PATIENCE, || {
             anyhow::ensure!(cloud.ssh("box", &["cat", "/srv/file"])? == "kept");
             Ok(())
         })
@@ -156,7 +167,7 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     kept()?;
     let (again, before) = (shim(&record)?, boot()?);
     let _ = cloud.try_ctl(&["ssh", "box", "--", "reboot"])?;
-    eventually("it restarts itself", Duration::from_secs(30), || {
+    eventually("it restarts itself", PATIENCE, || {
         anyhow::ensure!(boot()? != before, "not yet");
         Ok(())
     })?;
@@ -175,7 +186,10 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     let id = record["id"].as_str().context("an id")?;
     cloud.wait_state(id, "INSTANCE_STATE_DELETED")?;
     let hex = id.trim_start_matches("i-");
-    Leftovers::of(hex, &[&cloud.dir().join("node-1")]).none()?;
+    // A deletion does not wait for a host that stalls until it counts as unreachable.
+    eventually("nothing is left", PATIENCE, || {
+        Leftovers::of(hex, &[&cloud.dir().join("node-1")]).none()
+    })?;
     cloud.verify_bill()
 }
 

@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Process, Size, eventually, shim_of};
+use nube_harness::{Cloud, PATIENCE, Process, Size, eventually, shim_of};
 
 /// Prints the container's identity as `name=value` lines.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
@@ -110,6 +109,7 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
     // In a consistent copy, `first` is as long as `second` or one byte longer.
     let write = "while :; do printf x >>/srv/first; printf x >>/srv/second; done";
     cloud.ssh("box", &[&format!("({write}) </dev/null >/dev/null 2>&1 &")])?;
+    await_file(&cloud, "/srv/second")?;
     cloud.ctl(&["snapshot", "create", "before", "--from", "box"])?;
     assert_eq!(shim_of(&id)?, shim, "it was not restarted");
     goes_on(shim)?;
@@ -154,12 +154,19 @@ fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
     cloud.verify_bill()
 }
 
+/// A background writer may begin long after its SSH session has ended.
+fn await_file(cloud: &Cloud, path: &str) -> anyhow::Result<()> {
+    eventually("the writer has begun", PATIENCE, || {
+        cloud.ssh("box", &["test", "-s", path]).map(drop)
+    })
+}
+
 /// Checks from the host, without the agent, that the container is still writing.
 fn goes_on(shim: Process) -> anyhow::Result<()> {
     let path = format!("/proc/{}/root/tmp/root/srv/first", shim.pid);
     let length = || anyhow::Ok(std::fs::metadata(&path)?.len());
     let before = length()?;
-    eventually("it writes", Duration::from_secs(10), || {
+    eventually("it writes", PATIENCE, || {
         anyhow::ensure!(length()? > before, "the file is stuck at {before}");
         Ok(())
     })
@@ -171,6 +178,7 @@ fn a_container_goes_on_when_the_agent_dies_during_a_freeze() -> anyhow::Result<(
     let (cloud, id) = cloud(1)?;
     let write = "(while :; do printf x >>/srv/first; done) </dev/null >/dev/null 2>&1 &";
     cloud.ssh("box", &[write])?;
+    await_file(&cloud, "/srv/first")?;
     let shim = shim_of(&id)?;
     cloud.process("node-1")?.kill()?;
     cloud.start_to_crash("disk-frozen@1")?;
@@ -182,7 +190,7 @@ fn a_container_goes_on_when_the_agent_dies_during_a_freeze() -> anyhow::Result<(
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    eventually("the agent dies", Duration::from_secs(30), || {
+    eventually("the agent dies", PATIENCE, || {
         anyhow::ensure!(!agent.is_alive(), "it is alive");
         Ok(())
     })?;

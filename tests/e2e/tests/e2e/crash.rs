@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, eventually, guest_of};
+use nube_harness::{Cloud, PATIENCE, Size, eventually, guest_of};
 use serde_json::Value;
 
 fn id_of(record: &Value) -> anyhow::Result<String> {
@@ -67,7 +67,7 @@ fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
     cloud.verify_bill()?;
     // The killed controller restarts and catches up.
     cloud.start()?;
-    eventually("three controllers agree", Duration::from_secs(30), || {
+    eventually("three controllers agree", PATIENCE, || {
         let status = cloud.ctl(&["status"])?;
         anyhow::ensure!(!status.contains("silent"), "{status}");
         Ok(())
@@ -100,7 +100,11 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
     // The new agent can manage the adopted VM.
     cloud.ctl(&["delete", "steady"])?;
     cloud.wait_state(&id, "INSTANCE_STATE_DELETED")?;
-    assert!(!guest.is_alive());
+    // A deletion does not wait for a host that stalls until it counts as unreachable.
+    eventually("the guest ends", PATIENCE, || {
+        anyhow::ensure!(!guest.is_alive(), "it still runs");
+        Ok(())
+    })?;
     cloud.verify_bill()
 }
 

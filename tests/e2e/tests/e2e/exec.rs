@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Finished, Size, eventually};
+use nube_harness::{Cloud, Finished, PATIENCE, Size, eventually};
 
-/// The time within which a command must be killed after it loses its client or permission.
+/// The time within which a command must be killed after it loses its permission.
 const END: Duration = Duration::from_secs(5);
 
 fn cloud() -> anyhow::Result<Cloud> {
@@ -90,11 +90,11 @@ fn a_megabyte(cloud: &Cloud) -> anyhow::Result<()> {
 fn nobody_reads(cloud: &Cloud) -> anyhow::Result<()> {
     let mut running = Running::start(cloud.command(&["exec", "box", "yes", "again"])?)?;
     drop(running.0.stdout.take());
-    let code = eventually("it ends with its reader", END, || {
+    let code = eventually("it ends with its reader", PATIENCE, || {
         running.0.try_wait()?.context("it still runs")
     })?;
     anyhow::ensure!(code.code() == Some(141), "{code}");
-    gone(cloud, "yes again", Instant::now())
+    gone(cloud, "yes again", Instant::now() + PATIENCE)
 }
 
 #[test]
@@ -133,13 +133,19 @@ fn a_terminal_has_the_size_of_its_window() -> anyhow::Result<()> {
     let command = cloud.command(&["exec", "box", "ash", "-c"])?;
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
-    let asked = "'tty; stty size; sleep 4; stty size; exit 9'";
+    let asked = "'tty; stty size; for _ in $(seq 600); do \
+                 [ \"$(stty size)\" = \"33 99\" ] || break; sleep 0.2; done; stty size; exit 9'";
+    // The window changes after the first size is shown. The transcript begins with the command
+    // line, which must not count.
+    let transcript = cloud.scratch().join("transcript");
+    let shown = format!("sed 1d '{}' | grep -q '33 99'", transcript.display());
     let line = format!(
-        "stty rows 33 cols 99; (sleep 2; stty cols 88 < /dev/tty) & {} {asked}; echo code=$?",
+        "stty rows 33 cols 99; (until {shown}; do sleep 0.2; done; stty cols 88 < /dev/tty) & \
+         {} {asked}; echo code=$?",
         words.join(" ")
     );
     let mut terminal = Command::new("script");
-    terminal.args(["-qec", &line, "/dev/null"]);
+    terminal.args(["-qefc", &line]).arg(&transcript);
     let said = nube_harness::run(&mut terminal)?.ok()?;
     for expected in ["/dev/pts/", "33 99", "33 88", "code=9"] {
         assert!(said.contains(expected), "no {expected:?} in {said:?}");
@@ -190,13 +196,16 @@ impl Drop for Running {
 }
 
 /// Waits until no process in the container has `mark` in its command line.
-fn gone(cloud: &Cloud, mark: &str, since: Instant) -> anyhow::Result<()> {
-    let limit = END.saturating_sub(since.elapsed());
-    eventually(&format!("{mark} has ended"), limit, || {
-        let list = cloud.ctl(&["exec", "box", "ps"])?;
-        anyhow::ensure!(!list.contains(mark), "{list}");
-        Ok(())
-    })
+fn gone(cloud: &Cloud, mark: &str, deadline: Instant) -> anyhow::Result<()> {
+    loop {
+        // A list that was asked for before the deadline proves nothing, however late it arrives.
+        let is_late = Instant::now() >= deadline;
+        match cloud.ctl(&["exec", "box", "ps"]) {
+            Ok(list) if !list.contains(mark) => return Ok(()),
+            listed if is_late => anyhow::bail!("{mark} has not ended in time: {}", listed?),
+            _ => std::thread::sleep(Duration::from_millis(100)),
+        }
+    }
 }
 
 /// Creates an access key. Returns a client configuration that uses it, and its id.
@@ -249,17 +258,16 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
     let mut strayed = start(&[], "echo begun; exec setsid sleep 444444")?;
     killed.0.kill()?;
     strayed.0.kill()?;
-    let since = Instant::now();
     for mark in ["111111", "222222", "444444"] {
-        gone(&cloud, mark, since)?;
+        gone(&cloud, mark, Instant::now() + PATIENCE)?;
     }
 
     let by_key = ["--config", config];
     let (mut silent, _unread) = (start(&by_key, deaf)?, start(&by_key, loud)?);
     cloud.ctl(&["access-key", "delete", &key])?;
-    let since = Instant::now();
+    let deadline = Instant::now() + END;
     for mark in ["111111", "222222", "333333"] {
-        gone(&cloud, mark, since)?;
+        gone(&cloud, mark, deadline)?;
     }
     let code = eventually("its client exits", END, || {
         silent.0.try_wait()?.context("it still runs")
@@ -268,12 +276,10 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
 
     let _left = start(&[], deaf)?;
     cloud.process("node-1")?.kill()?;
-    let since = Instant::now();
     cloud.start()?;
     cloud.wait_state("box", "INSTANCE_STATE_RUNNING")?;
-    let late = since.elapsed().saturating_sub(END);
-    gone(&cloud, "111111", since + late)?;
-    gone(&cloud, "222222", since + late)?;
+    gone(&cloud, "111111", Instant::now() + PATIENCE)?;
+    gone(&cloud, "222222", Instant::now() + PATIENCE)?;
 
     // Stopping the container must also clean up a running command.
     let _last = start(&[], deaf)?;

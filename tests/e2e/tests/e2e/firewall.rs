@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::{Probe, launch};
-use nube_harness::{Cloud, Size, eventually};
+use nube_harness::{Cloud, PATIENCE, Size, eventually};
 
 #[test]
 fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Result<()> {
@@ -34,7 +34,8 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     let rule = |verb| ["security-group", verb, "server"];
     let begun = Instant::now();
     let added = cloud.json(&[&rule("add-rule")[..], &open, &["--from", "default"]].concat())?;
-    eventually("the rule applies", Duration::from_secs(20), || {
+    // Less than the minute after which the agent checks all rules anyway.
+    eventually("the rule applies", Duration::from_secs(45), || {
         anyhow::ensure!(port()? == "open", "not yet");
         Ok(())
     })?;
@@ -50,11 +51,10 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     let ingress = |rule: &&serde_json::Value| rule["direction"] == "TRAFFIC_DIRECTION_INGRESS";
     let id = rules.iter().find(ingress).context("the rule")?;
     let id = id["id"].as_str().context("its id")?;
-    let held = probe.begin(&cloud, "client", &["ticks", address, "7000", "30"])?;
-    std::thread::sleep(Duration::from_secs(4));
+    hold(&cloud, &probe, address, "45")?;
     let removed = Instant::now();
     cloud.ctl(&[&rule("remove-rule")[..], &[id]].concat())?;
-    let said = held.answer()?;
+    let said = outcome(&cloud)?;
     println!(
         "the connection: {said}; {:?} after the rule was removed",
         removed.elapsed()
@@ -64,20 +64,35 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     Ok(())
 }
 
+/// Returns when the client has a connection, which it then uses for `seconds`.
+fn hold(cloud: &Cloud, probe: &Probe, server: &str, seconds: &str) -> anyhow::Result<()> {
+    // The last probe's output would be taken for this one's.
+    cloud.ssh("client", &["rm -f said"])?;
+    probe.leave(cloud, "client", &["ticks", server, "7000", seconds])?;
+    eventually("the client connects", PATIENCE, || {
+        let said = cloud.ssh("client", &["cat", "said"])?;
+        anyhow::ensure!(said.contains("connected"), "{said}");
+        Ok(())
+    })
+}
+
+fn outcome(cloud: &Cloud) -> anyhow::Result<String> {
+    eventually("the connection ends", PATIENCE, || {
+        let said = cloud.ssh("client", &["cat", "said"])?;
+        anyhow::ensure!(said.contains("lasted") || said.contains("ended"), "{said}");
+        Ok(said)
+    })
+}
+
 /// Restarts both agents during an active connection. The probe runs detached because SSH sessions
 /// go through an agent.
 fn agents_start_again_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> anyhow::Result<()> {
-    probe.leave(cloud, "client", &["ticks", server, "7000", "12"])?;
-    std::thread::sleep(Duration::from_secs(2));
+    hold(cloud, probe, server, "12")?;
     for node in ["node-1", "node-2"] {
         cloud.process(node)?.kill()?;
     }
     cloud.start()?;
-    let said = eventually("the connection ends", Duration::from_secs(60), || {
-        let said = cloud.ssh("client", &["cat", "said"])?;
-        anyhow::ensure!(said.contains("lasted") || said.contains("ended"), "{said}");
-        Ok(said)
-    })?;
+    let said = outcome(cloud)?;
     println!("while both agents restarted: {said}");
     assert!(said.contains("lasted"), "{said}");
     Ok(())

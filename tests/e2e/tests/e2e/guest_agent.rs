@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_harness::{Cloud, Finished, Size, eventually, guest_of};
+use nube_harness::{Cloud, Finished, PATIENCE, Size, eventually, guest_of};
 
 /// The guest agent starts after the SSH server, and restarts if it is killed.
 const AGENT: Duration = Duration::from_secs(30);
@@ -59,7 +59,7 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
         cloud.command(&["exec", "web", "--", "ash", "-c", "sleep 7777 & sleep 7778"])?;
     let mut client = command.stdin(Stdio::null()).spawn()?;
     let sleeping = || cloud.ssh("web", &["ps | grep -c '[s]leep 777' || true"]);
-    eventually("it has begun", AGENT, || {
+    eventually("it has begun", PATIENCE, || {
         anyhow::ensure!(sleeping()? == "2");
         Ok(())
     })?;
@@ -79,6 +79,10 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
     files_go_there_and_back(&cloud, "web")?;
 
     cloud.ssh("web", &[WITHOUT_AGENT])?;
+    // It may still answer until it has acted on the signal.
+    eventually("the guest agent has exited", PATIENCE, || {
+        cloud.ssh("web", &["! pidof qemu-ga"])
+    })?;
     let silent = exec(&cloud, &[], "true")?.refused(126)?;
     assert!(silent.contains("qemu-guest-agent"), "{silent}");
     cloud.verify_bill()
