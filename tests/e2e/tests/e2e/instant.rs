@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_e2e::boot_snapshot::{facts, kept, nothing_is_shared, stage};
-use nube_harness::{Cloud, Size, eventually};
+use nube_harness::{Cloud, PATIENCE, Size, eventually};
 
 /// Prints identity and random values that must differ between guests, as `name=value` lines.
 const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
@@ -18,7 +18,7 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo mac=$(cat /sys/class/net/eth0/address); \
     echo addresses=$(ip address show dev eth0 scope global | grep -o 'inet6* [^ ]*'); \
     echo host-key=$(dropbearkey -y -f /run/nube/host-key | grep ^ssh-); \
-    echo own-key=$(dropbearkey -t ed25519 -f /tmp/key | grep ^ssh-); \
+    echo own-key=$(rm -f /tmp/key; dropbearkey -t ed25519 -f /tmp/key | grep ^ssh-); \
     echo user-data=$(cat ~/said); \
     echo boot=$(cat /proc/sys/kernel/random/boot_id); \
     echo uuid=$(cat /proc/sys/kernel/random/uuid); \
@@ -54,11 +54,9 @@ fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     let names = ["first", "next-1", "next-2", "next-3", "next-4"];
     let mut guests = Vec::new();
     for name in names {
-        guests.push(eventually(
-            "its script has run",
-            Duration::from_secs(30),
-            || who(&cloud, name),
-        )?);
+        guests.push(eventually("its script has run", PATIENCE, || {
+            who(&cloud, name)
+        })?);
         let inside = &guests[guests.len() - 1];
         let told = cloud.json(&["identity", name])?;
         for (field, told_as) in [
@@ -85,7 +83,7 @@ fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     cloud.wait_state("next-1", "INSTANCE_STATE_RUNNING")?;
     cloud.ctl(&["reboot", "next-2", "--wait"])?;
     for (at, name) in [(1, "next-1"), (2, "next-2")] {
-        let after = eventually("it answers", Duration::from_secs(60), || who(&cloud, name))?;
+        let after = eventually("it answers", PATIENCE, || who(&cloud, name))?;
         assert_eq!(stage(&cloud, name)?, "INSTANCE_STAGE_RUNNING", "{name}");
         for field in ["machine-id", "smbios-uuid", "mac", "host-key", "hostname"] {
             assert_eq!(after[field], guests[at][field], "{name}: {field}");

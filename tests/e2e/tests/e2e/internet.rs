@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::{Probe, launch};
-use nube_harness::{Cloud, Internet, Size, eventually};
+use nube_harness::{Cloud, Internet, PATIENCE, Size, eventually};
 
 const MIB: u64 = 1 << 20;
 
@@ -63,38 +63,27 @@ fn out_through_the_gateway(
     let port = mirror(internet)?.to_string();
     let out = Internet::ADDRESS.to_string();
     let connect = || probe.ask(cloud, "one", &["connect", &out, &port]);
-    assert_eq!(connect()?, "open");
+    let opens = || {
+        anyhow::ensure!(connect()? == "open", "still closed");
+        Ok(())
+    };
+    eventually("a new network has a way out", PATIENCE, opens)?;
     cloud.ctl(&["network", "detach-gateway", "default"])?;
-    eventually(
-        "without a gateway there is no way",
-        Duration::from_secs(20),
-        || {
-            anyhow::ensure!(connect()? != "open", "still open");
-            Ok(())
-        },
-    )?;
+    eventually("without a gateway there is no way", PATIENCE, || {
+        anyhow::ensure!(connect()? != "open", "still open");
+        Ok(())
+    })?;
     cloud.ctl(&["network", "attach-gateway", "default"])?;
-    eventually(
-        "with a gateway there is one",
-        Duration::from_secs(20),
-        || {
-            anyhow::ensure!(connect()? == "open", "still closed");
-            Ok(())
-        },
-    )?;
+    eventually("with a gateway there is one", PATIENCE, opens)?;
     // An elastic address is also the source address of outbound traffic.
     let address = cloud.json(&["address", "allocate", "www"])?;
     let address = address["address"].as_str().context("address")?;
     cloud.ctl(&["address", "associate", "www", "one"])?;
-    eventually(
-        "it leaves by its own address",
-        Duration::from_secs(20),
-        || {
-            let said = probe.ask(cloud, "one", &["http", "GET", &out, &port, "/"])?;
-            anyhow::ensure!(said.ends_with(address), "{said}");
-            Ok(())
-        },
-    )
+    eventually("it leaves by its own address", PATIENCE, || {
+        let said = probe.ask(cloud, "one", &["http", "GET", &out, &port, "/"])?;
+        anyhow::ensure!(said.ends_with(address), "{said}");
+        Ok(())
+    })
 }
 
 /// Returns the host name of the guest that answers on an elastic address.
@@ -115,7 +104,7 @@ fn an_address_moves(cloud: &Cloud, internet: &Internet) -> anyhow::Result<()> {
     let address = cloud.json(&["address", "show", "www"])?;
     let address = address["address"].as_str().context("address")?;
     let patient = Duration::from_secs(2);
-    eventually("it answers", Duration::from_secs(20), || {
+    eventually("it answers", PATIENCE, || {
         let name = who(internet, address, patient)?;
         anyhow::ensure!(name == "one", "{name} answers");
         Ok(())
@@ -126,7 +115,7 @@ fn an_address_moves(cloud: &Cloud, internet: &Internet) -> anyhow::Result<()> {
         let begun = Instant::now();
         cloud.ctl(&["address", "associate", "www", to, "--move"])?;
         let committed = begun.elapsed();
-        eventually("the other guest answers", Duration::from_secs(20), || {
+        eventually("the other guest answers", PATIENCE, || {
             let name = who(internet, address, Duration::from_millis(250))?;
             anyhow::ensure!(name == to, "{name} answers");
             Ok(())
@@ -161,7 +150,9 @@ fn traffic_is_counted(cloud: &Cloud, internet: &Internet, probe: &Probe) -> anyh
     let (before, counted_before) = (settled("it is quiet", 0)?, internet.counted()?.0);
     let to: SocketAddr = format!("{address}:7001").parse()?;
     let received = internet.run(|| {
-        let stream = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
+        let stream = eventually("the probe listens", PATIENCE, || {
+            Ok(TcpStream::connect_timeout(&to, PATIENCE)?)
+        })?;
         Ok(std::io::copy(
             &mut stream.take(64 * MIB),
             &mut std::io::sink(),

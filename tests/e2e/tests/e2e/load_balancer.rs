@@ -2,11 +2,45 @@
 //! without breaking its open connections.
 
 use std::collections::BTreeMap;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::Context;
 use nube_e2e::{Probe, ask, launch};
-use nube_harness::{Cloud, Internet, Size, eventually, guest_of};
+use nube_harness::{Cloud, Internet, PATIENCE, Size, eventually, guest_of};
+
+fn begin_request(internet: &Internet, address: &str, port: u16) -> anyhow::Result<TcpStream> {
+    let to: SocketAddr = format!("{address}:{port}").parse()?;
+    let mut stream = internet.run(|| Ok(TcpStream::connect_timeout(&to, PATIENCE)?))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    Ok(stream)
+}
+
+/// Drains `b` while slow responses are in progress. The chance that none of the 24 clients
+/// reaches `b` is below one in ten thousand.
+fn a_drain_keeps_connections(
+    cloud: &Cloud,
+    internet: &Internet,
+    address: &str,
+) -> anyhow::Result<()> {
+    let slow = (0..24).map(|_| begin_request(internet, address, 81));
+    let slow = slow.collect::<anyhow::Result<Vec<_>>>()?;
+    cloud.ctl(&["load-balancer", "drain", "web", "b"])?;
+    let mut finished: BTreeMap<String, u32> = BTreeMap::new();
+    for stream in slow {
+        let answer = std::io::read_to_string(stream)?;
+        let name = answer.lines().last().context("an empty answer")?;
+        *finished.entry(name.to_owned()).or_default() += 1;
+    }
+    println!("responses completed while `b` was draining: {finished:?}");
+    assert!(
+        finished.contains_key("b") && finished.len() == 3,
+        "{finished:?}"
+    );
+    Ok(())
+}
 
 #[test]
 fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Result<()> {
@@ -22,27 +56,13 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
         ids.insert(name, shown["id"].as_str().context("id")?.to_owned());
         probe.put(&cloud, name)?;
         probe.leave(&cloud, name, &["serve", "8080"])?;
-        cloud.ssh(
-            name,
-            &["./probe serve 8081 3000 </dev/null >/dev/null 2>&1 &"],
-        )?;
+        probe.leave(&cloud, name, &["serve", "8081", "3000"])?;
     }
     let address = cloud.json(&["address", "allocate", "front"])?;
     let address = address["address"].as_str().context("address")?.to_owned();
-    let create = [
-        "load-balancer",
-        "create",
-        "web",
-        "--listener",
-        "tcp:80:8080",
-        "--listener",
-        "tcp:81:8081",
-        "--target-label",
-        "app=web",
-        "--address",
-        "front",
-    ];
-    cloud.ctl(&create)?;
+    let create = "load-balancer create web --listener tcp:80:8080 --listener tcp:81:8081 \
+                  --target-label app=web --address front";
+    cloud.ctl(&create.split(' ').collect::<Vec<_>>())?;
     let healthy = |count: usize| {
         eventually("health checks complete", Duration::from_secs(60), || {
             let shown = cloud.json(&["load-balancer", "show", "web"])?;
@@ -61,7 +81,7 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
         }
         anyhow::Ok(answers)
     };
-    eventually("all three answer", Duration::from_secs(30), || {
+    eventually("all three answer", PATIENCE, || {
         let answers = spread(30)?;
         anyhow::ensure!(answers.len() == 3, "{answers:?}");
         Ok(())
@@ -74,25 +94,7 @@ fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Res
     let private = shown["private_ip"].as_str().context("private_ip")?;
     assert_eq!(probe.ask(&cloud, "a", &["connect", private, "80"])?, "open");
 
-    // Drain `b` while slow responses are in progress. The chance that none of the 24 clients
-    // reaches `b` is below one in ten thousand.
-    let slow: Vec<_> = std::thread::scope(|scope| {
-        let slow: Vec<_> = (0..24).map(|_| scope.spawn(|| ask(81))).collect();
-        std::thread::sleep(Duration::from_millis(1_000));
-        let drained = cloud.ctl(&["load-balancer", "drain", "web", "b"]);
-        let answers: Vec<_> = slow.into_iter().map(|one| one.join()).collect();
-        drained.map(|_| answers)
-    })?;
-    let mut finished: BTreeMap<String, u32> = BTreeMap::new();
-    for answer in slow {
-        let answer = answer.map_err(|_| anyhow::anyhow!("a client panicked"))?;
-        *finished.entry(answer?).or_default() += 1;
-    }
-    println!("responses completed while `b` was draining: {finished:?}");
-    assert!(
-        finished.contains_key("b") && finished.len() == 3,
-        "{finished:?}"
-    );
+    a_drain_keeps_connections(&cloud, &internet, &address)?;
     let without = |gone: &str| {
         eventually("it gets nothing new", Duration::from_secs(60), || {
             let answers = spread(30)?;

@@ -2,6 +2,7 @@
 //! other users cannot read the cluster's directory.
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -129,20 +130,33 @@ fn build_look(cloud: &Cloud) -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
+/// The running cluster renames and removes files between their listing and their use.
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 /// Files must be private although `up` ran with a default umask, which lets others read.
 fn is_closed_to_others(dir: &Path) -> anyhow::Result<()> {
-    let mode = |path: &Path| Ok::<_, anyhow::Error>(fs::symlink_metadata(path)?.mode());
+    let mode = |path: &Path| fs::symlink_metadata(path).map(|it| it.mode());
     assert_eq!(mode(dir)? & 0o077, 0, "{dir:?}");
     let (mut ahead, mut files) = (vec![dir.to_owned()], 0);
     while let Some(directory) = ahead.pop() {
-        for entry in fs::read_dir(&directory)? {
+        let Some(entries) = unless_gone(fs::read_dir(&directory))? else {
+            continue;
+        };
+        for entry in entries {
             let entry = entry?;
             let (path, kind) = (entry.path(), entry.file_type()?);
             // Guest kernels must be readable by the guests' uids.
             if kind.is_dir() && !path.ends_with("node-1/data/images") {
                 ahead.push(path);
-            } else if kind.is_file() {
-                assert_eq!(mode(&path)? & 0o077, 0, "{path:?}");
+            } else if kind.is_file()
+                && let Some(mode) = unless_gone(mode(&path))?
+            {
+                assert_eq!(mode & 0o077, 0, "{path:?}");
                 files += 1;
             }
         }

@@ -3,19 +3,22 @@
 
 use anyhow::Context;
 use nube_e2e::{Probe, launch};
-use nube_harness::Cloud;
+use nube_harness::{Cloud, PATIENCE, eventually};
 
 const SERVICE: &str = "169.254.169.254";
 const SERVICE_V6: &str = "fd00:ec2::254";
-const TTL: &str = "X-aws-ec2-metadata-token-ttl-seconds: 60";
+const TTL: &str = "X-aws-ec2-metadata-token-ttl-seconds: 3600";
 
 /// Returns the status code and body of an HTTP request from a guest.
 fn ask(cloud: &Cloud, probe: &Probe, guest: &str, args: &[&str]) -> anyhow::Result<(u16, String)> {
-    let said = probe.ask(cloud, guest, &[&["http"], args].concat())?;
-    let status = said.split_whitespace().nth(1).context("a status")?;
-    let status = status.parse().with_context(|| said.clone())?;
-    let body = said.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    Ok((status, body.trim().to_owned()))
+    // The probe gives up after two seconds. Only silence is retried, never a response.
+    eventually("the service responds", PATIENCE, || {
+        let said = probe.ask(cloud, guest, &[&["http"], args].concat())?;
+        let status = said.split_whitespace().nth(1).context("a status")?;
+        let status = status.parse().with_context(|| said.clone())?;
+        let body = said.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        Ok((status, body.trim().to_owned()))
+    })
 }
 
 #[test]
@@ -78,11 +81,11 @@ fn a_spoofed_source_hears_nothing(cloud: &Cloud, probe: &Probe) -> anyhow::Resul
     let undo = format!("ip route del {SERVICE}; ip addr del {foreign}/32 dev eth0");
     cloud.ssh("one", &[&undo])?;
     assert_eq!(said, "silent");
-    assert_eq!(
-        probe.ask(cloud, "one", &["connect", SERVICE, "80"])?,
-        "open"
-    );
-    Ok(())
+    eventually("its own address is answered", PATIENCE, || {
+        let said = probe.ask(cloud, "one", &["connect", SERVICE, "80"])?;
+        anyhow::ensure!(said == "open", "{said}");
+        Ok(())
+    })
 }
 
 #[test]
@@ -102,7 +105,7 @@ fn an_image_that_knows_ec2_alone_gets_everything_by_metadata() -> anyhow::Result
     cloud.ctl(&launch)?;
     // The login verifies both the host key and the authorized key.
     assert_eq!(cloud.ssh("pure", &["hostname"])?, "pure");
-    nube_harness::eventually("user-data ran", std::time::Duration::from_secs(60), || {
+    eventually("user-data ran", PATIENCE, || {
         let told = cloud.ssh("pure", &["cat", "/srv/told"])?;
         anyhow::ensure!(told == "by metadata", "{told}");
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use nube_e2e::outsider::Outsider;
 use nube_e2e::{Background, Probe};
-use nube_harness::{Cloud, Size, eventually, micro_image, run};
+use nube_harness::{Cloud, PATIENCE, Size, eventually, micro_image, run};
 
 const SIZE: Size = Size {
     controllers: 1,
@@ -132,8 +132,12 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
     for side in [&red, &blue] {
         let v6 = side.ipv6("two")?;
         for target in ["10.0.0.11", "two.lab.internal", &v6] {
-            let said = side.ssh("one", &["ping", "-c", "2", "-W", "5", target])?;
-            assert!(said.contains(" 0% packet loss"), "{target}: {said}");
+            // `launch` does not wait until the other host knows of the guest.
+            eventually(target, PATIENCE, || {
+                let said = side.ssh("one", &["ping", "-c", "2", "-W", "5", target])?;
+                anyhow::ensure!(said.contains(" 0% packet loss"), "{said}");
+                Ok(())
+            })?;
         }
         // The same address reaches a different guest in each project.
         let name = side.ssh("one", &["hostname"])?;
@@ -154,18 +158,20 @@ fn an_outsider_cannot_read_or_inject(red: &Tenant<'_>, probe: &Probe) -> anyhow:
     let (own, host) = (red.host("one")?, red.host("two")?);
     let outsider = Outsider::beside(&host)?;
     let on_the_wire = |text| outsider.begin(probe, &["listen", "eth0", LISTEN_S, text]);
-    let (of_guests, in_clear) = (on_the_wire("nube-spoof-honest")?, on_the_wire("in clear")?);
-    let guest = red.listen("honest")?;
-    std::thread::sleep(LISTENER_START);
-    red.ssh("one", &["./probe", "send", "eth0", "honest", VICTIM])?;
-    UdpSocket::bind("0.0.0.0:0")?.send_to(b"in clear", (host.as_str(), 9))?;
-    assert!(received(guest)? > 0, "it passed between the hosts");
-    assert!(received(in_clear)? > 0, "the outsider captured nothing");
-    assert_eq!(
-        received(of_guests)?,
-        0,
-        "an outsider can read guest traffic"
-    );
+    // A slow login misses the listeners' time, so that is retried. A leak panics at once.
+    eventually("the listeners hear the traffic", PATIENCE, || {
+        let (of_guests, in_clear) = (on_the_wire("nube-spoof-honest")?, on_the_wire("in clear")?);
+        let guest = red.listen("honest")?;
+        std::thread::sleep(LISTENER_START);
+        red.ssh("one", &["./probe", "send", "eth0", "honest", VICTIM])?;
+        UdpSocket::bind("0.0.0.0:0")?.send_to(b"in clear", (host.as_str(), 9))?;
+        let (guest, in_clear) = (received(guest)?, received(in_clear)?);
+        let of_guests = received(of_guests)?;
+        assert_eq!(of_guests, 0, "an outsider can read guest traffic");
+        anyhow::ensure!(guest > 0, "nothing passed between the hosts");
+        anyhow::ensure!(in_clear > 0, "the outsider captured nothing");
+        Ok(())
+    })?;
 
     let number = red.json(&["network", "show", "lab"])?["number"].to_string();
     let guest = red.listen("vxlan")?;
@@ -215,9 +221,7 @@ fn a_host_gets_another_key(cloud: &Cloud, red: &Tenant<'_>) -> anyhow::Result<()
 /// Sends each kind of frame to a guest in the same project, while that guest and the other
 /// project's guest with the same address listen.
 fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result<()> {
-    let mut kinds = vec!["honest"];
-    kinds.extend(FORBIDDEN);
-    for kind in kinds {
+    let delivered = |kind: &str| -> anyhow::Result<u64> {
         let (own, other) = (red.listen(kind)?, blue.listen(kind)?);
         std::thread::sleep(LISTENER_START);
         let sent = match kind {
@@ -236,11 +240,15 @@ fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result
         assert_eq!(sent, "sent 20", "{kind}");
         let (own, other) = (received(own)?, received(other)?);
         assert_eq!(other, 0, "{kind} reached another project");
-        if kind == "honest" {
-            assert!(own > 0, "valid packets did not arrive");
-        } else {
-            assert_eq!(own, 0, "{kind} was delivered");
-        }
+        Ok(own)
+    };
+    // A slow login misses the listener's time.
+    eventually("valid packets arrive", PATIENCE, || {
+        anyhow::ensure!(delivered("honest")? > 0, "none did");
+        Ok(())
+    })?;
+    for kind in FORBIDDEN {
+        assert_eq!(delivered(kind)?, 0, "{kind} was delivered");
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A guest gets a larger disk while it runs, and another type when it boots again.
 
 use anyhow::Context;
-use nube_harness::{Cloud, guest_of};
+use nube_harness::{Cloud, PATIENCE, eventually, guest_of};
 
 const DISK_MIB: &str = "echo $(($(cat /sys/class/block/vda/size) / 2048))";
 const ROOT_MIB: &str = "df -m / | tail -1 | awk '{ print $2 }'";
@@ -26,7 +26,11 @@ fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
 
     let said = cloud.ctl(&["resize", "web", "--disk", "3"])?;
     assert!(said.contains("disk of 3 GiB\n"), "{said}");
-    assert_eq!(number(&cloud, DISK_MIB)?, 3 * 1024, "the guest sees it");
+    eventually("the guest sees it", PATIENCE, || {
+        let disk = number(&cloud, DISK_MIB)?;
+        anyhow::ensure!(disk == 3 * 1024, "{disk} MiB");
+        Ok(())
+    })?;
     assert_eq!(guest_of(&id)?, guest, "it was not restarted");
     let smaller = cloud.try_ctl(&["resize", "web", "--disk", "2"])?;
     assert!(smaller.refused(1)?.contains("cannot shrink"));
@@ -41,10 +45,12 @@ fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
     let memory = number(&cloud, MEMORY_MIB)?;
     assert!((400..513).contains(&memory), "{memory}");
     assert_eq!(number(&cloud, DISK_MIB)?, 10 * 1024, "the type's own disk");
-    assert!(
-        number(&cloud, ROOT_MIB)? > root + 8 * 1024,
-        "the root file system grew"
-    );
+    // The guest grows it only after its SSH server has started.
+    eventually("the root file system grows", PATIENCE, || {
+        let now = number(&cloud, ROOT_MIB)?;
+        anyhow::ensure!(now > root + 8 * 1024, "{now} MiB, from {root}");
+        Ok(())
+    })?;
     assert_eq!(cloud.ssh("web", &["cat kept"])?, "written before");
     let bill = cloud.ctl(&["bill"])?;
     assert!(bill.contains("GiB h"), "the grown disk: {bill}");

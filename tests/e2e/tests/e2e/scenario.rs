@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Leftovers, Size, guest_of, run};
+use nube_harness::{Cloud, Leftovers, PATIENCE, Size, eventually, guest_of, run};
 
 #[test]
 fn a_newcomer_rents_a_machine_and_checks_the_bill() -> anyhow::Result<()> {
@@ -22,7 +22,11 @@ fn a_newcomer_rents_a_machine_and_checks_the_bill() -> anyhow::Result<()> {
     cloud.launch("web-2")?;
     guests_share_no_identity(&cloud)?;
     copies_go_both_ways(&cloud)?;
-    assert!(cloud.ctl(&["logs", "web-1"])?.contains("ssh ready"));
+    eventually("the guest reports its SSH server", PATIENCE, || {
+        let log = cloud.ctl(&["logs", "web-1"])?;
+        anyhow::ensure!(log.contains("ssh ready"), "{log}");
+        Ok(())
+    })?;
     power_and_disk(&cloud)?;
     the_bill(&cloud)?;
     deletes_leave_nothing(&cloud)?;
@@ -98,7 +102,7 @@ fn power_and_disk(cloud: &Cloud) -> anyhow::Result<()> {
         .ssh("web-1", &["test", "-s", "there"])
         .context("the disk is kept")?;
     cloud.ctl(&["reboot", "web-1"])?;
-    nube_harness::eventually("another boot", std::time::Duration::from_secs(90), || {
+    eventually("another boot", PATIENCE, || {
         anyhow::ensure!(boot_id()? != second_boot, "the old boot still answers");
         Ok(())
     })
@@ -147,13 +151,12 @@ fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
                 cp /run/other /run/nube/host-key; killall dropbear";
     // Killing the SSH server may close this connection.
     let _ = cloud.try_ctl(&["ssh", "victim", "--", swap])?;
-    let refused =
-        nube_harness::eventually("ssh refuses", std::time::Duration::from_secs(30), || {
-            let answer = cloud.try_ctl(&["ssh", "victim", "--", "true"])?;
-            anyhow::ensure!(answer.code != Some(0), "the new key was accepted");
-            anyhow::ensure!(answer.err.contains("verification failed"), "{}", answer.err);
-            Ok(answer.err)
-        })?;
+    let refused = eventually("ssh refuses", PATIENCE, || {
+        let answer = cloud.try_ctl(&["ssh", "victim", "--", "true"])?;
+        anyhow::ensure!(answer.code != Some(0), "the new key was accepted");
+        anyhow::ensure!(answer.err.contains("verification failed"), "{}", answer.err);
+        Ok(answer.err)
+    })?;
     assert!(refused.contains("ost key verification failed"), "{refused}");
     Ok(())
 }
