@@ -62,12 +62,6 @@ impl Probe {
         cloud.ssh(guest, &[&["./probe"], args].concat())
     }
 
-    /// Starts the probe in a guest without waiting for it.
-    pub fn begin(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<Background> {
-        let login = ["ssh", guest, "--", "./probe"];
-        Background::new(&mut cloud.command(&[&login, args].concat())?)
-    }
-
     /// Starts the probe detached from the SSH session. Its output goes to the guest's file `said`.
     pub fn leave(&self, cloud: &Cloud, guest: &str, args: &[&str]) -> anyhow::Result<()> {
         let line = format!("./probe {} </dev/null >said 2>&1 &", args.join(" "));

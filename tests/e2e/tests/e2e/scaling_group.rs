@@ -86,7 +86,7 @@ fn a_group_follows_its_load_and_rolls_out_without_a_failed_request() -> Result<(
     )?;
     let create = format!(
         "scaling-group create web micro-container --load-balancer front --user-data {} --min 1 \
-         --max 3 --cpu-target 25 --cooldown 5 --warmup 1 --drain 15 --wait-timeout 180",
+         --max 3 --cpu-target 25 --cooldown 5 --warmup 1 --drain 5 --wait-timeout 180",
         server(&cloud, "v1")?
     );
     json(&cloud, &create)?;
