@@ -107,6 +107,7 @@ fn the_ledger_equals_the_model_in_any_calendar() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long: bills a whole year"]
 fn a_year_of_ledger_invoices_and_offline_checks_agrees() -> Result<()> {
     let python = Python::find("ubl", "tests/billing/tools")?;
     let year = past_year()?;

@@ -170,7 +170,7 @@ impl World {
         assert_eq!(find_id(&rest), None);
         let group = other(&["scaling-group", "create", "theirs", "micro", "--size", "0"])?;
         let volume = other(&["volume", "create", "theirs", "--size", "1GiB"])?;
-        other(&["backup", "create", "--volume", "theirs", "--name", "theirs"])?;
+        other(&["backup", "create", "theirs", "--name", "theirs"])?;
         let backup = other(&["backup", "show", "theirs"])?;
         let operations = other(&["operation", "list"])?;
         let id = |value: &serde_json::Value| find_id(value).context("an id in the answer");

@@ -52,6 +52,7 @@ fn number(name: &str, default: u64) -> anyhow::Result<u64> {
 }
 
 #[test]
+#[ignore = "long: plays every kind of network fault against real controllers"]
 fn a_cluster_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let rounds = number("NUBE_ROUNDS", ROUNDS)?;

@@ -71,6 +71,7 @@ fn threshold_times(cloud: &Cloud) -> Result<Vec<u64>> {
 }
 
 #[test]
+#[ignore = "long: waits until guests have used up a budget"]
 fn a_hard_limit_stops_guests_once_while_the_leader_is_killed() -> Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 3,

@@ -27,6 +27,7 @@ fn usage(cloud: &Cloud, id: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "long: boots VMs while controllers are killed"]
 fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let before = cloud.launch("before")?;

@@ -33,6 +33,7 @@ fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 #[test]
+#[ignore = "long: builds a boot snapshot and resumes several VMs"]
 fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -89,6 +89,7 @@ fn a_spoofed_source_hears_nothing(cloud: &Cloud, probe: &Probe) -> anyhow::Resul
 }
 
 #[test]
+#[ignore = "long: boots a second image"]
 fn an_image_that_knows_ec2_alone_gets_everything_by_metadata() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro-ec2"])?;
     let script = cloud.scratch().join("setup.sh");

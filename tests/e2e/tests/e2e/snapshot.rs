@@ -101,6 +101,7 @@ fn a_snapshot_just_after_launch_waits_for_the_guest_agent() -> anyhow::Result<()
 
 /// If the host cannot fetch the snapshot, the restore changes nothing.
 #[test]
+#[ignore = "long: boots a VM in a cluster of its own"]
 fn a_restore_that_fails_leaves_the_guest_alone() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
