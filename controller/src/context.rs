@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use nube_consensus::Handle;
@@ -26,6 +26,8 @@ use crate::replica::view::{View, Views};
 use crate::replica::watch::History;
 use crate::turns::Turns;
 use crate::wire::status;
+
+const REGISTRATION_WAIT: Duration = Duration::from_secs(5);
 
 pub struct Context {
     pub config: Config,
@@ -74,6 +76,17 @@ impl Context {
     #[must_use]
     pub fn share(self) -> SharedContext {
         Arc::new(Box::new(self))
+    }
+
+    /// A new cluster answers calls just before its leader has recorded the controllers'
+    /// addresses. A call that hands them out for a configuration file waits for that.
+    pub async fn await_members(&self) -> Result<(), Status> {
+        let mut views = self.views.clone();
+        let recorded = async { while views.take().members.is_empty() && views.changed().await {} };
+        let waited = tokio::time::timeout(REGISTRATION_WAIT, recorded).await;
+        waited.map_err(|_| {
+            status::unavailable(&std::io::Error::other("the cluster is still starting"))
+        })
     }
 
     /// Returns a state with everything that any controller acknowledged before this call

@@ -154,6 +154,7 @@ impl ClusterService for Service {
         };
         let name = field::host_name("name", &change.name)?;
         let ceiling = ceiling(change.ceiling.as_ref())?;
+        self.0.await_members().await?;
         let secret = self.0.secret.join_token(&permit, change.id());
         let create = |_: &State| {
             Ok(Command::CreateJoinToken(CreateJoinToken {

@@ -104,6 +104,7 @@ impl ProjectService for Service {
                 made_with: permit.access_key,
             })))
         };
+        self.0.await_members().await?;
         let done = mutate(&self.0, &change, &permit, onboard).await?;
         let key = access_key::made(&done)?;
         Ok(Response::new(v1::OnboardProjectResponse {

@@ -37,7 +37,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         let begun = Instant::now();
         ctl("clone source one --wait running")?;
         running.push(begun.elapsed().as_secs_f64());
-        ctl("ssh --boot-wait 900 one -- true")?;
+        ctl("ssh --boot-wait 600 one -- true")?;
         login.push(begun.elapsed().as_secs_f64());
         ctl("delete one --wait")?;
 
