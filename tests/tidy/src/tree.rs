@@ -47,7 +47,11 @@ pub fn text_files() -> Result<Vec<TextFile>> {
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             continue;
         }
-        let bytes = std::fs::read(&full).with_context(|| format!("reading {path}"))?;
+        // A picture has no text, but pages link to it.
+        let bytes = match path.ends_with(".png") {
+            true => Vec::new(),
+            false => std::fs::read(&full).with_context(|| format!("reading {path}"))?,
+        };
         if let Ok(text) = String::from_utf8(bytes) {
             files.push(TextFile {
                 path: path.to_owned(),

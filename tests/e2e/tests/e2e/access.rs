@@ -152,7 +152,9 @@ fn a_closed_port_is_named(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     let _ = cloud.try_ctl(&["ssh", name, "--", stop])?;
     // The port stays open until the server has acted on the signal.
     eventually("the server has exited", WITHIN, || {
-        cloud.ctl(&["exec", name, "--", "sh", "-c", "! pidof dropbear"])
+        let found = cloud.try_ctl(&["exec", name, "--", "pidof", "dropbear"])?;
+        anyhow::ensure!(found.ok().is_err(), "it still runs");
+        Ok(())
     })?;
     let login = cloud.try_ctl(&["ssh", "--boot-wait", "3", name, "--", "true"])?;
     let error = login.refused(255)?;
