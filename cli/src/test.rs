@@ -36,6 +36,8 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
     let below = |path: PathBuf| {
         if path.is_dir() {
             pages(&path)
+        } else if path.extension().is_some_and(|it| it == "png") {
+            Vec::new()
         } else {
             vec![path]
         }
