@@ -31,7 +31,33 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .btree_map(".")
         .compile_fds_with_config(descriptors, config)?;
+    for package in PACKAGES {
+        let file = out.join(package.replace('/', ".") + ".rs");
+        std::fs::write(&file, share_unary(&std::fs::read_to_string(&file)?))?;
+    }
     Ok(())
+}
+
+/// Routes unary methods through `src/unary.rs`. Each method creates a codec, and then uses it. If
+/// tonic's output changes, that module becomes dead code, which clippy reports.
+fn share_unary(code: &str) -> String {
+    const CODEC: &str = "tonic_prost::ProstCodec::default()";
+    let uses = [
+        ("self.inner.unary(", "crate::unary::call(&mut self.inner, "),
+        (
+            "grpc.unary(method,",
+            "grpc.unary(crate::unary::method(method),",
+        ),
+    ];
+    let mut parts = code.split(CODEC);
+    let mut shared = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        shared += &match uses.iter().find(|(typed, _)| part.contains(typed)) {
+            Some((typed, raw)) => format!("crate::unary::Raw{}", part.replace(typed, raw)),
+            None => format!("{CODEC}{part}"),
+        };
+    }
+    shared
 }
 
 fn files() -> std::io::Result<Vec<PathBuf>> {

@@ -2,6 +2,7 @@
 
 mod access_key;
 mod address;
+mod aws;
 mod backup;
 mod bill;
 mod budget;
@@ -38,6 +39,7 @@ mod price;
 mod principal;
 mod project;
 mod resize;
+mod route;
 mod scaling_group;
 mod scp;
 mod security_group;
@@ -85,7 +87,7 @@ pub const TOPICS: [(&str, &str); 11] = [
     ("Storage", "volume backup"),
     (
         "Network",
-        "network subnet security-group address load-balancer explain-path",
+        "network subnet gateway route-table security-group address load-balancer explain-path",
     ),
     ("Billing", "bill invoice budget credit price webhook"),
     ("Project", "project principal access-key whoami"),
@@ -94,7 +96,7 @@ pub const TOPICS: [(&str, &str); 11] = [
         "status doctor why explain events watch operation",
     ),
     ("Cluster", "init join up down node cluster"),
-    ("Client", "web login context completion man"),
+    ("Client", "web aws login context completion man"),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -179,12 +181,8 @@ pub enum Command {
     /// Manage the SSH keys that are installed in instances.
     #[command(subcommand, arg_required_else_help = true)]
     SshKey(ssh_key::args::SshKey),
-    /// Manage private networks.
-    #[command(subcommand, arg_required_else_help = true)]
-    Network(network::args::Network),
-    /// Manage the address ranges of a network.
-    #[command(subcommand, arg_required_else_help = true)]
-    Subnet(network::args::Subnet),
+    #[command(flatten)]
+    Networks(Networks),
     /// Manage firewall rules.
     #[command(subcommand, arg_required_else_help = true)]
     SecurityGroup(security_group::args::SecurityGroup),
@@ -236,10 +234,30 @@ pub enum Disks {
     Operation(operation::OperationCommand),
 }
 
+// The commands about networks and their routes.
+#[derive(Debug, Subcommand)]
+pub enum Networks {
+    /// Manage private networks.
+    #[command(subcommand, arg_required_else_help = true)]
+    Network(network::args::Network),
+    /// Manage the address ranges of a network.
+    #[command(subcommand, arg_required_else_help = true)]
+    Subnet(network::args::Subnet),
+    /// Manage internet gateways.
+    #[command(subcommand, arg_required_else_help = true)]
+    Gateway(route::args::Gateway),
+    /// Choose which subnets reach the internet.
+    #[command(subcommand, arg_required_else_help = true)]
+    RouteTable(route::args::RouteTable),
+}
+
 // The commands about this client itself.
 #[derive(Debug, Subcommand)]
 pub enum Local {
     Web(web::Web),
+    /// Set up the AWS CLI, Terraform and SDKs for the EC2 endpoint.
+    #[command(subcommand, arg_required_else_help = true)]
+    Aws(aws::args::Aws),
     /// Manage the clusters that this client knows.
     #[command(subcommand, arg_required_else_help = true)]
     Context(context::args::Context),
@@ -348,8 +366,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Explain(args) => explain::run(app, args).await?,
         Command::Events(args) => event::run(app, args).await?,
         Command::Watch(args) => watch::run(app, args).await?,
-        Command::Network(verb) => network::run(app, verb).await?,
-        Command::Subnet(verb) => subnet::run(app, verb).await?,
+        Command::Networks(command) => dispatch_networks(app, command).await?,
         Command::SecurityGroup(verb) => security_group::run(app, verb).await?,
         Command::Address(verb) => address::run(app, verb).await?,
         Command::LoadBalancer(verb) => load_balancer::run(app, verb).await?,
@@ -368,9 +385,19 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
 async fn dispatch_local(app: &App, command: Local) -> Result<()> {
     match command {
         Local::Web(args) => web::run(app, args).await,
+        Local::Aws(verb) => aws::run(app, verb).await,
         Local::Context(verb) => context::run(app, verb),
         Local::Completion(args) => shell::completion(&args),
         Local::Man(args) => shell::man(&args),
+    }
+}
+
+async fn dispatch_networks(app: &App, command: Networks) -> Result<()> {
+    match command {
+        Networks::Network(verb) => network::run(app, verb).await,
+        Networks::Subnet(verb) => subnet::run(app, verb).await,
+        Networks::Gateway(verb) => route::gateway(app, verb).await,
+        Networks::RouteTable(verb) => route::table(app, verb).await,
     }
 }
 

@@ -25,6 +25,34 @@ fn an_access_key_and_a_project_go_with_every_call() {
 }
 
 #[test]
+fn aws_clients_get_the_key_of_the_context() {
+    let cloud = Cloud::start();
+    let ca = cloud.path(".config/nube/ca.pem").display().to_string();
+    let (code, out, err) = cloud.run(&["aws", "env"]);
+    assert_eq!((code, err.as_str()), (0, ""));
+    assert!(
+        out.contains(&format!("export AWS_CA_BUNDLE='{ca}'\n")),
+        "{out}"
+    );
+    let (_, out, _) = cloud.run(&["aws", "env", "-o", "json"]);
+    let json: serde_json::Value = serde_json::from_str(&out).expect("JSON");
+    assert_eq!(json["AWS_ACCESS_KEY_ID"], "ak-00c0ffee00c0ffee");
+    let (_, out, _) = cloud.run(&["aws", "profile", "lab"]);
+    assert!(
+        out.starts_with("[profile lab]\nendpoint_url = https://cloud.example:8101\n"),
+        "{out}"
+    );
+    let (code, out, err) = cloud.run(&["aws", "env", "--role", "viewer"]);
+    assert_eq!((code, out.as_str()), (1, ""), "{err}");
+}
+
+#[test]
+fn user_data_reaches_a_pipe_unchanged() {
+    let (code, out, err) = Cloud::start().run(&["show", "web", "--user-data"]);
+    assert_eq!((code, out.as_str()), (0, "#!/bin/sh\n\ttrue"), "{err}");
+}
+
+#[test]
 fn refusals_have_their_exit_code_and_a_next_step() {
     let cloud = Cloud::start();
     let (code, _, err) = cloud.run(&["show", "wbe"]);

@@ -33,6 +33,7 @@ pub mod principal;
 pub mod project;
 pub mod resize;
 pub mod resolve;
+mod route;
 mod scaling_group;
 pub mod security_group;
 pub mod serial;
@@ -82,6 +83,7 @@ pub fn routes(context: &SharedContext) -> Routes {
         project: project_service_server::ProjectServiceServer,
         network: network_service_server::NetworkServiceServer,
         subnet: subnet_service_server::SubnetServiceServer,
+        route: route_service_server::RouteServiceServer,
         security_group: security_group_service_server::SecurityGroupServiceServer,
         address: address_service_server::AddressServiceServer,
         load_balancer: load_balancer_service_server::LoadBalancerServiceServer,

@@ -27,7 +27,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Addresses to listen on, `host:port`, for clients, agents and peers alike.
     pub listen: Vec<String>,
-    /// Addresses of the web console, `host:port`. Without any, it is not served.
+    /// Addresses of the web console and the EC2 endpoint, `host:port`. Without any, neither is
+    /// served.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub console_listen: Vec<String>,
     /// Directory of image blobs, which controllers replicate to each other. Controllers on the same
@@ -98,6 +99,20 @@ impl Config {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let text = nube_types::text::decode(&std::fs::read(path)?)?;
         Self::parse(&text, path.parent().unwrap_or(Path::new(".")))
+    }
+
+    /// The console's URL, under a name that the server certificate has.
+    #[must_use]
+    pub fn console_url(&self) -> Option<String> {
+        let (bound, port) = self.console_listen.first()?.rsplit_once(':')?;
+        let named = self.api_names.iter().find(|it| !it.contains(['*', ':']));
+        let own = self.members.iter().find(|it| it.id == self.id);
+        let host = match (named, bound) {
+            (Some(name), _) => name,
+            (None, "0.0.0.0" | "[::]") => own?.address.rsplit_once(':')?.0,
+            (None, bound) => bound,
+        };
+        Some(format!("https://{host}:{port}"))
     }
 
     /// Parses and validates `text`. Paths in it are relative to `base`.

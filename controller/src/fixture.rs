@@ -138,6 +138,7 @@ impl Town {
             name: name(called),
             range: "10.9.0.0/24".parse().expect("a range"),
             isolated,
+            without_subnet: false,
         }));
         id
     }
@@ -214,6 +215,8 @@ impl Town {
             id,
             name: name(called),
             rules,
+            description: None,
+            network: None,
         }));
         id
     }
@@ -231,6 +234,8 @@ impl Town {
                 port_min: ports.0,
                 port_max: ports.1,
                 peer,
+                description: None,
+                only: None,
             },
         }));
     }

@@ -2,6 +2,7 @@
 //! on the same ports, behind the authorization layer.
 
 mod console;
+mod ec2;
 pub mod listener;
 pub mod observe;
 

@@ -9,6 +9,7 @@ pub mod files;
 pub mod host;
 pub mod image;
 pub mod machine;
+mod unary;
 
 /// The public API.
 #[allow(clippy::all)]

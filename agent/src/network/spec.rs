@@ -14,7 +14,8 @@ use nube_types::limits::{
 };
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
-    InstanceId, LoadBalancerId, Name, NetworkId, PlacementEpoch, SecurityGroupId, SecurityRuleId,
+    ImageId, InstanceId, LoadBalancerId, Name, NetworkId, PlacementEpoch, ProjectId,
+    SecurityGroupId, SecurityRuleId, SubnetId,
 };
 
 use crate::network::wireguard::key::PublicKeys;
@@ -42,6 +43,8 @@ pub struct NetworkSpec {
     /// Elastic addresses that point into the network.
     pub elastic: BTreeMap<Ipv4Addr, ElasticSpec>,
     pub load_balancers: BTreeMap<LoadBalancerId, LoadBalancerSpec>,
+    /// For the metadata service. Older controllers do not send it.
+    pub project: Option<ProjectId>,
 }
 
 /// A range, and the address in it for which every host answers as the gateway.
@@ -49,6 +52,10 @@ pub struct NetworkSpec {
 pub struct SubnetSpec {
     pub range: Ipv4Prefix,
     pub gateway: Ipv4Addr,
+    /// No traffic passes between it and the internet.
+    pub private: bool,
+    /// For the metadata service. Older controllers do not send it.
+    pub id: Option<SubnetId>,
 }
 
 /// A port, on whatever host.
@@ -68,6 +75,8 @@ pub struct NetworkPortSpec {
     pub local: bool,
     /// Sorted; each is in `groups`.
     pub groups: Vec<SecurityGroupId>,
+    /// For the metadata service. Older controllers do not send it.
+    pub image: Option<ImageId>,
 }
 
 /// Which packets a rule is about.
@@ -78,6 +87,10 @@ pub enum Protocol {
     Udp,
     /// ICMP and ICMPv6.
     Icmp,
+    /// A type and maybe a code: of ICMPv6 with an IPv6 range, and otherwise of ICMP.
+    IcmpType(u8, Option<u8>),
+    /// Another IP protocol.
+    Number(u8),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -158,7 +171,8 @@ pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
         number: number
             .ok_or_else(|| format!("number: {} is not 1 to {NUMBER_MAX}", wire.number))?,
         name: name(&wire.name)?,
-        internet_gateway: wire.internet_gateway,
+        internet_gateway: wire.internet_gateway || wire.partial_gateway,
+        project: wire.project_id.parse().ok(),
         mtu: u16::try_from(mtu.ok_or_else(|| format!("mtu: {}", wire.mtu))?).expect("in range"),
         subnets: subnets(&wire)?,
         ports,
@@ -211,7 +225,12 @@ fn subnets(wire: &DesiredNetwork) -> Result<Vec<SubnetSpec>, String> {
         if !range.has(gateway) {
             return Err(format!("gateway: {gateway} is not in {range}"));
         }
-        subnets.push(SubnetSpec { range, gateway });
+        subnets.push(SubnetSpec {
+            range,
+            gateway,
+            private: subnet.private,
+            id: subnet.subnet_id.parse().ok(),
+        });
     }
     subnets.sort();
     let overlap = |pair: &[SubnetSpec]| pair[0].range.overlaps(pair[1].range);
@@ -272,8 +291,18 @@ fn protocol(text: &str) -> Result<Protocol, String> {
         "tcp" => Ok(Protocol::Tcp),
         "udp" => Ok(Protocol::Udp),
         "icmp" => Ok(Protocol::Icmp),
-        other => Err(format!("protocol: `{}`", other.escape_debug())),
+        other => numbered(other).ok_or_else(|| format!("protocol: `{}`", other.escape_debug())),
     }
+}
+
+fn numbered(text: &str) -> Option<Protocol> {
+    let Some(kind) = text.strip_prefix("icmp/") else {
+        return text.parse().ok().map(Protocol::Number);
+    };
+    Some(match kind.split_once('/') {
+        Some((kind, code)) => Protocol::IcmpType(kind.parse().ok()?, Some(code.parse().ok()?)),
+        None => Protocol::IcmpType(kind.parse().ok()?, None),
+    })
 }
 
 fn port(number: u32) -> Result<u16, String> {
@@ -327,6 +356,7 @@ fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
             .transpose()?,
         epoch: PlacementEpoch(wire.placement_epoch),
         local: wire.local,
+        image: wire.image_id.parse().ok(),
         groups,
     })
 }

@@ -146,10 +146,11 @@ fn table(style: Style, addresses: &[Address]) -> String {
     let header = ["NAME", "ADDRESS", "TARGET", ">PRICE/H", "ID", "+CREATED"];
     let mut table = Table::new(style, &header);
     for held in addresses {
+        let mark = if held.ephemeral { " (ephemeral)" } else { "" };
         table.row([
             held.name.as_str().into(),
             held.address.as_str().into(),
-            or_dash(&held.target_name).into(),
+            (or_dash(&held.target_name) + mark).into(),
             money(held.price_nanos_per_hour, 4).into(),
             held.id.as_str().into(),
             time(held.created_at_ms).into(),
@@ -172,6 +173,12 @@ fn details(held: &Address) -> String {
         name => format!("{kind} {name}"),
     };
     fields.add("target", target);
+    if held.ephemeral {
+        fields.add(
+            "ephemeral",
+            "released when its instance is deleted or gets another address",
+        );
+    }
     let price = money(held.price_nanos_per_hour, 4);
     fields.add(
         "price",

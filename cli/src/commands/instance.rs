@@ -8,7 +8,7 @@ use nube_client::error::Result;
 use nube_client::instance::{PowerAction, ask};
 use nube_client::{Client, wait};
 use nube_present::instance::{is_paused, key_state, size_line, state_line, user_data_line};
-use nube_present::text::{age, enum_word, kind_word, mib, money, or_dash, time};
+use nube_present::text::{age, enum_word, escape, kind_word, mib, money, or_dash, time};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
@@ -18,8 +18,8 @@ use nube_proto::v1::{
 
 use self::args::{Change, List, Order, Show};
 use super::{App, label};
-use crate::output::now_ms;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::{now_ms, print_bytes};
 
 pub async fn list(app: &App, args: List) -> Result<()> {
     let client = app.client()?;
@@ -66,9 +66,12 @@ pub async fn list_all(
 pub async fn show(app: &App, args: Show) -> Result<()> {
     let request = GetInstanceRequest {
         instance: args.instance,
-        with_user_data_state: true,
+        with_user_data_state: !args.user_data,
     };
     let client = app.client()?;
+    if args.user_data {
+        return user_data(app, &client, request).await;
+    }
     let instance = call!(client, "show", InstanceServiceClient.get_instance(request))?;
     let volumes = match app.output.for_people() && !instance.volume_ids.is_empty() {
         true => volumes_of(&client, &instance).await?,
@@ -76,6 +79,18 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
     };
     app.output
         .message(&instance, |_| details_with(&instance, &volumes))
+}
+
+/// A pipe gets the exact bytes, and a terminal no control characters.
+async fn user_data(app: &App, client: &Client, request: GetInstanceRequest) -> Result<()> {
+    let got = call!(client, "show", InstanceServiceClient.get_user_data(request))?;
+    if app.output.for_people() && !app.output.style().terminal {
+        return print_bytes(&got.data);
+    }
+    app.output.message(&got, |_| {
+        let text = String::from_utf8_lossy(&got.data);
+        text.lines().map(|line| escape(line) + "\n").collect()
+    })
 }
 
 async fn volumes_of(client: &Client, instance: &Instance) -> Result<Vec<Volume>> {

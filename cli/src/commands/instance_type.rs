@@ -2,12 +2,13 @@
 
 pub mod args;
 
+use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{kind_word, mib, money};
+use nube_present::text::{escape, kind_word, mib, money};
 use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient as Service;
 use nube_proto::v1::{
     CreateInstanceTypeRequest, InstanceKind, InstanceType, ListInstanceTypesRequest,
-    SetInstanceTypeRetiredRequest,
+    SetInstanceTypeAliasRequest, SetInstanceTypeRetiredRequest,
 };
 
 use self::args::Type as Verb;
@@ -43,6 +44,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             call!(client, "create type", Service.create_instance_type(request))?
         }
+        Verb::Alias { alias, name } => return set_alias(app, &client, alias, name).await,
+        Verb::Unalias { alias } => return set_alias(app, &client, alias, String::new()).await,
         Verb::Retire { name } | Verb::Offer { name } => {
             let request = SetInstanceTypeRetiredRequest {
                 request_id: client.request_id(),
@@ -56,7 +59,26 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.message(&size, table)
 }
 
+/// An empty `name` removes the alias.
+async fn set_alias(app: &App, client: &Client, alias: String, name: String) -> Result<()> {
+    let text = match name.as_str() {
+        "" => format!("removed alias {alias}"),
+        name => format!("{alias} stands for {name}"),
+    };
+    let request = SetInstanceTypeAliasRequest {
+        request_id: client.request_id(),
+        alias,
+        name,
+    };
+    let done = call!(client, "alias", Service.set_instance_type_alias(request))?;
+    app.output.message(&done, |_| escape(&text))
+}
+
 fn table(style: Style, types: &[InstanceType]) -> String {
+    let aliases = match types.iter().all(|it| it.aliases.is_empty()) {
+        true => "+ALIASES",
+        false => "ALIASES",
+    };
     let header = [
         "NAME",
         "FOR",
@@ -66,6 +88,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
         ">PRICE/HOUR",
         ">PRICE/MONTH",
         "CURRENCY",
+        aliases,
         "",
     ];
     let mut table = Table::new(style, &header);
@@ -79,6 +102,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
             money(size.price_nanos_per_hour, 4).into(),
             money(size.price_nanos_per_month, 2).into(),
             size.currency.as_str().into(),
+            size.aliases.join(" ").into(),
             if size.retired { "retired" } else { "" }.into(),
         ]);
     }
@@ -101,6 +125,7 @@ mod test {
             price_nanos_per_month: hour * 730,
             currency: "USD".into(),
             retired: false,
+            ..Default::default()
         };
         let types = [
             size("c1.micro", InstanceKind::Container, 1, 1_500_000),

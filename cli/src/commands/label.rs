@@ -11,8 +11,8 @@ use crate::output::table::Table;
 
 /// Show, set or remove the labels of a resource.
 ///
-/// A resource has up to 50 labels, with keys of 128 and values of 256 characters. Every `list`
-/// command takes --label. Past usage keeps the labels that it had.
+/// A resource has up to 50 labels, with keys of 128 and values of 256 characters. Most `list`
+/// commands take --label. Past usage keeps the labels that it had.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   cloudctl label instance web team=shop env=prod
@@ -22,7 +22,8 @@ pub struct Label {
     /// Kind of the resource.
     #[arg(value_enum)]
     pub kind: Kind,
-    /// Name or id. A subnet outside the default network is NETWORK/NAME.
+    /// Name or id. A subnet outside the default network is NETWORK/NAME. For root-disk and
+    /// port, name the instance.
     #[arg(value_name = "NAME")]
     pub resource: String,
     /// KEY=VALUE sets a label, KEY- removes it.
@@ -52,6 +53,14 @@ pub enum Kind {
     Project,
     Volume,
     Backup,
+    #[value(alias = "security_rule")]
+    SecurityRule,
+    Gateway,
+    #[value(alias = "route_table")]
+    RouteTable,
+    #[value(alias = "root_disk")]
+    RootDisk,
+    Port,
 }
 
 pub async fn run(app: &App, args: Label) -> Result<()> {

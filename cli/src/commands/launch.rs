@@ -114,6 +114,8 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
         boot_volume: args.boot_volume.unwrap_or_default(),
         volumes: args.volumes,
+        public_address: (args.public_address || args.no_public_address)
+            .then_some(args.public_address),
         ..checked_template(client, *args.template).await?
     })
 }

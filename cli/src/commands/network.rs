@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nube_client::Client;
 use nube_client::error::{Context, Result};
+use nube_present::network::ranges;
 use nube_present::text::{escape, time};
 use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
@@ -26,12 +27,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             name,
             cidr,
             isolated,
+            without_subnet,
         } => {
             let request = CreateNetworkRequest {
                 request_id: client.request_id(),
                 name,
                 cidr: cidr.unwrap_or_default(),
-                isolated,
+                isolated: isolated || without_subnet,
+                without_subnet,
             };
             let made = call!(
                 client,
@@ -142,10 +145,9 @@ fn table(style: Style, networks: &[Network]) -> String {
     ];
     let mut table = Table::new(style, &header);
     for network in networks {
-        let ranges = network.subnets.iter().map(|one| one.cidr.as_str());
         table.row([
             network.name.as_str().into(),
-            ranges.collect::<Vec<_>>().join(",").into(),
+            ranges(network).join(",").into(),
             way_out(network).into(),
             network.instances.to_string().into(),
             network.number.to_string().into(),
@@ -161,6 +163,7 @@ fn details(style: Style, network: &Network) -> String {
     let mut fields = Fields::default();
     fields.add("name", &network.name);
     fields.add("id", &network.id);
+    fields.add("range", &network.cidr);
     fields.add("gateway", way_out(network));
     fields.add("instances", network.instances.to_string());
     fields.add("ipv6", &network.ipv6_cidr);

@@ -5,8 +5,8 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_client::security_group::{add_rules, get, remove_rule};
-use nube_present::security_group::{peer, ports, rules};
-use nube_present::text::{enum_word, escape, time};
+use nube_present::security_group::{peer, ports, protocol, rules};
+use nube_present::text::{enum_word, escape, or_dash, time};
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
@@ -21,10 +21,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let group = match verb {
-        Verb::Create { name } => {
+        Verb::Create {
+            name,
+            network,
+            description,
+        } => {
             let request = CreateSecurityGroupRequest {
                 request_id: client.request_id(),
                 name,
+                network: network.unwrap_or_default(),
+                description: description.unwrap_or_default(),
             };
             call!(
                 client,
@@ -71,7 +77,12 @@ async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
         None => (TrafficDirection::Egress, args.to.unwrap_or_default()),
     };
     let ranges = args.port.map(|ports| ports.0);
-    let rules = rules(direction, args.protocol.word(), ranges, &peer);
+    let mut rules = rules(direction, &args.protocol, ranges, &peer);
+    for rule in &mut rules {
+        rule.icmp_type = args.icmp_type.map(Into::into);
+        rule.icmp_code = args.icmp_code.map(Into::into);
+        rule.description = args.description.clone().unwrap_or_default();
+    }
     client.allow_mutations(rules.len())?;
     add_rules(client, &args.group, &rules, |_| client.request_id()).await
 }
@@ -105,7 +116,7 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
 }
 
 fn table(style: Style, groups: &[SecurityGroup]) -> String {
-    let header = ["NAME", ">RULES", ">INSTANCES", "ID", "+CREATED"];
+    let header = ["NAME", ">RULES", ">INSTANCES", "ID", "+NETWORK", "+CREATED"];
     let mut table = Table::new(style, &header);
     for group in groups {
         table.row([
@@ -113,6 +124,7 @@ fn table(style: Style, groups: &[SecurityGroup]) -> String {
             group.rules.len().to_string().into(),
             group.instances.to_string().into(),
             group.id.as_str().into(),
+            or_dash(&group.network_id).into(),
             time(group.created_at_ms).into(),
         ]);
     }
@@ -123,19 +135,33 @@ fn details(style: Style, group: &SecurityGroup) -> String {
     let mut fields = Fields::default();
     fields.add("name", &group.name);
     fields.add("id", &group.id);
+    fields.add("description", &group.description);
+    fields.add("network", &group.network_id);
     fields.add("instances", group.instances.to_string());
     fields.add("labels", super::label::text(&group.labels));
     fields.add("created", time(group.created_at_ms));
-    let header = ["RULE", "DIRECTION", "PROTOCOL", "PORTS", "PEER"];
+    let description = match group.rules.iter().all(|it| it.description.is_empty()) {
+        true => "+DESCRIPTION",
+        false => "DESCRIPTION",
+    };
+    let header = [
+        "RULE",
+        "DIRECTION",
+        "PROTOCOL",
+        "PORTS",
+        "PEER",
+        description,
+    ];
     let mut table = Table::new(style, &header);
     for rule in &group.rules {
         let direction = rule.direction().as_str_name();
         table.row([
             rule.id.as_str().into(),
             enum_word(direction, "TRAFFIC_DIRECTION").into(),
-            rule.protocol.as_str().into(),
+            protocol(rule).into(),
             ports(rule).into(),
             peer(rule).into(),
+            rule.description.as_str().into(),
         ]);
     }
     let rules = table.render_or("no rules: nothing passes");
@@ -158,6 +184,7 @@ mod test {
             port_max: port,
             cidr: cidr.into(),
             group: group.into(),
+            ..Default::default()
         };
         let group = SecurityGroup {
             id: "sg-0000000000000007".into(),

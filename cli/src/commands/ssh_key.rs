@@ -25,7 +25,11 @@ use crate::output::table::{Fields, Style, Table};
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     match verb {
-        Verb::Import { name, file } => import_file(app, &name, &file).await,
+        Verb::Import {
+            name,
+            file,
+            allow_duplicate,
+        } => import_file(app, &name, &file, allow_duplicate).await,
         Verb::Generate { name, out } => generate(app, name, out).await,
         Verb::Attach(change) => installed::change(app, change, None).await,
         Verb::Detach { change, force } => installed::change(app, change, Some(force)).await,
@@ -45,7 +49,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 /// Registers all keys of a file, as NAME, NAME-2 and so on, or none of them.
-async fn import_file(app: &App, name: &str, file: &Path) -> Result<()> {
+async fn import_file(app: &App, name: &str, file: &Path, allow_duplicate: bool) -> Result<()> {
     let keys = public::read(&files::read_argument(file)?);
     let keys = keys.map_err(|refused| refused.in_file(file))?;
     let client = app.client()?;
@@ -56,7 +60,7 @@ async fn import_file(app: &App, name: &str, file: &Path) -> Result<()> {
             1 => name.to_owned(),
             _ => format!("{name}-{number}"),
         };
-        match import(&client, name, key).await {
+        match import(&client, name, key, allow_duplicate).await {
             Ok(key) => all.ssh_keys.push(key),
             Err(error) => {
                 for key in all.ssh_keys {
@@ -74,11 +78,17 @@ async fn import_file(app: &App, name: &str, file: &Path) -> Result<()> {
         .message(&all, |style| table(style, &all.ssh_keys) + next)
 }
 
-async fn import(client: &Client, name: String, public_key: String) -> Result<SshKey> {
+async fn import(
+    client: &Client,
+    name: String,
+    public_key: String,
+    allow_duplicate: bool,
+) -> Result<SshKey> {
     let request = ImportSshKeyRequest {
         request_id: client.request_id(),
         name,
         public_key,
+        allow_duplicate,
     };
     let import = |channel| {
         let request = request.clone();

@@ -1,14 +1,17 @@
 //! The `subnet` commands.
 
+use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{escape, time};
-use nube_proto::v1::subnet_service_client::SubnetServiceClient;
+use nube_present::network::internet;
+use nube_present::text::{escape, or_dash, time};
+use nube_proto::v1::subnet_service_client::SubnetServiceClient as Service;
 use nube_proto::v1::{
-    CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest, Subnet,
+    CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest,
+    SetSubnetPublicAddressesRequest, Subnet,
 };
 
 use super::App;
-use crate::commands::network::args::Subnet as Verb;
+use crate::commands::network::args::{Place, Subnet as Verb};
 use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -19,17 +22,43 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             .message(subnet, |style| table(style, std::slice::from_ref(subnet)))
     };
     match verb {
-        Verb::Create { name, cidr, place } => {
+        Verb::Create {
+            name,
+            cidr,
+            zone,
+            public_addresses,
+            place,
+        } => {
             let request = CreateSubnetRequest {
                 request_id: client.request_id(),
                 network: place.network.unwrap_or_default(),
                 name,
                 cidr,
+                zone: zone.unwrap_or_default(),
+                public_addresses,
             };
             one(&call!(
                 client,
                 "create subnet",
-                SubnetServiceClient.create_subnet(request)
+                Service.create_subnet(request)
+            )?)
+        }
+        Verb::Update {
+            subnet,
+            public_addresses,
+            place,
+            ..
+        } => {
+            let request = SetSubnetPublicAddressesRequest {
+                request_id: client.request_id(),
+                subnet,
+                network: place.network.unwrap_or_default(),
+                public_addresses,
+            };
+            one(&call!(
+                client,
+                "update subnet",
+                Service.set_subnet_public_addresses(request)
             )?)
         }
         Verb::List { place, filter } => {
@@ -37,11 +66,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 network: place.network.unwrap_or_default(),
             };
-            let all = call!(
-                client,
-                "list subnets",
-                SubnetServiceClient.list_subnets(request)
-            )?;
+            let all = call!(client, "list subnets", Service.list_subnets(request))?;
             app.output.message(&all, |style| table(style, &all.subnets))
         }
         Verb::Show { subnet, place } => {
@@ -49,32 +74,36 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 subnet,
                 network: place.network.unwrap_or_default(),
             };
-            one(&call!(
-                client,
-                "show subnet",
-                SubnetServiceClient.get_subnet(request)
-            )?)
+            one(&call!(client, "show subnet", Service.get_subnet(request))?)
         }
-        Verb::Delete { subnet, place } => {
-            let request = DeleteSubnetRequest {
-                request_id: client.request_id(),
-                subnet: subnet.clone(),
-                network: place.network.unwrap_or_default(),
-            };
-            let done = call!(
-                client,
-                "delete subnet",
-                SubnetServiceClient.delete_subnet(request)
-            )?;
-            let say = |_| format!("deleted subnet {}\n", escape(&subnet));
-            app.output.message(&done, say)
-        }
+        Verb::Delete { subnet, place } => delete(app, &client, subnet, place).await,
     }
+}
+
+async fn delete(app: &App, client: &Client, subnet: String, place: Place) -> Result<()> {
+    let request = DeleteSubnetRequest {
+        request_id: client.request_id(),
+        subnet: subnet.clone(),
+        network: place.network.unwrap_or_default(),
+    };
+    let done = call!(client, "delete subnet", Service.delete_subnet(request))?;
+    let say = |_| format!("deleted subnet {}\n", escape(&subnet));
+    app.output.message(&done, say)
 }
 
 pub fn table(style: Style, subnets: &[Subnet]) -> String {
     let header = [
-        "SUBNET", "RANGE", "GATEWAY", ">FREE", "+ID", "+NETWORK", "+CREATED",
+        "SUBNET",
+        "RANGE",
+        "GATEWAY",
+        ">FREE",
+        "ZONE",
+        "INTERNET",
+        "PUBLIC IP",
+        "+ID",
+        "+ROUTE TABLE",
+        "+NETWORK",
+        "+CREATED",
     ];
     let mut table = Table::new(style, &header);
     for subnet in subnets {
@@ -83,7 +112,11 @@ pub fn table(style: Style, subnets: &[Subnet]) -> String {
             subnet.cidr.as_str().into(),
             subnet.gateway.as_str().into(),
             subnet.addresses_free.to_string().into(),
+            or_dash(&subnet.zone).into(),
+            internet(subnet).into(),
+            if subnet.public_addresses { "yes" } else { "no" }.into(),
             subnet.id.as_str().into(),
+            or_dash(&subnet.route_table_id).into(),
             subnet.network_id.as_str().into(),
             time(subnet.created_at_ms).into(),
         ]);

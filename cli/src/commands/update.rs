@@ -17,7 +17,7 @@ use super::{App, instance, launch};
 use crate::args::{Confirm, parse_seconds};
 use crate::{complete, confirm};
 
-/// Change an instance's name, delete protection or expiry time.
+/// Change an instance's name, delete protection, expiry time or user-data.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true))]
 #[command(after_help = "Examples:
@@ -41,6 +41,10 @@ pub struct Update {
     /// 2027-01-31T18:00Z, or `never`.
     #[arg(long, value_name = "WHEN", value_parser = Expiry::parse, group = "change")]
     pub expires: Option<Expiry>,
+    /// Replace the user-data of a stopped instance; `-` is standard input. Most guests run it only
+    /// at their first boot, or after `cloudctl rebuild`.
+    #[arg(long, value_name = "FILE", group = "change")]
+    pub user_data: Option<PathBuf>,
     /// Exit with 5 and change nothing if the instance has changed since this revision.
     #[arg(long, value_name = "REVISION")]
     pub if_revision: Option<u64>,
@@ -86,12 +90,14 @@ pub struct Rebuild {
 }
 
 pub async fn update(app: &App, args: Update) -> Result<()> {
+    let user_data = args.user_data.as_deref().map(launch::user_data::read);
     let request = UpdateInstanceRequest {
         instance: args.instance,
         name: args.name.unwrap_or_default(),
         delete_protection: (args.protect || args.unprotect).then_some(args.protect),
         expires_at_ms: args.expires.map(|expiry| expiry.at_ms),
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
+        user_data: user_data.transpose()?.map(Into::into),
         if_revision: args.if_revision.unwrap_or_default(),
         ..UpdateInstanceRequest::default()
     };

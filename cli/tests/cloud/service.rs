@@ -138,6 +138,18 @@ impl AccessKeyService for Notes {
     ) -> Answer<nube_proto::v1::EndSessionResponse> {
         ok(nube_proto::v1::EndSessionResponse {})
     }
+    async fn get_aws_credentials(
+        &self,
+        request: Request<GetAwsCredentialsRequest>,
+    ) -> Answer<AwsCredentials> {
+        assert_eq!(request.into_inner().access_key, "");
+        ok(AwsCredentials {
+            access_key_id: "ak-00c0ffee00c0ffee".into(),
+            secret_access_key: "secret".into(),
+            endpoint_url: "https://cloud.example:8101".into(),
+            region: "us-east-1".into(),
+        })
+    }
     async fn who_am_i(&self, _: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
         ok(WhoAmIResponse {
             actor: "user/alice".into(),
@@ -352,6 +364,11 @@ impl InstanceService for Notes {
     }
     async fn update_instance(&self, _: Request<UpdateInstanceRequest>) -> Answer<Instance> {
         Err(Status::unimplemented("not here"))
+    }
+    async fn get_user_data(&self, _: Request<GetInstanceRequest>) -> Answer<UserData> {
+        ok(UserData {
+            data: "#!/bin/sh\n\ttrue".into(),
+        })
     }
     async fn rebuild_instance(&self, _: Request<RebuildInstanceRequest>) -> Answer<Instance> {
         Err(Status::unimplemented("not here"))

@@ -9,7 +9,7 @@ use nube_proto::machine;
 use nube_state::instance::{keys, resize};
 use nube_state::operation::moves;
 use nube_state::{
-    Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, instance_type, volume,
+    Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, instance_type, subnet, volume,
 };
 use nube_types::{InstanceId, NodeId, net};
 
@@ -150,6 +150,9 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         );
     }
     let (for_host, base_format) = self::image(image);
+    // With a first subnet, all guests have its gateway: a running guest's port cannot change.
+    let own = subnet::around(state, network, instance.address).filter(|_| network.without_subnet);
+    let range = own.map_or(network.range(), |it| it.range);
     let root = volume::root_of(state, instance.id);
     Some(InstanceSpec {
         hostname: instance.name.to_string(),
@@ -164,8 +167,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             network_id: network.id.to_string(),
             network_number: network.number,
             address: std::net::Ipv4Addr::from(instance.address).to_string(),
-            prefix_length: network.prefix_length.into(),
-            gateway: network.gateway().to_string(),
+            prefix_length: range.length().into(),
+            gateway: subnet::gateway(range).to_string(),
             mac_address: convert::mac_text(instance.mac),
             mtu: MTU,
             ipv6_address: net::address_v6(network.id, instance.address.into()).to_string(),

@@ -13,7 +13,7 @@ use nube_state::operation::{self, moves::Step};
 use nube_state::security_group::{Direction, Peer};
 use nube_state::{
     Address, AddressTarget, Instance, LoadBalancer, Network, SecurityGroup, SecurityRule, State,
-    address, load_balancer, network, security_group,
+    address, load_balancer, network, route_table, security_group, subnet,
 };
 use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
 
@@ -74,20 +74,24 @@ fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
         ports.push(port(state, instance, node, &groups));
     }
     let subnets = network::subnets(state, network.id);
+    let subnets = subnets.iter().map(|subnet| DesiredSubnet {
+        cidr: subnet.range.to_string(),
+        gateway: subnet.gateway.to_string(),
+        private: !route_table::of_subnet(state, network, subnet.id).has_internet(state),
+        subnet_id: subnet.id.to_string(),
+    });
+    let subnets: Vec<_> = subnets.collect();
+    let is_partial = subnets.iter().any(|it| it.private);
     let balancers = load_balancer::of_network(state, network.id);
     DesiredNetwork {
         network_id: network.id.to_string(),
         number: network.number,
         name: network.name().to_owned(),
-        internet_gateway: !network.isolated,
+        internet_gateway: !network.isolated && !is_partial,
+        partial_gateway: !network.isolated && is_partial,
+        project_id: network.project.to_string(),
         mtu: MTU,
-        subnets: subnets
-            .iter()
-            .map(|subnet| DesiredSubnet {
-                cidr: subnet.range.to_string(),
-                gateway: subnet.gateway.to_string(),
-            })
-            .collect(),
+        subnets,
         ports,
         security_groups: groups(state, network.project, carried),
         addresses: addresses(state, network, node),
@@ -115,6 +119,7 @@ fn port(
             .unwrap_or_default(),
         placement_epoch: instance.epoch.0,
         local: instance.node == node,
+        image_id: convert::id_or_empty((instance.node == node).then_some(instance.image)),
         security_group_ids: groups.iter().map(ToString::to_string).collect(),
     }
 }
@@ -155,7 +160,7 @@ fn rule(rule: &SecurityRule) -> DesiredSecurityRule {
     DesiredSecurityRule {
         rule_id: rule.id.to_string(),
         ingress: rule.direction == Direction::Ingress,
-        protocol: convert::protocol_word(rule.protocol).to_owned(),
+        protocol: rule.protocol_text(),
         port_min: rule.port_min.into(),
         port_max: rule.port_max.into(),
         peer: Some(peer),
@@ -188,7 +193,13 @@ fn elastic(
         AddressTarget::LoadBalancer(id) => {
             let balancer = state.load_balancers.get(&id)?;
             message.load_balancer_id = id.to_string();
-            (balancer.network, load_balancer::announcer(state, balancer))
+            let subnet = subnet::around(state, network, balancer.address);
+            let table = subnet.map(|it| route_table::of_subnet(state, network, it.id));
+            let host = load_balancer::announcer(state, balancer);
+            (
+                balancer.network,
+                host.filter(|_| table.is_some_and(|it| it.has_internet(state))),
+            )
         }
     };
     // An isolated network accepts no inbound traffic, so no host announces the address.

@@ -220,6 +220,36 @@ impl AccessKeyService for Service {
         Ok(Response::new(v1::EndSessionResponse {}))
     }
 
+    async fn get_aws_credentials(
+        &self,
+        request: Request<v1::GetAwsCredentialsRequest>,
+    ) -> Result<Response<v1::AwsCredentials>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let reference = match message.access_key.as_str() {
+            "" => convert::id_or_empty(caller.access_key),
+            named => named.to_owned(),
+        };
+        let permit = KeyPermissions::of(&caller).signs(reference.parse().ok())?;
+        if reference.is_empty() {
+            return Err(status::invalid(
+                "access_key",
+                "required when you call with a certificate",
+            ));
+        }
+        let state = self.0.read().await?;
+        let key = find(&state, &permit, &reference);
+        let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, &reference))?;
+        let text = "this controller serves no EC2 endpoint; the operator can set `console_listen`";
+        let endpoint = self.0.config.console_url();
+        Ok(Response::new(v1::AwsCredentials {
+            access_key_id: key.id.to_string(),
+            secret_access_key: self.0.secret.signing_secret(key),
+            endpoint_url: endpoint
+                .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?,
+            region: nube_ec2::REGION.to_owned(),
+        }))
+    }
+
     async fn who_am_i(
         &self,
         request: Request<v1::WhoAmIRequest>,

@@ -8,7 +8,7 @@ use nube_proto::v1;
 use nube_state::command::RegisterImage;
 use nube_state::{
     Accelerator, Command, DiskFormat, HostFailurePolicy, HostNeeds, Image, Instance, Kind, Refusal,
-    State,
+    State, network, route_table,
 };
 use tonic::Status;
 
@@ -31,7 +31,6 @@ pub async fn clone(
     let (state, project) = (context.views.now(), permit.project);
     let source = stream::find(context, project, &change.instance).await?;
     let request = request(context, &state, &source, change)?;
-    let is_keyless = request.ssh_keys.is_empty() && source.key_changes.is_some();
     // No permission on the image is needed, because the project's own disk is copied.
     let image = state.images.get(&source.image);
     let image = image.ok_or_else(|| status::fault("cloning", &"the instance's image is gone"))?;
@@ -58,16 +57,7 @@ pub async fn clone(
         image: id.to_string(),
         ..request
     };
-    let launch = |state: &State| {
-        let mut command = launch::command(context, state, permit, &request)?;
-        // A launch without keys gets the project's only key, which the source may have lost.
-        if let Command::LaunchInstances(launch) = &mut command
-            && is_keyless
-        {
-            launch.ssh_keys.clear();
-        }
-        Ok(command)
-    };
+    let launch = |state: &State| launch::command(context, state, permit, &request);
     let launched = mutate(context, change, permit, launch).await;
     if launched.is_err() {
         let remove = |_: &State| Ok(Command::DeleteImage(project, id));
@@ -101,6 +91,16 @@ fn request(
             .open(source.project, &source.user_data_sealed),
         false => Some(Vec::new()),
     };
+    // Any other subnet could have another route table.
+    let network = state.networks.get(&source.network).filter(|network| {
+        let has_route = |id| route_table::of_subnet(state, network, id).has_internet(state);
+        !network.isolated
+            && !network::subnets(state, network.id)
+                .iter()
+                .all(|it| has_route(it.id))
+            || network.without_subnet
+    });
+    let subnet = network.map(|it| convert::subnet_of(state, it, source.address));
     let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");
     Ok(v1::LaunchInstancesRequest {
         name: message.name.clone(),
@@ -113,7 +113,10 @@ fn request(
         user_data: user_data.ok_or_else(unreadable)?.into(),
         labels: source.labels.clone(),
         on_host_failure: on_host_failure.into(),
+        // A launch without keys gets the project's only key, which the source may have lost.
+        without_default_key: source.key_changes.is_some(),
         network: source.network.to_string(),
+        subnet: convert::id_or_empty(subnet),
         security_groups: source
             .security_groups
             .iter()

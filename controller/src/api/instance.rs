@@ -263,11 +263,26 @@ impl InstanceService for Service {
         request: Request<v1::UpdateInstanceRequest>,
     ) -> Result<Response<v1::Instance>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let command = |state: &State| update::command(state, permit.project, &change);
+        let command = |state: &State| update::command(&self.0, state, permit.project, &change);
         changed(
             &mutate(&self.0, &change, &permit, command).await?,
             permit.sees_hosts(),
         )
+    }
+
+    async fn get_user_data(
+        &self,
+        request: Request<v1::GetInstanceRequest>,
+    ) -> Result<Response<v1::UserData>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let instance = resolve::instance(&state, caller.project, &message.instance)?;
+        let data = self
+            .0
+            .secret
+            .open(caller.project, &instance.user_data_sealed);
+        let data = data.ok_or_else(|| status::fault("reading user-data", &"another secret"))?;
+        Ok(Response::new(v1::UserData { data: data.into() }))
     }
 
     async fn rebuild_instance(

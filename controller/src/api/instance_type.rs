@@ -1,9 +1,12 @@
 //! The instance type service.
 
+use std::collections::BTreeSet;
+
 use nube_proto::v1;
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
 use nube_state::{Command, InstanceType, Kind, State, instance_type};
 use nube_types::Mib;
+use nube_types::limits::NAME_BYTES_MAX;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
@@ -21,6 +24,16 @@ fn show(state: &State, name: &String) -> Result<Response<v1::InstanceType>, Stat
     let size = state.instance_types.get(name);
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, name))?;
     Ok(Response::new(convert::instance_type(state, size)))
+}
+
+/// The zones that have hosts, in order.
+pub(super) fn zones(state: &State) -> Vec<String> {
+    let zones: BTreeSet<_> = state.hosts().map(|it| &it.facts.zone).collect();
+    zones
+        .into_iter()
+        .filter(|it| !it.is_empty())
+        .cloned()
+        .collect()
 }
 
 #[tonic::async_trait]
@@ -44,6 +57,7 @@ impl InstanceTypeService for Service {
             .collect();
         Ok(Response::new(v1::ListInstanceTypesResponse {
             instance_types,
+            zones: zones(&state),
         }))
     }
 
@@ -68,6 +82,19 @@ impl InstanceTypeService for Service {
         let create = |_: &State| Ok(Command::CreateInstanceType(size.clone(), price));
         let done = mutate(&self.0, &change, &permit, create).await?;
         show(&done.state, &size.name)
+    }
+
+    async fn set_instance_type_alias(
+        &self,
+        request: Request<v1::SetInstanceTypeAliasRequest>,
+    ) -> Result<Response<v1::SetInstanceTypeAliasResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let alias =
+            field::instance_type(&field::printable("alias", &change.alias, NAME_BYTES_MAX)?);
+        let name = Some(name(&change.name)?).filter(|it| !it.is_empty());
+        let set = |_: &State| Ok(Command::SetInstanceTypeAlias(alias.clone(), name.clone()));
+        mutate(&self.0, &change, &permit, set).await?;
+        Ok(Response::new(v1::SetInstanceTypeAliasResponse {}))
     }
 
     async fn set_instance_type_retired(

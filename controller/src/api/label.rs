@@ -7,6 +7,7 @@ use nube_state::{
     AccessRole, Backup, Command, Kind, Outcome, ScalingGroup, Snapshot, State, Volume, label,
 };
 use nube_types::limits::{LABEL_KEY_CHARS_MAX, LABELS_MAX};
+use nube_types::{BackupId, GatewayId, RouteTableId, SecurityRuleId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
@@ -17,7 +18,7 @@ use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
 
-const KINDS: [Kind; 13] = [
+const KINDS: [Kind; 18] = [
     Kind::Instance,
     Kind::Image,
     Kind::Snapshot,
@@ -31,9 +32,14 @@ const KINDS: [Kind; 13] = [
     Kind::Project,
     Kind::Volume,
     Kind::Backup,
+    Kind::SecurityRule,
+    Kind::Gateway,
+    Kind::RouteTable,
+    Kind::RootDisk,
+    Kind::Port,
 ];
 
-fn kind(word: &str) -> Result<Kind, Status> {
+pub(super) fn kind(word: &str) -> Result<Kind, Status> {
     let found = KINDS.into_iter().find(|kind| kind.word() == word);
     found.ok_or_else(|| {
         status::invalid(
@@ -47,7 +53,14 @@ fn kind(word: &str) -> Result<Kind, Status> {
 fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u64, Status> {
     let project = caller.project;
     Ok(match kind {
-        Kind::Instance => resolve::instance(state, project, reference)?.id.0,
+        Kind::Instance | Kind::RootDisk | Kind::Port => {
+            resolve::instance(state, project, reference)?.id.0
+        }
+        Kind::SecurityRule => resolve::id::<SecurityRuleId>(kind, reference)?.0,
+        Kind::Gateway => resolve::id::<GatewayId>(kind, reference)?.0,
+        Kind::RouteTable => resolve::id::<RouteTableId>(kind, reference)?.0,
+        // It may not be finished yet.
+        Kind::Backup if let Ok(id) = reference.parse::<BackupId>() => id.0,
         Kind::Image => resolve::own_image(state, project, reference)?.id.0,
         Kind::Snapshot => resolve::owned::<Snapshot>(state, project, reference)?.id.0,
         Kind::Volume => resolve::owned::<Volume>(state, project, reference)?.id.0,

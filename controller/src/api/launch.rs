@@ -13,17 +13,15 @@ use nube_state::{
 use nube_types::limits::{
     DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
 };
-use nube_types::{
-    ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, ProjectId, SecurityGroupId,
-    SshKeyId, SubnetId,
-};
+use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NodeId, ProjectId, SshKeyId};
 use tonic::Status;
 
-use super::{resolve, security_group, update};
+use super::{resolve, update};
 use crate::placement;
 use crate::wire::{field, status};
 
 mod kind;
+mod port;
 mod volumes;
 
 use crate::auth::Caller;
@@ -50,15 +48,8 @@ pub struct ValidatedLaunch {
     on_host_failure: HostFailurePolicy,
     cold: bool,
     options: LaunchOptions,
-    port: Port,
+    port: port::Port,
     sees_hosts: bool,
-}
-
-struct Port {
-    network: Option<NetworkId>,
-    subnet: Option<SubnetId>,
-    address: Option<u32>,
-    security_groups: Vec<SecurityGroupId>,
 }
 
 /// Catches up where a stale view would silently change the launch: it may lack the project's only
@@ -161,7 +152,13 @@ pub fn check(
         placement.isolation = placement.isolation.max(placement::isolation(needed));
     }
     let on_host_failure = host_failure(request)?;
-    let ssh_keys = keys(state, project, &request.ssh_keys)?;
+    let mut ssh_keys = keys(state, project, &request.ssh_keys)?;
+    if request.without_default_key && request.ssh_keys.is_empty() {
+        ssh_keys.clear();
+    }
+    let node = node(state, caller, &request.node)?;
+    let port = port::check(state, project, request)?;
+    placement.zone = placement.zone.or(port.zone.as_ref().map(Name::to_string));
     Ok(ValidatedLaunch {
         project,
         names,
@@ -172,13 +169,13 @@ pub fn check(
         user_data_sealed,
         labels,
         placement,
-        node: node(state, caller, &request.node)?,
+        node,
         volumes,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
         on_host_failure,
         cold: request.cold,
         options,
-        port: port(state, project, request)?,
+        port,
         sees_hosts: caller.sees_hosts(),
     })
 }
@@ -207,6 +204,7 @@ fn options(
         disk,
         protected: request.delete_protection,
         expires_at: update::expiry(state, request.expires_at_ms, request.expires_in_seconds)?,
+        public_address: request.public_address,
     })
 }
 
@@ -224,41 +222,14 @@ fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, S
 fn size(state: &State, image: &Image, named: &str) -> Result<InstanceType, Status> {
     let size = match named {
         "" => instance_type::default_for(state, image),
-        named => state.instance_types.get(&field::instance_type(named)),
+        named => state
+            .instance_types
+            .get(&field::type_or_alias(state, named)),
     };
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, named))?;
     Ok(InstanceType {
         disk: resize::disk_of(size, image),
         ..size.clone()
-    })
-}
-
-fn port(
-    state: &State,
-    project: ProjectId,
-    request: &v1::LaunchInstancesRequest,
-) -> Result<Port, Status> {
-    let network = match request.network.as_str() {
-        "" => None,
-        named => Some(resolve::network(state, project, named)?.id),
-    };
-    let subnet = match request.subnet.as_str() {
-        "" => None,
-        named => Some(resolve::subnet(state, project, &request.network, named)?),
-    };
-    let address = match request.ip.as_str() {
-        "" => None,
-        _ if request.count > 1 => {
-            let rule = format!("one address for {} instances", request.count);
-            return Err(status::invalid("ip", rule));
-        }
-        text => Some(field::ipv4("ip", text)?.to_bits()),
-    };
-    Ok(Port {
-        network: network.or(subnet.as_ref().map(|(network, _)| *network)),
-        subnet: subnet.map(|(_, found)| found.id),
-        address,
-        security_groups: security_group::groups(state, project, &request.security_groups)?,
     })
 }
 

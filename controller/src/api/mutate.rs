@@ -12,9 +12,11 @@
 use std::ops::Deref;
 
 use futures::future::BoxFuture;
+use nube_ec2::{DRY_RUN, Extras};
 use nube_proto::Mutation;
+use nube_state::command::Labeled;
 use nube_state::{
-    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, request,
+    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply, request,
 };
 use nube_types::RequestId;
 use prost::Message;
@@ -24,7 +26,7 @@ use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
 use crate::replica::view::View;
-use crate::wire::status;
+use crate::wire::{field, status};
 
 /// Attempts at a contended placement before the error is returned.
 const ATTEMPTS: usize = 20;
@@ -33,6 +35,7 @@ const ATTEMPTS: usize = 20;
 pub struct Change<T> {
     message: T,
     request: StateRequest,
+    extras: Extras,
 }
 
 impl<T> Deref for Change<T> {
@@ -58,8 +61,21 @@ impl<T> Change<T> {
         Change {
             message: (),
             request,
+            extras: Extras::default(),
         }
     }
+
+    /// Ends a dry run. A handler calls this before it does work outside the state machine.
+    pub fn end_dry_run(&self) -> Result<(), Status> {
+        match self.extras.dry_run {
+            true => Err(dry_run_passed()),
+            false => Ok(()),
+        }
+    }
+}
+
+fn dry_run_passed() -> Status {
+    status::precondition(DRY_RUN, "the request would have succeeded".to_owned())
 }
 
 pub struct Done {
@@ -71,14 +87,17 @@ pub struct Done {
 }
 
 impl Done {
+    /// The digits of the id of the resource that a command has created or changed.
+    pub fn digits(&self) -> Result<u64, Status> {
+        match &self.outcome {
+            Outcome::Made(id) => Ok(*id),
+            other => Err(status::fault("reading a result", &format!("{other:?}"))),
+        }
+    }
+
     /// The record that a command has created or changed. A retry may come after its deletion.
     pub fn made<N: Resource>(&self, key: fn(u64) -> N::Key) -> Result<&N, Status> {
-        let Outcome::Made(id) = self.outcome else {
-            return Err(status::fault(
-                "reading a result",
-                &format!("{:?}", self.outcome),
-            ));
-        };
+        let id = self.digits()?;
         let found = N::table(&self.state).get(&key(id));
         found.ok_or_else(|| status::not_found(N::KIND, &key(id).to_string()))
     }
@@ -95,15 +114,35 @@ pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Sta
 pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Status> {
     let method = request.extensions().get::<Method>().copied();
     let method = method.ok_or_else(|| status::fault("reading a request", &"no method"))?;
+    let extras = request
+        .extensions()
+        .get::<Extras>()
+        .cloned()
+        .unwrap_or_default();
     let (caller, mut message) = auth::take(request)?;
     let id = parse_id(&message.take_request_id())?;
     crate::server::observe::request(id);
-    let request = StateRequest {
+    let mut request = StateRequest {
         project: caller.project,
         id,
         parameters: fingerprint(&caller, method, &message),
     };
-    Ok((caller, Change { message, request }))
+    if !extras.labels.is_empty() {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&request.parameters);
+        hasher.update(serde_json::json!(extras.labels).to_string().as_bytes());
+        request
+            .parameters
+            .copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    }
+    Ok((
+        caller,
+        Change {
+            message,
+            request,
+            extras,
+        },
+    ))
 }
 
 /// Distinguishes a retry from a reused request id. It covers the caller and its roles, because a
@@ -184,6 +223,7 @@ pub fn mutate<'a, T: Sync>(
     let attempt = Attempt {
         context,
         request: change.request,
+        extras: &change.extras,
         permit,
         command: Box::new(command),
     };
@@ -196,6 +236,7 @@ type Meaning<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
 struct Attempt<'a> {
     context: &'a Context,
     request: StateRequest,
+    extras: &'a Extras,
     permit: &'a Permit,
     command: Box<Meaning<'a>>,
 }
@@ -210,6 +251,13 @@ enum Step {
 
 impl Attempt<'_> {
     async fn run(self) -> Result<Done, Status> {
+        if self.extras.dry_run {
+            let state = self.context.read().await?;
+            if let Step::Propose(command) = self.step(&state, true)? {
+                apply::preview(&state, &command).map_err(|it| status::from_refusal(&it))?;
+            }
+            return Err(dry_run_passed());
+        }
         // `is_newest`: the state includes everything that was acknowledged before the call.
         let (mut state, mut is_newest) = (self.context.views.now(), false);
         let mut refused = Refusal::RequestIdReused;
@@ -253,6 +301,20 @@ impl Attempt<'_> {
         Err(status::from_refusal(&refused))
     }
 
+    fn labeled(&self, command: Command) -> Result<Command, Status> {
+        if self.extras.labels.is_empty() {
+            return Ok(command);
+        }
+        let labels = self.extras.labels.iter().map(|(kind, labels)| {
+            Ok((super::label::kind(kind)?, field::labels("labels", labels)?))
+        });
+        Ok(Command::Labeled(Box::new(Labeled {
+            project: self.permit.project,
+            command,
+            labels: labels.collect::<Result<_, Status>>()?,
+        })))
+    }
+
     fn step(&self, state: &State, is_newest: bool) -> Result<Step, Status> {
         match recall(state, &self.request, self.permit) {
             Ok(None) => {}
@@ -261,7 +323,7 @@ impl Attempt<'_> {
             Ok(Some(outcome)) => return Ok(Step::Known(outcome)),
             Err(ended) => return Err(ended),
         }
-        match (self.command)(state) {
+        match (self.command)(state).and_then(|command| self.labeled(command)) {
             Ok(command) => Ok(Step::Propose(Box::new(command))),
             Err(refused) if !is_newest && rests_on_state(&refused) => Ok(Step::ReadNewest),
             Err(refused) => Err(refused),

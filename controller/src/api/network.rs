@@ -55,6 +55,7 @@ impl NetworkService for Service {
                 name: name.clone(),
                 range,
                 isolated: change.isolated,
+                without_subnet: change.without_subnet,
             }))
         };
         made(&mutate(&self.0, &change, &permit, create).await?)

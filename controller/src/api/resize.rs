@@ -40,7 +40,8 @@ pub async fn resize(
         Ok(Command::ResizeInstance(ResizeInstance {
             project: permit.project,
             instance: resolve::instance(state, permit.project, &change.instance)?.id,
-            instance_type: named.then(|| crate::wire::field::instance_type(&change.instance_type)),
+            instance_type: named
+                .then(|| crate::wire::field::type_or_alias(state, &change.instance_type)),
             disk: (change.disk_mib > 0).then_some(Mib(change.disk_mib)),
         }))
     };

@@ -32,6 +32,14 @@ pub fn owned<'a, N: Resource<Key: FromStr>>(
     find(state, Some(project), reference)
 }
 
+/// Parses the id of a resource that has no name.
+pub fn id<I: FromStr>(kind: Kind, reference: &str) -> Result<I, Status> {
+    if reference.is_empty() {
+        return Err(invalid(kind.word(), "required: an id"));
+    }
+    reference.parse().map_err(|_| not_found(kind, reference))
+}
+
 /// Finds a record that belongs to no project, such as a node.
 fn of_cluster<'a, N: Resource<Key: FromStr>>(
     state: &'a State,

@@ -111,7 +111,8 @@ fn update(
 ) -> Result<Command, Status> {
     let project = caller.project;
     let group: &ScalingGroup = resolve::owned(state, project, &request.scaling_group)?;
-    let size = Some(field::instance_type(&request.instance_type)).filter(|it| !it.is_empty());
+    let size =
+        Some(field::type_or_alias(state, &request.instance_type)).filter(|it| !it.is_empty());
     let image = (!request.image.is_empty()).then(|| {
         // The type selects between the image's versions for VMs and for containers.
         let wanted = v1::LaunchInstancesRequest {

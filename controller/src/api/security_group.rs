@@ -2,10 +2,10 @@
 
 use nube_proto::v1;
 use nube_proto::v1::security_group_service_server::SecurityGroupService;
-use nube_state::command::{AddSecurityRule, CreateSecurityGroup};
-use nube_state::security_group::{Direction, Peer, Protocol};
+use nube_state::command::{AddSecurityRule, ChangeSecurityRules, CreateSecurityGroup};
+use nube_state::security_group::{Direction, Only, Peer, Protocol};
 use nube_state::{Command, Kind, Outcome, SecurityRule, State, label, security_group};
-use nube_types::limits::SECURITY_GROUPS_PER_INSTANCE_MAX;
+use nube_types::limits::{RULES_PER_SECURITY_GROUP_MAX, SECURITY_GROUPS_PER_INSTANCE_MAX};
 use nube_types::{ProjectId, SecurityGroupId, SecurityRuleId};
 use tonic::{Request, Response, Status};
 
@@ -66,6 +66,77 @@ fn ports(protocol: Protocol, min: u32, max: u32) -> Result<(u16, u16), Status> {
     Ok(range)
 }
 
+/// A rule's protocol, which may also be a number or have an ICMP type.
+fn narrowed(rule: &v1::SecurityRule) -> Result<(Protocol, Option<Only>), Status> {
+    let byte = |field, value: Option<u32>| {
+        let wrong = |value| status::invalid(field, format!("{value} is not 0 to 255"));
+        value
+            .map(|it| u8::try_from(it).map_err(|_| wrong(it)))
+            .transpose()
+    };
+    let named = match rule.protocol.parse::<u8>() {
+        Ok(1) => (Protocol::Icmp, None),
+        Ok(6) => (Protocol::Tcp, None),
+        Ok(17) => (Protocol::Udp, None),
+        Ok(number) => (Protocol::Any, Some(Only::Number(number))),
+        Err(_) => (protocol("rule.protocol", &rule.protocol)?, None),
+    };
+    let code = byte("rule.icmp_code", rule.icmp_code)?;
+    match (named.0, byte("rule.icmp_type", rule.icmp_type)?, code) {
+        (_, None, None) => Ok(named),
+        (Protocol::Icmp, Some(kind), _) => Ok((Protocol::Icmp, Some(Only::IcmpType(kind, code)))),
+        (Protocol::Icmp, None, _) => Err(status::invalid("rule.icmp_type", "required with a code")),
+        _ => Err(status::invalid("rule.icmp_type", "only icmp has types")),
+    }
+}
+
+fn rule_id(field: &str, text: &str) -> Result<SecurityRuleId, Status> {
+    text.parse()
+        .map_err(|_| status::invalid(field, "an id as sgr-0123456789abcdef"))
+}
+
+fn change_rules(
+    state: &State,
+    project: ProjectId,
+    request: &v1::ChangeSecurityRulesRequest,
+) -> Result<Command, Status> {
+    let lists = [
+        ("remove", request.remove.len()),
+        ("replace", request.replace.len()),
+        ("add", request.add.len()),
+    ];
+    if let Some((field, _)) = lists
+        .iter()
+        .find(|(_, count)| *count > RULES_PER_SECURITY_GROUP_MAX)
+    {
+        return Err(status::invalid(
+            field,
+            format!("at most {RULES_PER_SECURITY_GROUP_MAX} rules"),
+        ));
+    }
+    let remove = request.remove.iter().map(|it| rule_id("remove", it));
+    let replace = request.replace.iter().map(|it| {
+        let id = rule_id("replace.id", &it.id)?;
+        Ok(SecurityRule {
+            id,
+            ..rule(state, project, it)?
+        })
+    });
+    let add = request.add.iter().map(|it| {
+        Ok((
+            rule(state, project, it)?,
+            field::labels("add.labels", &it.labels)?,
+        ))
+    });
+    Ok(Command::ChangeSecurityRules(ChangeSecurityRules {
+        project,
+        remove: remove.collect::<Result<_, _>>()?,
+        replace: replace.collect::<Result<_, Status>>()?,
+        add: add.collect::<Result<_, Status>>()?,
+        group: group(state, project, &request.security_group)?,
+    }))
+}
+
 /// Validates a rule and resolves the group that it refers to.
 fn rule(
     state: &State,
@@ -79,7 +150,7 @@ fn rule(
             return Err(status::invalid("rule.direction", "ingress or egress"));
         }
     };
-    let protocol = protocol("rule.protocol", &message.protocol)?;
+    let (protocol, only) = narrowed(message)?;
     let (port_min, port_max) = ports(protocol, message.port_min, message.port_max)?;
     let peer = match (message.cidr.as_str(), message.group.as_str()) {
         ("", "") => return Err(status::invalid("rule.cidr", "required: a range or a group")),
@@ -101,6 +172,8 @@ fn rule(
         port_min,
         port_max,
         peer,
+        only,
+        description: field::description("rule.description", &message.description)?,
     })
 }
 
@@ -127,11 +200,16 @@ impl SecurityGroupService for Service {
     ) -> Result<Response<v1::SecurityGroup>, Status> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
-        let create = |_: &State| {
+        let description = field::description("description", &change.description)?;
+        let create = |state: &State| {
+            let network = (!change.network.is_empty())
+                .then(|| resolve::network(state, permit.project, &change.network));
             Ok(Command::CreateSecurityGroup(CreateSecurityGroup {
                 project: permit.project,
                 id: SecurityGroupId(rand::random()),
                 name: name.clone(),
+                network: network.transpose()?.map(|it| it.id),
+                description: description.clone(),
                 rules: (
                     SecurityRuleId(rand::random()),
                     SecurityRuleId(rand::random()),
@@ -187,6 +265,12 @@ impl SecurityGroupService for Service {
         let project = permit.project;
         let wanted = change.rule.as_ref();
         let wanted = wanted.ok_or_else(|| status::invalid("rule", "required"))?;
+        if !wanted.labels.is_empty() {
+            return Err(status::invalid(
+                "rule.labels",
+                "use ChangeSecurityRules or SetLabels",
+            ));
+        }
         let add = |state: &State| {
             Ok(Command::AddSecurityRule(AddSecurityRule {
                 project,
@@ -203,15 +287,24 @@ impl SecurityGroupService for Service {
     ) -> Result<Response<v1::SecurityGroup>, Status> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
-        let rule: SecurityRuleId = change
-            .rule_id
-            .parse()
-            .map_err(|_| status::invalid("rule_id", "an id as sgr-0123456789abcdef"))?;
+        let rule = rule_id("rule_id", &change.rule_id)?;
         let remove = |state: &State| {
             let group = group(state, project, &change.security_group)?;
             Ok(Command::RemoveSecurityRule(project, group, rule))
         };
         made(project, &mutate(&self.0, &change, &permit, remove).await?)
+    }
+
+    async fn change_security_rules(
+        &self,
+        request: Request<v1::ChangeSecurityRulesRequest>,
+    ) -> Result<Response<v1::SecurityGroup>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let command = |state: &State| change_rules(state, permit.project, &change);
+        made(
+            permit.project,
+            &mutate(&self.0, &change, &permit, command).await?,
+        )
     }
 
     async fn set_instance_security_groups(

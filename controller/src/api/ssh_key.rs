@@ -85,6 +85,7 @@ fn import(
     id: SshKeyId,
     name: &Name,
     key: &PublicKey,
+    allow_duplicate: bool,
 ) -> Result<Command, Status> {
     let public_key = key.to_openssh();
     Ok(Command::ImportSshKey(ImportSshKey {
@@ -94,6 +95,7 @@ fn import(
         public_key: public_key.map_err(|error| status::fault("encoding a key", &error))?,
         fingerprint: key.fingerprint(HashAlg::Sha256).to_string(),
         algorithm: key.algorithm().to_string(),
+        allow_duplicate,
     }))
 }
 
@@ -163,7 +165,15 @@ impl SshKeyService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let key = parse(&change.public_key)?;
-        let import = |_: &State| import(permit.project, SshKeyId(rand::random()), &name, &key);
+        let import = |_: &State| {
+            import(
+                permit.project,
+                SshKeyId(rand::random()),
+                &name,
+                &key,
+                change.allow_duplicate,
+            )
+        };
         let done = mutate(&self.0, &change, &permit, import).await?;
         find(&done.state, made(&done)?).map(Response::new)
     }
@@ -182,7 +192,7 @@ impl SshKeyService for Service {
         };
         let generate = |_: &State| {
             let id = SshKeyId(rand::random());
-            import(permit.project, id, &name, pair(id).public_key())
+            import(permit.project, id, &name, pair(id).public_key(), false)
         };
         let done = mutate(&self.0, &change, &permit, generate).await?;
         // On a retry, this is the id that the first attempt registered.

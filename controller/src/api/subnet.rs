@@ -4,11 +4,11 @@ use nube_proto::v1;
 use nube_proto::v1::subnet_service_server::SubnetService;
 use nube_state::command::CreateSubnet;
 use nube_state::{Command, Network, Outcome, State, network};
-use nube_types::SubnetId;
 use nube_types::net::Ipv4Prefix;
+use nube_types::{ProjectId, SubnetId};
 use tonic::{Request, Response, Status};
 
-use super::mutate::{self, mutate};
+use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
@@ -24,6 +24,15 @@ fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
     shown.collect()
 }
 
+fn made(project: ProjectId, done: &Done) -> Result<Response<v1::Subnet>, Status> {
+    let Outcome::Subnet(id) = done.outcome else {
+        let seen = format!("{:?}", done.outcome);
+        return Err(status::fault("changing a subnet", &seen));
+    };
+    let (network, made) = resolve::subnet(&done.state, project, "", &id.to_string())?;
+    Ok(Response::new(convert::subnet(&done.state, network, &made)))
+}
+
 #[tonic::async_trait]
 impl SubnetService for Service {
     async fn create_subnet(
@@ -33,23 +42,38 @@ impl SubnetService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let range: Ipv4Prefix = field::prefix("cidr", &change.cidr)?;
-        let project = permit.project;
+        let zone = (!change.zone.is_empty()).then(|| field::host_name("zone", &change.zone));
+        let (project, zone) = (permit.project, zone.transpose()?);
         let create = |state: &State| {
+            let zones = super::instance_type::zones(state);
+            if let Some(zone) = zone.as_ref().filter(|it| !zones.contains(&it.to_string())) {
+                let rule = format!("`{zone}` has no hosts; choose from {}", zones.join(", "));
+                return Err(status::invalid("zone", rule));
+            }
             Ok(Command::CreateSubnet(CreateSubnet {
                 project,
                 network: resolve::network(state, project, &change.network)?.id,
                 id: SubnetId(rand::random()),
                 name: name.clone(),
                 range,
+                zone: zone.clone(),
+                public_addresses: change.public_addresses,
             }))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
-        let Outcome::Subnet(id) = done.outcome else {
-            let seen = format!("{:?}", done.outcome);
-            return Err(status::fault("making a subnet", &seen));
+        made(project, &mutate(&self.0, &change, &permit, create).await?)
+    }
+
+    async fn set_subnet_public_addresses(
+        &self,
+        request: Request<v1::SetSubnetPublicAddressesRequest>,
+    ) -> Result<Response<v1::Subnet>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let (project, on) = (permit.project, change.public_addresses);
+        let set = |state: &State| {
+            let (_, found) = resolve::subnet(state, project, &change.network, &change.subnet)?;
+            Ok(Command::SetSubnetPublicAddresses(project, found.id, on))
         };
-        let (network, made) = resolve::subnet(&done.state, project, "", &id.to_string())?;
-        Ok(Response::new(convert::subnet(&done.state, network, &made)))
+        made(project, &mutate(&self.0, &change, &permit, set).await?)
     }
 
     async fn get_subnet(

@@ -2,7 +2,7 @@
 
 use nube_proto::v1;
 use nube_state::command::{RebuildInstance, UpdateInstance};
-use nube_state::{Command, Instance, Kind, State};
+use nube_state::{Command, DiskFormat, Instance, Kind, State};
 use nube_types::limits::{INSTANCE_EXPIRY_SECONDS_MAX, SSH_KEYS_PER_INSTANCE_MAX};
 use nube_types::{ProjectId, SshKeyId, TimestampMs};
 use tonic::Status;
@@ -48,6 +48,7 @@ fn installed(state: &State, instance: &Instance, reference: &str) -> Result<SshK
 }
 
 pub fn command(
+    context: &Context,
     state: &State,
     project: ProjectId,
     request: &v1::UpdateInstanceRequest,
@@ -65,6 +66,14 @@ pub fn command(
     let name = name.transpose()?;
     let expires_at = expiry(state, request.expires_at_ms(), request.expires_in_seconds)?;
     let instance = resolve::instance(state, project, &request.instance)?;
+    let user_data = request.user_data.as_ref().map(|data| {
+        let image = state.images.get(&instance.image);
+        if image.is_some_and(|it| it.spec.disk_format == DiskFormat::Application) {
+            let rule = "an application's settings change only with a rebuild";
+            return Err(status::invalid("user_data", rule));
+        }
+        launch::user_data(context, project, data)
+    });
     let add = add
         .iter()
         .map(|key| Ok(resolve::ssh_key(state, project, key)?.id));
@@ -85,6 +94,7 @@ pub fn command(
         expires_at: expires_at.or(request.expires_at_ms.map(TimestampMs)),
         add_keys,
         remove_keys,
+        user_data_sealed: user_data.transpose()?,
         force: request.force,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     }))

@@ -188,6 +188,8 @@ impl Asked {
             info.get_ref().identity(parse)
         });
         let credentials = match (text("authorization"), certificate) {
+            // Set only in process, after a signature was verified.
+            _ if let Some(signed) = request.extensions().get::<Credentials>() => signed.clone(),
             (Some(header), _) => {
                 session::from_header(&context.secret, &context.config.cluster_id, &header)
                     .unwrap_or_else(|| Credentials::from_header(&header))

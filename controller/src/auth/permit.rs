@@ -7,7 +7,7 @@
 use std::ops::Deref;
 
 use nube_state::{AccessKey, AccessRole, Command};
-use nube_types::{PrincipalId, ProjectId};
+use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Status};
 
 use super::{Caller, Rule};
@@ -91,6 +91,17 @@ impl<'a> KeyPermissions<'a> {
             return Err(status::precondition("NO_SESSION", text));
         };
         Ok((Permit(self.0.clone()), Command::EndSession(key, session)))
+    }
+
+    /// Authorizes reading a key's secret for AWS clients. It would outlive a session.
+    pub fn signs(&self, key: Option<AccessKeyId>) -> Result<Permit, Status> {
+        let is_allowed = self.0.is_cluster_admin() || key.is_some() && key == self.0.access_key;
+        if is_allowed && self.0.session.is_none() {
+            return Ok(Permit(self.0.clone()));
+        }
+        let text = "you get AWS credentials only for the access key that you call with, and not \
+                    with a session token; a cluster admin gets them for any key";
+        Err(status::forbidden(text))
     }
 
     /// Authorizes creating a key. Only a cluster admin may do so for another principal, because a

@@ -117,6 +117,14 @@ impl Secret {
         base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes)
     }
 
+    /// The secret with which AWS clients sign as this key. Signature V4 needs the secret itself, and
+    /// the key's own is stored only as a hash.
+    #[must_use]
+    pub fn signing_secret(&self, key: &nube_state::AccessKey) -> String {
+        let context = [&key.id.0.to_be_bytes()[..], &key.secret_hash].concat();
+        hex::encode(&self.derive("aws-signing", &context)[..20])
+    }
+
     /// The key that signs a webhook's messages.
     #[must_use]
     pub fn webhook_key(&self, id: WebhookId) -> [u8; 32] {

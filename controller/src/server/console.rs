@@ -1,5 +1,5 @@
-//! Serves the web console to browsers, on ports and with connection limits of its own. Its pages
-//! call the API in process, through the same layers as calls from the network.
+//! Serves the web console and the EC2 endpoint, on ports and with connection limits of their own.
+//! Both call the API in process, through the same layers as calls from the network.
 
 use std::io;
 use std::pin::pin;
@@ -13,6 +13,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use nube_console::{Access, Services};
+use nube_ec2::Keys;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
@@ -20,9 +21,9 @@ use tonic::service::Routes;
 use tonic::transport::server::{Connected, TlsConnectInfo};
 use tower::{Layer, Service, ServiceExt};
 
-use super::RESETS_MAX;
 use super::listener::{self, Connection, Limits};
 use super::observe::Observe;
+use super::{RESETS_MAX, ec2};
 use crate::api;
 use crate::auth::Authorise;
 use crate::context::SharedContext;
@@ -76,7 +77,16 @@ pub async fn start(context: &SharedContext, tls: &TlsAcceptor, limits: Limits) -
     let context = Arc::clone(context);
     let routes = api::routes(&context).add_service(api::watch::Service(Arc::clone(&context)));
     let routes = routes.prepare();
-    let services = move |peer| services(&context, &routes, peer);
+    let services = move |peer: TlsConnectInfo<Connection>| {
+        let source = peer.get_ref().remote().ip().to_string();
+        let services = services(&context, &routes, peer);
+        let keys = ec2::Connected {
+            context: Arc::clone(&context),
+            services: Arc::clone(&services.0),
+            source,
+        };
+        (services, Arc::new(keys) as Arc<dyn Keys>)
+    };
     tokio::spawn(serve(incoming, services));
     Ok(())
 }
@@ -101,16 +111,22 @@ fn services(
 
 async fn serve(
     mut incoming: listener::Incoming,
-    services: impl Fn(TlsConnectInfo<Connection>) -> Services,
+    services: impl Fn(TlsConnectInfo<Connection>) -> (Services, Arc<dyn Keys>),
 ) {
     let (router, http) = (nube_console::router(Access::Sessions), Arc::new(http()));
     while let Some(arrived) = incoming.next().await {
         let Ok(stream) = arrived else { continue };
-        let services = services(stream.connect_info());
+        let (services, keys) = services(stream.connect_info());
         let (router, http) = (router.clone(), Arc::clone(&http));
         let pages = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(services.clone());
-            router.clone().oneshot(request)
+            let (router, keys) = (router.clone(), Arc::clone(&keys));
+            async move {
+                match nube_ec2::is_for_endpoint(&request) {
+                    true => Ok(nube_ec2::serve(&*keys, request.map(nube_ec2::Body::new)).await),
+                    false => router.oneshot(request).await,
+                }
+            }
         });
         tokio::spawn(async move {
             let mut served = pin!(http.serve_connection_with_upgrades(TokioIo::new(stream), pages));

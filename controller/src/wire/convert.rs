@@ -19,12 +19,12 @@ use nube_types::{Labels, Mib, ProjectId, TimestampMs};
 pub use image::{blob, disk_format, disk_use, image, image_for, image_name, priced_image};
 pub use instance::{desired, host_failure, instance, instance_state, kind};
 pub use network::{
-    address, address_pool, elastic_of, load_balancer, network, protocol_word, security_group,
-    subnet, subnet_of, subnet_record,
+    address, address_pool, elastic_of, gateway, load_balancer, network, protocol_word, route_table,
+    security_group, subnet, subnet_of, subnet_record,
 };
 pub use scaling_group::{group_member, scaling_group};
 
-fn id_or_empty(id: Option<impl ToString>) -> String {
+pub fn id_or_empty(id: Option<impl ToString>) -> String {
     id.map(|id| id.to_string()).unwrap_or_default()
 }
 
@@ -58,6 +58,7 @@ fn labels(state: &State, kind: Kind, id: u64) -> Labels {
 pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceType {
     let hour = price(state, &size.name, state.time);
     let hours = i64::try_from(nube_billing::price::HOURS_PER_MONTH).unwrap_or(i64::MAX);
+    let aliases = state::books::of(state).type_aliases.iter();
     v1::InstanceType {
         name: size.name.clone(),
         vcpus: size.vcpus,
@@ -68,6 +69,10 @@ pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceT
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
         retired: state::instance_type::is_retired(state, &size.name),
+        aliases: aliases
+            .filter(|(_, name)| **name == size.name)
+            .map(|(alias, _)| alias.clone())
+            .collect(),
     }
 }
 

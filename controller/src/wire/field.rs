@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use nube_billing::{UtcDay, UtcMonth};
-use nube_types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use nube_types::limits::{DESCRIPTION_CHARS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use nube_types::net::InvalidPrefix;
 use nube_types::{Labels, Name, Nanos, label};
 use tonic::Status;
@@ -57,6 +57,22 @@ pub fn sha256(field: &str, text: &str) -> Result<[u8; 32], Status> {
 /// The names of instance types are in lower case.
 pub fn instance_type(text: &str) -> String {
     text.to_ascii_lowercase()
+}
+
+/// The name of the type that a name or an alias stands for.
+pub fn type_or_alias(state: &nube_state::State, text: &str) -> String {
+    nube_state::instance_type::unalias(state, instance_type(text))
+}
+
+/// `None` for an empty text. Keeps an oversized one out of the log; `apply` checks the rest.
+pub fn description(field: &str, text: &str) -> Result<Option<String>, Status> {
+    if text.chars().nth(DESCRIPTION_CHARS_MAX).is_some() {
+        return Err(invalid(
+            field,
+            format!("at most {DESCRIPTION_CHARS_MAX} characters"),
+        ));
+    }
+    Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
 pub fn page_size(size: u32) -> Result<usize, Status> {

@@ -230,7 +230,10 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
         }
         Refusal::RevisionChanged { .. } => plain(Code::Aborted, "REVISION_CHANGED"),
         Refusal::ResourceChanged { .. } => plain(Code::Aborted, "RESOURCE_CHANGED"),
-        Refusal::Conflict { .. } => plain(Code::FailedPrecondition, "CONFLICT"),
+        Refusal::Conflict { .. } | Refusal::Blocked { .. } => {
+            plain(Code::FailedPrecondition, "CONFLICT")
+        }
+        Refusal::DuplicateRule(_) => plain(Code::AlreadyExists, "DUPLICATE_RULE"),
         Refusal::Protected(_) => plain(Code::FailedPrecondition, "PROTECTED"),
         Refusal::LastKey(_) => plain(Code::FailedPrecondition, "LAST_KEY"),
         Refusal::NotEmpty { .. } => plain(Code::FailedPrecondition, "NOT_EMPTY"),

@@ -31,7 +31,11 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         return Outcome::Refused(Refusal::Initialisation("not initialised yet".to_owned()));
     }
     // Only what a client requested is audited.
-    let note = |state: &State, when| envelope.request.and_then(|_| command.note(state, when));
+    let audited = match command {
+        Command::Labeled(labeled) => &labeled.command,
+        command => command,
+    };
+    let note = |state: &State, when| envelope.request.and_then(|_| audited.note(state, when));
     let before = note(state, When::Before);
     let outcome = match command.run(state) {
         Ok(outcome) => outcome,

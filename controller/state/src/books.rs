@@ -1,7 +1,7 @@
 //! The cluster's billing settings, and how far its months are closed. The table is empty until
 //! something differs from the defaults.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Seller;
@@ -33,6 +33,9 @@ pub struct Books {
     /// Earlier months predate invoices, and close only on request.
     #[n(6)]
     pub upgraded_in: Option<UtcMonth>,
+    /// The type that each alias stands for.
+    #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
+    pub type_aliases: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -62,6 +65,7 @@ pub fn of(state: &State) -> &Books {
         closing: None,
         confirmed: None,
         upgraded_in: None,
+        type_aliases: BTreeMap::new(),
     };
     state.books.get(&0).unwrap_or(&DEFAULTS)
 }

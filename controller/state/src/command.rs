@@ -7,9 +7,9 @@ use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
-    AccessKeyId, AddressId, BackupId, ImageId, InstanceId, LoadBalancerId, NetworkId, NodeId,
-    OperationId, PrincipalId, ProjectId, RequestId, ScalingGroupId, SecurityGroupId,
-    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
+    AccessKeyId, AddressId, BackupId, GatewayId, ImageId, InstanceId, LoadBalancerId, NetworkId,
+    NodeId, OperationId, PrincipalId, ProjectId, RequestId, RouteTableId, ScalingGroupId,
+    SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
 };
 
 pub use crate::access_key::CreateAccessKey;
@@ -40,6 +40,7 @@ pub use crate::instance::update::UpdateInstance;
 pub use crate::invoice::CreditInvoice;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
 pub use crate::label::SetLabels;
+pub use crate::label::along::Labeled;
 pub use crate::load_balancer::command::{
     CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
 };
@@ -57,7 +58,9 @@ pub use crate::project::command::{CreateProject, SetProjectIsolation};
 pub use crate::scaling_group::autoscale::AutoscaleGroup;
 pub use crate::scaling_group::change::{CreateScalingGroup, PolicyChange, UpdateScalingGroup};
 pub use crate::scaling_group::step::StepScalingGroup;
-pub use crate::security_group::command::{AddSecurityRule, CreateSecurityGroup};
+pub use crate::security_group::command::{
+    AddSecurityRule, ChangeSecurityRules, CreateSecurityGroup,
+};
 use crate::session::{self, Session};
 use crate::snapshot::CreateSnapshot;
 pub use crate::ssh_key::ImportSshKey;
@@ -75,10 +78,10 @@ pub use crate::volume::host::ReportStorage;
 use crate::webhook::{CreateWebhook, RecordDelivery, WebhookKey};
 use crate::{
     InstanceType, NodeFacts, Outcome, Quota, Refusal, State, access_key, account, address, archive,
-    budget, closing, eviction, exec, hash_check, image, instance, instance_type, invoice,
+    budget, closing, eviction, exec, gateway, hash_check, image, instance, instance_type, invoice,
     join_token, label, load_balancer, member, network, node, onboarding, operator, price,
-    principal, project, scaling_group, security_group, snapshot, ssh_key, state, subnet, tick,
-    traffic, trust, upload, version, webhook,
+    principal, project, route_table, scaling_group, security_group, snapshot, ssh_key, state,
+    subnet, tick, traffic, trust, upload, version, webhook,
 };
 
 /// One log entry.
@@ -390,4 +393,32 @@ commands! {
     114 RunBackupSchedule { 0 origin: Origin, 1 operation: OperationId } => backup::schedule::run;
     /// Revokes a session token.
     115 EndSession { 0 key: AccessKeyId, 1 login: Session } => session::end, After session::note_end;
+    /// Its audit record is that of the command in it.
+    116 Labeled(c: Box<Labeled>) => label::along::run;
+    117 SetSubnetPublicAddresses { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
+        => subnet::set_public_addresses, After subnet::note_public_addresses;
+    118 ChangeSecurityRules(c: ChangeSecurityRules)
+        => security_group::change_rules, After security_group::command::note_change_rules;
+    119 CreateGateway { 0 project: ProjectId, 1 id: GatewayId }
+        => gateway::create, After gateway::note_create;
+    /// `None` detaches it.
+    120 AttachGateway { 0 project: ProjectId, 1 id: GatewayId, 2 network: Option<NetworkId> }
+        => gateway::attach, After gateway::note_attach;
+    /// Refused while it is attached.
+    121 DeleteGateway { 0 project: ProjectId, 1 id: GatewayId }
+        => gateway::delete, Before gateway::note_delete;
+    122 CreateRouteTable { 0 project: ProjectId, 1 id: RouteTableId, 2 network: NetworkId }
+        => route_table::create, After route_table::note_create;
+    /// `None` removes the route.
+    123 SetDefaultRoute { 0 project: ProjectId, 1 id: RouteTableId, 2 gateway: Option<GatewayId> }
+        => route_table::set_route, After route_table::note_route;
+    /// `None` returns the subnet to the main table.
+    124 SetSubnetRouteTable { 0 project: ProjectId, 1 subnet: SubnetId, 2 table: Option<RouteTableId> }
+        => route_table::associate, After route_table::note_associate;
+    /// Refused while subnets are associated with it.
+    125 DeleteRouteTable { 0 project: ProjectId, 1 id: RouteTableId }
+        => route_table::delete, Before route_table::note_delete;
+    /// `None` removes the alias.
+    126 SetInstanceTypeAlias { 0 alias: String, 1 name: Option<String> }
+        => instance_type::set_alias, After instance_type::note_alias;
 }

@@ -6,14 +6,14 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::Mib;
-use nube_types::limits::IMAGE_DISK_BYTES_MAX;
+use nube_types::limits::{IMAGE_DISK_BYTES_MAX, NAME_BYTES_MAX, TYPE_ALIASES_MAX};
 
 use crate::event::Note;
 use crate::image::Image;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
-use crate::{books, price};
+use crate::{books, price, resource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InstanceType {
@@ -134,6 +134,8 @@ pub(crate) fn create(
             "name",
             format!("`{shown}` exists, and its sizes cannot change; choose another name"),
         )
+    } else if books::of(state).type_aliases.contains_key(&size.name) {
+        ("name", format!("`{shown}` is an alias; remove that first"))
     } else if !(1..=255).contains(&size.vcpus) {
         ("vcpus", format!("{} is not 1 to 255", size.vcpus))
     } else if !(64..=4 << 20).contains(&size.memory.0) {
@@ -169,6 +171,60 @@ pub(crate) fn set_retired(
     });
     state.placement_revision = state.index;
     Ok(Outcome::Done)
+}
+
+/// The name of the type that a name or an alias stands for.
+#[must_use]
+pub fn unalias(state: &State, name: String) -> String {
+    books::of(state)
+        .type_aliases
+        .get(&name)
+        .cloned()
+        .unwrap_or(name)
+}
+
+pub(crate) fn set_alias(
+    state: &mut State,
+    alias: String,
+    name: Option<String>,
+) -> Result<Outcome, Refusal> {
+    let is_part = |part: &str| {
+        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        !part.is_empty() && part.bytes().all(allowed)
+    };
+    let shown: String = alias.chars().take(70).collect();
+    let shown = shown.escape_debug();
+    if alias.len() > NAME_BYTES_MAX || !alias.contains('.') || !alias.split('.').all(is_part) {
+        let rule = format!("`{shown}` must be a family and a size, as in t3.micro");
+        return Err(Refusal::invalid("alias", rule));
+    }
+    if state.instance_types.get(&alias).is_some() {
+        let rule = format!("`{shown}` is the name of a type; choose another");
+        return Err(Refusal::invalid("alias", rule));
+    }
+    if let Some(name) = &name {
+        if state.instance_types.get(name).is_none() {
+            return Err(Refusal::not_found(Kind::InstanceType, name));
+        }
+        let others = books::of(state)
+            .type_aliases
+            .keys()
+            .filter(|it| **it != alias);
+        resource::check_room("aliases of types", others.count(), TYPE_ALIASES_MAX)?;
+    }
+    books::update(state, |books| {
+        match name {
+            Some(name) => books.type_aliases.insert(alias, name),
+            None => books.type_aliases.remove(&alias),
+        };
+    });
+    state.placement_revision = state.index;
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_alias(_: &State, alias: String, name: Option<String>) -> Note {
+    let detail = name.map_or("removed".to_owned(), |name| format!("for {name}"));
+    Note::new("type.alias", Kind::InstanceType, &alias, &alias).detail(detail)
 }
 
 pub(crate) fn note_create(_: &State, size: InstanceType, _: u64) -> Note {

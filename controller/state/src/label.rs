@@ -1,13 +1,16 @@
 //! Labels of a project's resources. An instance has them in its record. All others are in one
 //! table, because some resources, such as a network's first subnet, have no record.
 
+pub mod along;
 pub mod history;
 
 use minicbor::{Decode, Encode};
 use nube_billing::Subject;
+use nube_types::limits::RULE_LABELS_BYTES_MAX;
 use nube_types::{
-    AddressId, BackupId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId, ProjectId,
-    ScalingGroupId, SecurityGroupId, SnapshotId, SshKeyId, SubnetId, VolumeId, label,
+    AddressId, BackupId, GatewayId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId,
+    OperationId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId, SecurityRuleId,
+    SnapshotId, SshKeyId, SubnetId, VolumeId, label,
 };
 
 use crate::event::Note;
@@ -16,7 +19,7 @@ use crate::resource::{self, Resource};
 use crate::state::State;
 use crate::table::Record;
 use crate::{Address, Backup, Image, LoadBalancer, ScalingGroup, Snapshot, SshKey, Subnet, Volume};
-use crate::{instance, network, project, security_group, subnet};
+use crate::{Operation, gateway, instance, network, project, route_table, security_group, subnet};
 
 /// The labels of one resource; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -59,6 +62,19 @@ pub struct SetLabels {
     pub if_revision: Option<u64>,
 }
 
+impl SetLabels {
+    pub(crate) fn adding(project: ProjectId, kind: Kind, id: u64, labels: &Labels) -> Self {
+        Self {
+            project,
+            kind,
+            id,
+            set: labels.clone(),
+            remove: Vec::new(),
+            if_revision: None,
+        }
+    }
+}
+
 /// A resource that can have labels.
 pub struct Target {
     pub id: String,
@@ -74,16 +90,44 @@ impl Target {
             revision: record.revision(),
         }
     }
+
+    fn unnamed(id: impl ToString, revision: u64) -> Self {
+        Self {
+            id: id.to_string(),
+            name: String::new(),
+            revision,
+        }
+    }
 }
 
 pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Target, Refusal> {
     use resource::owned;
     Ok(match kind {
-        Kind::Instance => Target::of(instance::living(state, project, InstanceId(id))?),
+        Kind::Instance | Kind::RootDisk | Kind::Port => {
+            Target::of(instance::living(state, project, InstanceId(id))?)
+        }
+        Kind::Gateway => {
+            let found = gateway::find(state, project, GatewayId(id))?;
+            Target::unnamed(found.id, found.revision)
+        }
+        Kind::RouteTable => {
+            let found = route_table::find(state, project, RouteTableId(id))?;
+            Target::unnamed(found.id, found.revision)
+        }
+        Kind::SecurityRule => {
+            let group = security_group::with_rule(state, project, SecurityRuleId(id))?;
+            Target::unnamed(SecurityRuleId(id), group.revision)
+        }
         Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
         Kind::Snapshot => Target::of(owned::<Snapshot>(state, project, &SnapshotId(id))?),
         Kind::Volume => Target::of(owned::<Volume>(state, project, &VolumeId(id))?),
-        Kind::Backup => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
+        // A backup can have labels while its operation is running.
+        Kind::Backup => match owned::<Operation>(state, project, &OperationId(id)) {
+            Ok(it) if it.is_running() && it.as_backup().is_some() => {
+                Target::unnamed(BackupId(id), it.revision)
+            }
+            _ => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
+        },
         Kind::SshKey => Target::of(owned::<SshKey>(state, project, &SshKeyId(id))?),
         Kind::Address => Target::of(owned::<Address>(state, project, &AddressId(id))?),
         Kind::Network => Target::of(network::find(state, project, NetworkId(id))?),
@@ -94,12 +138,12 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             Target::of(owned::<ScalingGroup>(state, project, &ScalingGroupId(id))?)
         }
         Kind::Subnet => match network::find(state, project, NetworkId(id)) {
-            Ok(network) => Target {
+            Ok(network) if !network.without_subnet => Target {
                 id: subnet::first_id(network.id).to_string(),
                 name: network::DEFAULT.to_owned(),
                 revision: network.revision,
             },
-            Err(_) => Target::of(owned::<Subnet>(state, project, &SubnetId(id))?),
+            _ => Target::of(owned::<Subnet>(state, project, &SubnetId(id))?),
         },
         Kind::SecurityGroup => {
             let id = SecurityGroupId(id);
@@ -147,6 +191,10 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
     }
     labels.extend(command.set.clone());
     label::check(&labels).map_err(|rule| Refusal::invalid("labels", rule))?;
+    if kind == Kind::SecurityRule && label::bytes(&labels) > RULE_LABELS_BYTES_MAX {
+        let rule = format!("a rule has at most {RULE_LABELS_BYTES_MAX} bytes of labels");
+        return Err(Refusal::invalid("labels", rule));
+    }
     if labels == before {
         return Ok(Outcome::Made(id));
     }
@@ -204,11 +252,27 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
         Kind::ScalingGroup => touch!(scaling_groups, ScalingGroupId),
         Kind::Subnet => touch!(subnets, SubnetId) || touch!(networks, NetworkId),
         Kind::SecurityGroup => touch!(security_groups, SecurityGroupId),
-        _ => touch!(projects, ProjectId),
+        Kind::RootDisk | Kind::Port => touch!(instances, InstanceId),
+        Kind::Project => touch!(projects, ProjectId),
+        _ => false,
     };
-    // The default group has no record until it is first changed.
-    if !is_touched && let Some(group) = security_group::find(state, project, SecurityGroupId(id)) {
-        security_group::store(state, group);
+    // These may have no record until they are first changed.
+    match kind {
+        _ if is_touched => {}
+        Kind::SecurityGroup | Kind::SecurityRule => {
+            let of_rule = || security_group::with_rule(state, project, SecurityRuleId(id)).ok();
+            let group = security_group::find(state, project, SecurityGroupId(id));
+            if let Some(group) = group.or_else(of_rule) {
+                security_group::store(state, group);
+            }
+        }
+        Kind::Gateway if let Ok(found) = gateway::find(state, project, GatewayId(id)) => {
+            gateway::store(state, found);
+        }
+        Kind::RouteTable if let Ok(found) = route_table::find(state, project, RouteTableId(id)) => {
+            route_table::store(state, found);
+        }
+        _ => {}
     }
 }
 

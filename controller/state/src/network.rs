@@ -21,8 +21,8 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::{self, ProjectUse};
 use crate::resource;
 use crate::state::State;
-use crate::subnet;
 use crate::table::Record;
+use crate::{gateway, route_table, security_group, subnet};
 
 pub use crate::subnet::{SubnetView, subnets};
 pub(crate) use allocate::{Ask, allocate, expire, release, usable, waits_until};
@@ -66,6 +66,12 @@ pub struct Network {
     /// Log index of the last change; 0 for an unchanged default network.
     #[n(9)]
     pub revision: u64,
+    /// It has no first subnet. `base` and `prefix_length` are the range that contains its subnets.
+    #[cbor(n(10), skip_if = "std::ops::Not::not")]
+    pub without_subnet: bool,
+    /// The first subnet's [`crate::Subnet::public_addresses`].
+    #[cbor(n(11), skip_if = "std::ops::Not::not")]
+    pub public_addresses: bool,
 }
 
 impl Record for Network {
@@ -99,12 +105,6 @@ impl Network {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_ref().map_or(DEFAULT, Name::as_str)
-    }
-
-    /// The host responds on this address.
-    #[must_use]
-    pub fn gateway(&self) -> Ipv4Addr {
-        Ipv4Addr::from(self.base + 1)
     }
 
     #[must_use]
@@ -155,6 +155,8 @@ pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) ->
         isolated: false,
         created_at: TimestampMs(0),
         revision: 0,
+        without_subnet: false,
+        public_addresses: false,
     }
 }
 
@@ -232,18 +234,26 @@ pub(crate) fn put(state: &mut State, network: Network) {
     state.networks.put(network);
 }
 
-/// Whether no network or subnet has these digits. A first subnet shares its network's.
+/// Whether these digits are unused. A network shares its own with its first subnet, its gateway and
+/// its main route table.
 pub(crate) fn id_is_free(state: &State, digits: u64) -> bool {
     digits != PUBLIC.0
         && state.networks.get(&NetworkId(digits)).is_none()
         && state.subnets.get(&SubnetId(digits)).is_none()
+        && !gateway::has_digits(state, digits)
+        && !route_table::has_digits(state, digits)
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateNetwork) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     subnet::check_range(command.range)?;
     resource::check_name(of_project(state, command.project), &command.name)?;
-    if !id_is_free(state, command.id.0) {
+    if command.without_subnet && !command.isolated {
+        let rule = "required without a subnet; attach a gateway and add a route afterwards";
+        return Err(Refusal::invalid("isolated", rule));
+    }
+    let is_group = command.without_subnet && security_group::has_digits(state, command.id.0);
+    if !id_is_free(state, command.id.0) || is_group {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
     resource::check_room(
@@ -265,7 +275,12 @@ pub(crate) fn create(state: &mut State, command: &CreateNetwork) -> Result<Outco
         isolated: command.isolated,
         created_at: state.time,
         revision: state.index,
+        without_subnet: command.without_subnet,
+        public_addresses: false,
     };
+    if network.without_subnet {
+        security_group::create_for_network(state, &network);
+    }
     put(state, network);
     Ok(Outcome::Network(command.id))
 }
@@ -276,14 +291,19 @@ pub(crate) fn set_gateway(
     id: NetworkId,
     attached: bool,
 ) -> Result<Outcome, Refusal> {
-    let mut network = find(state, project, id)?.clone();
+    let network = find(state, project, id)?.clone();
     if network.isolated == attached {
-        network.isolated = !attached;
-        network.revision = state.index;
-        put(state, network);
-        touch(state, id);
+        gateway::follow(state, &network, attached);
+        set_isolated(state, network, !attached);
     }
     Ok(Outcome::Network(id))
+}
+
+pub(crate) fn set_isolated(state: &mut State, mut network: Network, isolated: bool) {
+    network.isolated = isolated;
+    network.revision = state.index;
+    touch(state, network.id);
+    put(state, network);
 }
 
 pub(crate) fn delete(
@@ -292,7 +312,7 @@ pub(crate) fn delete(
     id: NetworkId,
 ) -> Result<Outcome, Refusal> {
     let network = find(state, project, id)?.clone();
-    let Some(name) = network.name else {
+    let Some(name) = network.name.clone() else {
         return Err(Refusal::Invalid {
             field: "network".to_owned(),
             rule: "the default network stays as long as its project".to_owned(),
@@ -304,6 +324,11 @@ pub(crate) fn delete(
         ("instances", u64::from(port_count(state, id))),
         ("load balancers", load_balancers(state, id).count() as u64),
         ("further subnets", subnet::further(state, id).count() as u64),
+        (
+            "route tables",
+            route_table::further(state, &network).count() as u64,
+        ),
+        ("security groups", security_group::count_in(state, &network)),
     ] {
         if count > 0 {
             let (kind, what) = (Kind::Network, what.to_owned());
@@ -319,8 +344,13 @@ pub(crate) fn delete(
     Ok(Outcome::Done)
 }
 
-/// Removes a network and its subnets.
+/// Removes a network and what it has of its own.
 pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
+    if let Some(network) = state.networks.get(&id).cloned() {
+        gateway::forget_network(state, &network);
+        route_table::forget_network(state, &network);
+        security_group::forget_network(state, &network);
+    }
     let subnets: Vec<SubnetId> = subnet::further(state, id).map(|s| s.id).collect();
     for subnet in subnets {
         state.derived.network.subnets.remove(&(id, subnet));

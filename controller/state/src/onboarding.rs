@@ -42,20 +42,19 @@ pub(crate) fn onboard(state: &mut State, command: &OnboardProject) -> Result<Out
         ttl_ms: command.ttl_ms,
         made_with: command.made_with,
     };
-    // Any step may refuse, so they run on a copy.
-    let mut next = state.clone();
-    project::create(&mut next, &command.project)?;
-    principal::create(&mut next, &command.user)?;
-    principal::set_role(&mut next, &role)?;
-    let outcome = access_key::create(&mut next, &key)?;
-    let notes = [
-        principal::note_create(&next, &command.user),
-        principal::note_role(&next, &role),
-        access_key::note_create(&next, &key),
-    ];
-    next.notes.extend(notes);
-    *state = next;
-    Ok(outcome)
+    state.atomically(|state| {
+        project::create(state, &command.project)?;
+        principal::create(state, &command.user)?;
+        principal::set_role(state, &role)?;
+        let outcome = access_key::create(state, &key)?;
+        let notes = [
+            principal::note_create(state, &command.user),
+            principal::note_role(state, &role),
+            access_key::note_create(state, &key),
+        ];
+        state.notes.extend(notes);
+        Ok(outcome)
+    })
 }
 
 pub(crate) fn note(state: &State, command: &OnboardProject) -> Note {

@@ -309,6 +309,20 @@ pub enum Refusal {
         #[n(2)]
         why: String,
     },
+    /// Like [`Self::Conflict`], for resources without a name.
+    #[n(34)]
+    #[error("{kind} `{id}` {why}")]
+    Blocked {
+        #[n(0)]
+        kind: Kind,
+        #[n(1)]
+        id: String,
+        #[n(2)]
+        why: String,
+    },
+    #[n(35)]
+    #[error("the group already has the rule `{0}`")]
+    DuplicateRule(#[n(0)] String),
     /// The remaining voters would have no reachable quorum.
     #[n(21)]
     #[error("{0}")]
@@ -319,6 +333,16 @@ impl Refusal {
     pub(crate) fn conflict(kind: Kind, name: &Name, why: impl Into<String>) -> Self {
         let (name, why) = (name.clone(), why.into());
         Self::Conflict { kind, name, why }
+    }
+
+    pub(crate) fn blocked(kind: Kind, id: impl ToString, why: impl Into<String>) -> Self {
+        let (id, why) = (id.to_string(), why.into());
+        Self::Blocked { kind, id, why }
+    }
+
+    pub(crate) fn not_found(kind: Kind, id: impl ToString) -> Self {
+        let reference = id.to_string();
+        Self::NotFound { kind, reference }
     }
 
     pub(crate) fn invalid(field: &str, rule: impl Into<String>) -> Self {

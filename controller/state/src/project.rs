@@ -391,6 +391,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     if let Some(network) = network::default_of(state, id).map(|network| network.id) {
         network::forget(state, id, network);
     }
+    crate::gateway::forget_project(state, id);
     crate::principal::forget_project(state, id);
     crate::access_key::forget_project(state, id);
     crate::account::forget_project(state, &project);

@@ -1,6 +1,6 @@
 //! Registered SSH public keys. The API has parsed the keys already. This file makes
-//! sure that names and fingerprints are unique in a project, and limits the number of
-//! keys.
+//! sure that names, and by default fingerprints, are unique in a project, and limits the
+//! number of keys.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::SSH_KEYS_PER_PROJECT_MAX;
@@ -24,7 +24,7 @@ pub struct SshKey {
     /// The key in OpenSSH form, without options.
     #[n(3)]
     pub public_key: String,
-    /// `SHA256:…`, unique in the project.
+    /// For example `SHA256:…`.
     #[n(4)]
     pub fingerprint: String,
     /// For example `ssh-ed25519`.
@@ -52,7 +52,7 @@ pub(crate) fn import(state: &mut State, command: &ImportSshKey) -> Result<Outcom
     resource::check_name(of_project(state, command.project), &command.name)?;
     let mut count = 0;
     for key in of_project(state, command.project) {
-        if key.fingerprint == command.fingerprint {
+        if key.fingerprint == command.fingerprint && !command.allow_duplicate {
             return Err(Refusal::DuplicateSshKey {
                 name: key.name.clone(),
                 fingerprint: key.fingerprint.clone(),
@@ -103,12 +103,15 @@ pub struct ImportSshKey {
     /// OpenSSH form without options.
     #[n(3)]
     pub public_key: String,
-    /// `SHA256:…`, unique in the project.
+    /// For example `SHA256:…`.
     #[n(4)]
     pub fingerprint: String,
     /// For example `ssh-ed25519`.
     #[n(5)]
     pub algorithm: String,
+    /// The same key may be registered under another name.
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub allow_duplicate: bool,
 }
 
 pub(crate) fn note_import(_: &State, c: &ImportSshKey) -> Note {

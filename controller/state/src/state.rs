@@ -281,6 +281,17 @@ impl State {
             .filter_map(|(_, id)| self.instances.get(id))
     }
 
+    /// Runs steps of which any may refuse, on a copy that replaces the state if none does.
+    pub(crate) fn atomically(
+        &mut self,
+        steps: impl FnOnce(&mut Self) -> Result<Outcome, Refusal>,
+    ) -> Result<Outcome, Refusal> {
+        let mut next = self.clone();
+        let outcome = steps(&mut next)?;
+        *self = next;
+        Ok(outcome)
+    }
+
     /// Moves out what changed since the last call, for the store.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let mut changes = Vec::new();

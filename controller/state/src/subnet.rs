@@ -1,7 +1,7 @@
 //! Subnets: address ranges in a network.
 //!
 //! A network's first subnet is part of the network's record, shares its id digits and is deleted
-//! with it. Additional subnets have their own records.
+//! with it. Additional subnets have their own records. A network can also have only those.
 
 use std::net::Ipv4Addr;
 
@@ -43,6 +43,12 @@ pub struct Subnet {
     /// Log index of the last change.
     #[n(7)]
     pub revision: u64,
+    /// The proposer of a launch in it chooses hosts of this zone.
+    #[n(8)]
+    pub zone: Option<Name>,
+    /// Instances get an ephemeral address unless their launch says otherwise.
+    #[cbor(n(9), skip_if = "std::ops::Not::not")]
+    pub public_addresses: bool,
 }
 
 owned_resource!(Subnet, SubnetId, takes: takes);
@@ -66,6 +72,8 @@ pub struct SubnetView {
     pub created_at: TimestampMs,
     /// Log index of the last change.
     pub revision: u64,
+    pub zone: Option<Name>,
+    pub public_addresses: bool,
 }
 
 #[must_use]
@@ -79,30 +87,94 @@ pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
     let Some(network) = state.networks.get(&network) else {
         return Vec::new();
     };
-    let view = |id, name: &str, range: Ipv4Prefix, created_at, revision| {
-        let held = held(state, network.id, range);
-        SubnetView {
-            id,
-            name: name.to_owned(),
-            range,
-            gateway: Ipv4Addr::from_bits(range.address().to_bits() + 1),
-            free: network::usable(range).saturating_sub(held),
-            created_at,
-            revision,
-        }
-    };
-    let first = view(
-        first_id(network.id),
-        network::DEFAULT,
-        network.range(),
-        network.created_at,
-        network.revision,
-    );
-    let mut further: Vec<_> = further(state, network.id)
-        .map(|s| view(s.id, s.name.as_str(), s.range, s.created_at, s.revision))
-        .collect();
+    let mut further: Vec<_> = further(state, network.id).cloned().collect();
     further.sort_by_key(|subnet| (subnet.created_at, subnet.id));
-    std::iter::once(first).chain(further).collect()
+    let all = first(network).into_iter().chain(further);
+    all.map(|subnet| subnet.view(state)).collect()
+}
+
+impl Subnet {
+    #[must_use]
+    pub fn view(&self, state: &State) -> SubnetView {
+        let held = held(state, self.network, self.range);
+        SubnetView {
+            id: self.id,
+            name: self.name.to_string(),
+            range: self.range,
+            gateway: gateway(self.range),
+            free: network::usable(self.range).saturating_sub(held),
+            created_at: self.created_at,
+            revision: self.revision,
+            zone: self.zone.clone(),
+            public_addresses: self.public_addresses,
+        }
+    }
+}
+
+/// Every host responds on this address of a range.
+#[must_use]
+pub fn gateway(range: Ipv4Prefix) -> Ipv4Addr {
+    Ipv4Addr::from_bits(range.address().to_bits().saturating_add(1))
+}
+
+/// The first subnet, as if it had a record.
+fn first(network: &Network) -> Option<Subnet> {
+    (!network.without_subnet).then(|| Subnet {
+        id: first_id(network.id),
+        project: network.project,
+        network: network.id,
+        name: Name::new(network::DEFAULT).expect("a host name"),
+        range: network.range(),
+        next_offset: network.next_offset,
+        created_at: network.created_at,
+        revision: network.revision,
+        zone: None,
+        public_addresses: network.public_addresses,
+    })
+}
+
+/// The subnet that an address of a network lies in.
+#[must_use]
+pub fn around(state: &State, network: &Network, address: u32) -> Option<Subnet> {
+    let has = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
+    let later = || further(state, network.id).find(|it| has(it)).cloned();
+    first(network).filter(has).or_else(later)
+}
+
+pub(crate) fn may_give_public_addresses(state: &State, id: NetworkId) -> bool {
+    let network = state.networks.get(&id);
+    network.is_some_and(|it| it.public_addresses)
+        || further(state, id).any(|it| it.public_addresses)
+}
+
+/// Another project's subnet is not found.
+pub(crate) fn network_of(
+    state: &State,
+    project: ProjectId,
+    id: SubnetId,
+) -> Result<&Network, Refusal> {
+    match network::find(state, project, NetworkId(id.0)) {
+        Ok(network) if !network.without_subnet => Ok(network),
+        _ => {
+            let subnet: &Subnet = resource::owned(state, project, &id)?;
+            network::find(state, project, subnet.network)
+        }
+    }
+}
+
+pub(crate) fn set_public_addresses(
+    state: &mut State,
+    project: ProjectId,
+    id: SubnetId,
+    on: bool,
+) -> Result<Outcome, Refusal> {
+    let (network, index) = (network_of(state, project, id)?.id, state.index);
+    let change = |it: &mut Subnet| (it.public_addresses, it.revision) = (on, index);
+    if !state.subnets.update(&id, change) {
+        let change = |it: &mut Network| (it.public_addresses, it.revision) = (on, index);
+        state.networks.update(&network, change);
+    }
+    Ok(Outcome::Subnet(id))
 }
 
 /// A network's additional subnets in id order.
@@ -161,6 +233,13 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
 pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcome, Refusal> {
     let network = network::find(state, command.project, command.network)?;
     check_range(command.range)?;
+    if network.without_subnet && !network.range().contains(command.range) {
+        let (range, whole) = (command.range, network.range());
+        return Err(invalid(
+            "cidr",
+            format!("{range} is not in the network's range {whole}"),
+        ));
+    }
     let name = command.name.clone();
     let existing = subnets(state, network.id);
     if existing.iter().any(|subnet| subnet.name == name.as_str()) {
@@ -189,6 +268,8 @@ pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcom
         next_offset: 0,
         created_at: state.time,
         revision: state.index,
+        zone: command.zone.clone(),
+        public_addresses: command.public_addresses,
     };
     state.derived.network.note_subnet(&subnet);
     state.subnets.put(subnet);
@@ -201,7 +282,7 @@ pub(crate) fn delete(
     project: ProjectId,
     id: SubnetId,
 ) -> Result<Outcome, Refusal> {
-    let is_first = |network: &Network| network.project == project;
+    let is_first = |network: &Network| network.project == project && !network.without_subnet;
     if state.networks.get(&NetworkId(id.0)).is_some_and(is_first) {
         let rule = "a network's first subnet goes with its network";
         return Err(invalid("subnet", rule));
@@ -221,6 +302,7 @@ pub(crate) fn delete(
     let key = (subnet.network, id);
     state.derived.network.subnets.remove(&key);
     state.subnets.remove(&id);
+    crate::route_table::forget_subnet(state, project, id);
     crate::label::forget(state, Kind::Subnet, id.0);
     network::touch(state, subnet.network);
     Ok(Outcome::Done)
@@ -240,6 +322,10 @@ pub struct CreateSubnet {
     pub name: Name,
     #[n(4)]
     pub range: Ipv4Prefix,
+    #[n(5)]
+    pub zone: Option<Name>,
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub public_addresses: bool,
 }
 
 pub(crate) fn note_create(state: &State, c: &CreateSubnet) -> Note {
@@ -251,4 +337,14 @@ pub(crate) fn note_create(state: &State, c: &CreateSubnet) -> Note {
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SubnetId) -> Note {
     Note::about::<Subnet>("subnet.delete", state, &id).of(project)
+}
+
+pub(crate) fn note_public_addresses(
+    state: &State,
+    project: ProjectId,
+    id: SubnetId,
+    on: bool,
+) -> Note {
+    let note = Note::about::<Subnet>("subnet.public_addresses", state, &id);
+    note.of(project).detail(if on { "on" } else { "off" })
 }

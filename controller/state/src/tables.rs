@@ -19,6 +19,7 @@ use crate::books::Books;
 use crate::codec::StoredTable;
 use crate::event::{Event, Note};
 use crate::eviction::Eviction;
+use crate::gateway::Gateway;
 use crate::hash_check::Marks;
 use crate::image::Image;
 use crate::instance::Instance;
@@ -38,6 +39,7 @@ use crate::placement::Placement;
 use crate::principal::Principal;
 use crate::project::Project;
 use crate::request::RememberedRequest;
+use crate::route_table::RouteTable;
 use crate::scaling_group::{GroupMember, ScalingGroup};
 use crate::security_group::SecurityGroup;
 use crate::session::EndedSessions;
@@ -107,6 +109,10 @@ kinds! {
     22: Volume "volume";
     23: Backup "backup";
     24: Operation "operation";
+    25: Gateway "gateway";
+    26: RouteTable "route_table";
+    27: RootDisk "root_disk";
+    28: Port "port";
 }
 
 /// Watched records report their owner.
@@ -238,6 +244,8 @@ tables! {
     44: backup_schedules: BackupSchedule;
     45: operations: Operation, watched;
     46: ended_sessions: EndedSessions;
+    47: gateways: Gateway;
+    48: route_tables: RouteTable;
 }
 
 impl State {

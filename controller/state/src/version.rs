@@ -4,9 +4,10 @@
 //! | version | enables |
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
-//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions |
+//! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
 
 use minicbor::{Decode, Encode};
+use nube_types::limits::LABELS_MAX;
 
 use crate::command::Command;
 use crate::event::Note;
@@ -48,6 +49,14 @@ pub fn needed(command: &Command) -> u32 {
         Command::EndSession(..) => SESSIONS,
         _ if command.number() >= 62 => BILLING,
         Command::LaunchInstances(launch) if launch.options.is_some() => 1,
+        Command::LaunchInstances(launch) if launch.labels.len() > LABELS_MAX => 1,
+        Command::CreateNetwork(it) if it.without_subnet => 1,
+        Command::CreateSubnet(it) if it.zone.is_some() || it.public_addresses => 1,
+        Command::CreateSecurityGroup(it) if it.network.is_some() || it.description.is_some() => 1,
+        Command::AddSecurityRule(it) if it.rule.only.is_some() || it.rule.description.is_some() => {
+            1
+        }
+        Command::ImportSshKey(it) if it.allow_duplicate => 1,
         // Version 0 applies the rules for hosts' labels to these too.
         Command::CreateLoadBalancer(it)
             if nube_types::label::check_node(&it.target_labels).is_err() =>

@@ -31,7 +31,7 @@ use nube_types::{
 
 use fixture::{
     ALICE, IMAGE, KEY, OTHER, PROJECT, TestCluster, action, at_ms, groups, launch_one,
-    networks as net, observed, request, settings, storage,
+    networks as net, observed, request, routes, settings, storage,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -212,7 +212,8 @@ fn listed() -> Vec<(&'static str, Command)> {
         };
         (name, command)
     };
-    all.map(named).collect()
+    let routes = routes::scenario().into_iter().map(|it| ("routes", it));
+    all.map(named).chain(routes).collect()
 }
 
 /// In order of command number, with their optional fields set.
@@ -542,6 +543,30 @@ fn stored_state() -> State {
     state
 }
 
+/// A state with a gateway, a route table, a network's own groups, an ephemeral address and an alias.
+fn routed_state() -> State {
+    let mut cluster = TestCluster::with_nodes(&[]);
+    // Of a first subnet.
+    let public = Command::SetSubnetPublicAddresses(PROJECT, SubnetId(fixture::NETWORK.0), true);
+    for command in [routes::ground(), routes::building(), vec![public]].concat() {
+        cluster.done(command);
+    }
+    let state = cluster.state;
+    assert_eq!((state.gateways.len(), state.route_tables.len()), (1, 1));
+    state
+}
+
+fn route_refusals() -> impl Iterator<Item = Refusal> {
+    let kinds = [Kind::Gateway, Kind::RouteTable, Kind::RootDisk, Kind::Port];
+    let blocked = kinds.map(|kind| Refusal::Blocked {
+        kind,
+        id: "web".to_owned(),
+        why: "what".to_owned(),
+    });
+    let duplicate = Refusal::DuplicateRule("what".to_owned());
+    blocked.into_iter().chain([duplicate])
+}
+
 fn storage_refusals() -> [Refusal; 3] {
     [Kind::Volume, Kind::Backup, Kind::Operation].map(|kind| Refusal::Conflict {
         kind,
@@ -705,6 +730,7 @@ fn outcomes() -> Vec<Outcome> {
         .chain(edit_refusals().map(Outcome::Refused))
         .chain([Outcome::Refused(of_kind(Kind::ScalingGroup))])
         .chain(storage_refusals().map(Outcome::Refused))
+        .chain(route_refusals().map(Outcome::Refused))
         .collect()
 }
 
@@ -870,6 +896,20 @@ fn a_snapshot_with_volumes_has_its_bytes() {
     );
 }
 
+#[test]
+fn a_snapshot_with_routes_has_its_bytes() {
+    let state = routed_state();
+    let bytes = codec::encode_snapshot(&state);
+    let read = codec::decode_snapshot(&bytes).expect("own bytes");
+    assert_eq!(codec::encode_snapshot(&read), bytes);
+    assert_eq!(read.derived.network, state.derived.network);
+    let hash = format!("state {}\n", hex(&codec::state_hash(&state)));
+    golden(
+        "snapshot_routes.hex",
+        &(hash + &with_hash("snapshot", &bytes)),
+    );
+}
+
 /// A state has one encoding: tables are never written empty or out of order.
 #[test]
 fn only_tables_with_records_are_written_and_in_order() {
@@ -993,6 +1033,7 @@ fn damaged_snapshots_never_panic() {
         edited_state(),
         grouped_state(),
         stored_state(),
+        routed_state(),
     ] {
         no_damage_panics(&state);
     }
@@ -1040,6 +1081,7 @@ fn rows_are_bound_to_their_keys_and_to_singletons() {
         edited_state(),
         grouped_state(),
         stored_state(),
+        routed_state(),
     ] {
         rows_are_bound(&state);
     }

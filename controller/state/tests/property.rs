@@ -12,6 +12,8 @@ mod fixture;
 mod groups;
 #[path = "property/networks.rs"]
 mod networks;
+#[path = "property/routes.rs"]
+mod routes;
 #[path = "property/settings.rs"]
 mod settings;
 #[path = "property/storage.rs"]
@@ -468,6 +470,7 @@ fn command() -> impl Strategy<Value = Command> {
         12 => settings::command(),
         6 => groups::command(),
         3 => storage::command(),
+        8 => routes::command(),
     ]
 }
 
@@ -490,6 +493,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         2 => settings::sequence(),
         1 => groups::sequence(),
         1 => storage::sequence(),
+        1 => routes::sequence(),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);

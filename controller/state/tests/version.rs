@@ -85,6 +85,28 @@ fn volumes_moves_backups_and_layers_need_version_1() {
 }
 
 #[test]
+fn routes_and_the_new_fields_of_older_commands_need_version_1() {
+    let commands = fixture::routes::scenario();
+    let numbers: BTreeSet<_> = commands.iter().map(Command::number).collect();
+    assert!(numbers.range(116..).copied().eq(116..=126));
+    let launch = Command::LaunchInstances(fixture::routes::launch(&[1], Some(false)));
+    for command in commands.iter().chain([&launch]) {
+        let is_old = matches!(
+            command,
+            Command::RegisterNode(_)
+                | Command::AddAddressPool(_)
+                | Command::ChangeInstance(_)
+                | Command::ReportInstances(_)
+                | Command::DeleteSshKey(..)
+                | Command::DeleteSecurityGroup(..)
+                | Command::DeleteSubnet(..)
+                | Command::DeleteNetwork(..)
+        );
+        assert_eq!(version::needed(command), u32::from(!is_old), "{command:?}");
+    }
+}
+
+#[test]
 fn a_load_balancer_needs_version_1_only_for_labels_that_version_0_refuses() {
     for (key, needed) in [("team", 0), ("cost center", 1)] {
         let mut balancer = fixture::networks::balancer(60, "front");

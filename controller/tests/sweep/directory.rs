@@ -351,6 +351,7 @@ fn entry(cluster_id: [u8; 16], number: u64) -> Envelope {
             public_key: format!("ssh-ed25519 {n:040} key-{n}"),
             fingerprint: format!("SHA256:{n}"),
             algorithm: "ssh-ed25519".to_owned(),
+            allow_duplicate: false,
         }),
     };
     Envelope {

@@ -68,9 +68,11 @@ enum Name {
     Billing,
     /// The web console's instance list, compared with the API call, and the size of its assets
     Console,
+    /// EC2's DescribeInstances with 1,000 instances, compared with moto's server
+    Ec2,
 }
 
-const ALL: [Name; 17] = [
+const ALL: [Name; 18] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -88,6 +90,7 @@ const ALL: [Name; 17] = [
     Name::ScalingGroup,
     Name::Billing,
     Name::Console,
+    Name::Ec2,
 ];
 
 impl Name {
@@ -110,6 +113,7 @@ impl Name {
             Self::ScalingGroup => "scaling-group",
             Self::Billing => "billing",
             Self::Console => "console",
+            Self::Ec2 => "ec2",
         }
     }
 }
@@ -177,6 +181,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Scale,
         Name::ScalingGroup,
         Name::Console,
+        Name::Ec2,
     ];
     let systems = [Name::Images, Name::Debian, Name::Clones];
     let contains = [Name::Containers, Name::Migration, Name::Network];

@@ -3,6 +3,7 @@
 //! the client authenticates with a certificate or an access key. A controller is identified by a
 //! fixed name in its certificate, not by its address.
 
+pub mod aws;
 pub mod bill;
 mod call;
 mod changes;

@@ -41,7 +41,7 @@ pub async fn add_rules(
         for added in now.rules {
             let ports = (added.port_min, added.port_max);
             let has_ports = rules.iter().any(|it| (it.port_min, it.port_max) == ports);
-            if has_ports && !before.rules.contains(&added) {
+            if has_ports && before.rules.iter().all(|it| it.id != added.id) {
                 remove_rule(client, request_id(&added.id), now.id.clone(), added.id).await?;
             }
         }

@@ -59,6 +59,12 @@ impl InstanceTypeService for Fake {
     ) -> Result<Response<nube_proto::v1::InstanceType>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn set_instance_type_alias(
+        &self,
+        _: Request<nube_proto::v1::SetInstanceTypeAliasRequest>,
+    ) -> Result<Response<nube_proto::v1::SetInstanceTypeAliasResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn list_instance_types(
         &self,
         request: Request<ListInstanceTypesRequest>,

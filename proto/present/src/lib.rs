@@ -14,6 +14,7 @@ pub mod invoice;
 pub mod json;
 pub mod load_balancer;
 pub mod metrics;
+pub mod network;
 pub mod network_map;
 pub mod node;
 pub mod operation;

@@ -61,7 +61,7 @@ pub fn parse_target(text: &str) -> Result<u32, &'static str> {
     }
 }
 
-/// In seconds.
+/// Parses a number of seconds or a span such as `5m`, and returns seconds.
 pub fn parse_time(text: &str) -> Result<u32, &'static str> {
     let text = text.to_ascii_lowercase().replace(' ', "");
     let seconds = text.parse().ok().or_else(|| parse_span(&text));

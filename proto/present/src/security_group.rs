@@ -2,7 +2,34 @@
 
 use std::ops::RangeInclusive;
 
-use nube_proto::v1::{SecurityRule, TrafficDirection};
+use nube_proto::v1::{Network, SecurityGroup, SecurityRule, TrafficDirection};
+
+/// Whether instances get this group when they have no other, in the project or in one network.
+pub fn is_default(group: &SecurityGroup) -> bool {
+    group.is_default
+        || group
+            .network_id
+            .strip_prefix("net-")
+            .is_some_and(|digits| group.id.ends_with(digits))
+}
+
+/// The name of the group that a network's instances get when they have no other.
+pub fn default_name(network: &Network) -> String {
+    match crate::network::has_first_subnet(network) {
+        true => "default".to_owned(),
+        false => network.id.replacen("net-", "default.", 1),
+    }
+}
+
+/// A name or a number. A rule with an ICMP type applies to one address family.
+pub fn protocol(rule: &SecurityRule) -> String {
+    let family = if rule.cidr.contains(':') { 6 } else { 4 };
+    match (rule.icmp_type, rule.icmp_code) {
+        (None, _) => rule.protocol.clone(),
+        (Some(kind), None) => format!("icmpv{family} type {kind}"),
+        (Some(kind), Some(code)) => format!("icmpv{family} type {kind} code {code}"),
+    }
+}
 
 pub fn ports(rule: &SecurityRule) -> String {
     match (rule.port_min, rule.port_max) {
@@ -51,6 +78,22 @@ fn is_range(peer: &str) -> bool {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn a_rule_shows_its_icmp_type_code_and_family() {
+        let text = |cidr: &str, icmp_type, icmp_code| {
+            protocol(&SecurityRule {
+                protocol: "icmp".into(),
+                cidr: cidr.into(),
+                icmp_type,
+                icmp_code,
+                ..SecurityRule::default()
+            })
+        };
+        assert_eq!(text("::/0", None, None), "icmp");
+        assert_eq!(text("::/0", Some(128), None), "icmpv6 type 128");
+        assert_eq!(text("", Some(3), Some(0)), "icmpv4 type 3 code 0");
+    }
 
     #[test]
     fn ranges_and_groups_are_told_apart() {

@@ -139,6 +139,14 @@ typed_id!(
     SubnetId, "subnet-"
 );
 typed_id!(
+    /// A network's connection to the internet.
+    GatewayId, "igw-"
+);
+typed_id!(
+    /// The routes of some subnets.
+    RouteTableId, "rtb-"
+);
+typed_id!(
     /// A set of rules about the traffic of ports.
     SecurityGroupId, "sg-"
 );
@@ -166,6 +174,14 @@ typed_id!(
     /// A receiver of billing messages.
     WebhookId, "wh-"
 );
+
+impl ProjectId {
+    /// The project's twelve-digit number as an AWS account.
+    #[must_use]
+    pub fn account(self) -> String {
+        format!("{:012}", self.0 % 1_000_000_000_000)
+    }
+}
 
 /// How often an instance has been placed on a host. An agent acts only for its own epoch, so a
 /// fenced host can never affect the instance's new placement.

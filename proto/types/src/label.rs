@@ -3,17 +3,21 @@
 use std::collections::BTreeMap;
 
 use crate::limits::{
-    LABEL_KEY_CHARS_MAX, LABEL_VALUE_CHARS_MAX, LABELS_BYTES_MAX, LABELS_MAX,
+    AWS_LABELS_MAX, LABEL_KEY_CHARS_MAX, LABEL_VALUE_CHARS_MAX, LABELS_BYTES_MAX, LABELS_MAX,
     NODE_LABEL_KEY_BYTES_MAX, NODE_LABEL_VALUE_BYTES_MAX, NODE_LABELS_MAX,
 };
 
 /// Labels, ordered by key.
 pub type Labels = BTreeMap<String, String>;
 
+/// The EC2 endpoint keeps attributes that Nube lacks in such labels. EC2 reserves the prefix.
+pub const AWS_PREFIX: &str = "aws:";
+
 /// Checks the labels of a project's resource. The error names the label and the rule.
 pub fn check(labels: &Labels) -> Result<(), String> {
-    if labels.len() > LABELS_MAX {
-        let count = labels.len();
+    let reserved = labels.keys().filter(|key| key.starts_with(AWS_PREFIX));
+    let count = labels.len() - reserved.take(AWS_LABELS_MAX).count();
+    if count > LABELS_MAX {
         return Err(format!("{count} labels are more than {LABELS_MAX}"));
     }
     let fits =

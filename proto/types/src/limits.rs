@@ -4,6 +4,8 @@
 pub const NAME_BYTES_MAX: usize = 63;
 /// Labels per resource, as many as EC2 has tags.
 pub const LABELS_MAX: usize = 50;
+/// Labels whose keys start with `aws:`, beyond [`LABELS_MAX`].
+pub const AWS_LABELS_MAX: usize = 16;
 /// The same as for EC2's tags.
 pub const LABEL_KEY_CHARS_MAX: usize = 128;
 pub const LABEL_VALUE_CHARS_MAX: usize = 256;
@@ -109,6 +111,16 @@ pub const ADDRESS_QUARANTINE_MS: u64 = 60 * 1000;
 pub const NETWORKS_PER_PROJECT_MAX: usize = 100;
 /// Each subnet adds a gateway and routes on every host of the network.
 pub const SUBNETS_PER_NETWORK_MAX: usize = 16;
+/// Without the gateways that networks are created with.
+pub const GATEWAYS_PER_PROJECT_MAX: usize = 100;
+/// Without the networks' main tables.
+pub const ROUTE_TABLES_PER_PROJECT_MAX: usize = 200;
+/// Of a security group or a rule, as in EC2.
+pub const DESCRIPTION_CHARS_MAX: usize = 255;
+/// Keeps a group with all its rules far below the size of a message.
+pub const RULE_LABELS_BYTES_MAX: usize = 2 * 1024;
+/// Other names for instance types, in the whole cluster.
+pub const TYPE_ALIASES_MAX: usize = 500;
 /// In a larger subnet it would take long to find a free address.
 pub const SUBNET_PREFIX_LENGTH_MIN: u8 = 16;
 /// A smaller subnet would be mostly reserved addresses. AWS has the same limit.

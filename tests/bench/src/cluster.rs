@@ -58,6 +58,7 @@ impl Cluster {
             public_key: format!("ssh-ed25519 {} me@laptop", "A".repeat(68)),
             fingerprint: format!("SHA256:{}", "f".repeat(43)),
             algorithm: "ssh-ed25519".to_owned(),
+            allow_duplicate: false,
         }))?;
         for node in 1..=nodes {
             cluster.commit(Command::RegisterNode(facts(node)?))?;

@@ -19,7 +19,7 @@ use crate::measurement::{Aim, Measurement};
 use crate::{batch, scale, simulated};
 
 const HOSTS: u32 = 8;
-/// The console's.
+/// Must equal the number of rows on a list page of the console.
 const PAGE_SIZE: u32 = 50;
 const PAGE_MS_MAX: f64 = 50.0;
 const ASSETS_KB_MAX: f64 = 50.0;

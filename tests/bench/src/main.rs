@@ -13,6 +13,7 @@ mod compressed;
 mod console;
 mod containers;
 mod debian;
+mod ec2;
 mod endpoints;
 mod etcd;
 mod failover;
@@ -71,6 +72,7 @@ enum Part {
     ScalingGroup,
     Billing,
     Console,
+    Ec2,
 }
 
 fn main() -> anyhow::Result<()> {
@@ -96,6 +98,7 @@ fn main() -> anyhow::Result<()> {
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
         Part::Console => runtime.block_on(console::run(args.quick))?,
+        Part::Ec2 => runtime.block_on(ec2::run(args.quick))?,
     };
     measurement::write(&measurements, args.json.as_deref())
 }

@@ -44,9 +44,11 @@ fn boot_snapshots(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Waits for the boot snapshot that a host creates after an image's first launch.
+/// Waits for a boot snapshot, which a host creates when idle or at an image's first launch.
 pub fn kept(cloud: &Cloud, within: Duration) -> anyhow::Result<PathBuf> {
     eventually("a boot snapshot", within, || {
+        // Frequent searches would keep the host from becoming idle.
+        std::thread::sleep(Duration::from_millis(400));
         boot_snapshots(&cloud.dir())?.pop().context("none yet")
     })
 }

@@ -116,10 +116,15 @@ fn start_driver(home: &Path) -> Result<(Driver, String)> {
 
 impl Browser {
     pub fn start(cloud: &Cloud, origin: &str) -> Result<Self> {
-        let home = cloud.scratch().join("browser");
+        Self::start_in(cloud.scratch(), &cloud.dir().join("pki/ca.pem"), origin)
+    }
+
+    /// For a cluster that `cloudctl up` did not start. The browser trusts the certificate in `ca`.
+    pub fn start_in(scratch: &Path, ca: &Path, origin: &str) -> Result<Self> {
+        let home = scratch.join("browser");
         let downloads = home.join("downloads");
         fs::create_dir_all(&downloads)?;
-        trust(&home, &cloud.dir().join("pki/ca.pem"))?;
+        trust(&home, ca)?;
         let (driver, url) = start_driver(&home)?;
         // Over a pipe, Chromium exits as soon as its driver does.
         let flags = [&FLAGS[..], &["--remote-debugging-pipe"]].concat();

@@ -13,6 +13,7 @@ pub mod registry;
 pub mod user_data;
 pub mod web;
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nube_harness::{Cloud, Internet, run};
+use sha2::{Digest, Sha256};
 
 /// The compiled `guest/probe.rs`.
 pub struct Probe {
@@ -28,10 +30,26 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Links statically, so that it runs in any guest of this architecture.
+    /// Compiles each version of the source once, and keeps the result beside the test executable.
     pub fn build(cloud: &Cloud) -> anyhow::Result<Self> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/probe.rs");
+        let name = format!("probe-{:x}", Sha256::digest(fs::read(&source)?));
+        let cached = std::env::current_exe()?.with_file_name(name);
         let path = cloud.scratch().join("probe");
+        if cached.exists() {
+            fs::copy(&cached, &path)?;
+        } else {
+            Self::compile(&source, &path)?;
+            // Other tests must not see a partial file.
+            let partial = cached.with_extension(std::process::id().to_string());
+            fs::copy(&path, &partial)?;
+            fs::rename(partial, cached)?;
+        }
+        Ok(Self { path })
+    }
+
+    /// Links statically, so that it runs in any guest of this architecture.
+    fn compile(source: &Path, path: &Path) -> anyhow::Result<()> {
         let mut rustc = Command::new("rustc");
         rustc.args(["--edition", "2024", "-C", "target-feature=+crt-static"]);
         rustc.args([
@@ -42,8 +60,7 @@ impl Probe {
             "-C",
             "strip=symbols",
         ]);
-        run(rustc.arg(source).arg("-o").arg(&path))?.ok()?;
-        Ok(Self { path })
+        run(rustc.arg(source).arg("-o").arg(path))?.ok().map(drop)
     }
 
     #[must_use]
@@ -108,10 +125,10 @@ pub fn ask(internet: &Internet, address: &str, port: u16) -> anyhow::Result<Stri
 pub fn configure_agent(cloud: &Cloud, node: &str, key: &str, path: &Path) -> anyhow::Result<()> {
     cloud.process(node)?.kill()?;
     let file = cloud.dir().join(node).join("agent.toml");
-    let (text, assignment) = (std::fs::read_to_string(&file)?, format!("{key} = "));
+    let (text, assignment) = (fs::read_to_string(&file)?, format!("{key} = "));
     let others = text.lines().filter(|line| !line.starts_with(&assignment));
     let others = others.collect::<Vec<_>>().join("\n");
     let path = path.display();
-    std::fs::write(&file, format!("{assignment}\"{path}\"\n{others}\n"))?;
+    fs::write(&file, format!("{assignment}\"{path}\"\n{others}\n"))?;
     cloud.start().map(drop)
 }

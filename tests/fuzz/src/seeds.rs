@@ -166,6 +166,7 @@ fn messages() -> Vec<Vec<u8>> {
         request_id: "00".repeat(16),
         name: "alice".to_owned(),
         public_key: ED25519.to_owned(),
+        ..Default::default()
     };
     let frame = nube_proto::peer::v1::PeerMessages {
         hello: nube_consensus::probe::samples().2.remove(0).into(),

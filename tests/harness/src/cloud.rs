@@ -197,6 +197,29 @@ impl Cloud {
         Ok(self)
     }
 
+    /// Restarts a node with the simulated driver, in the zone [`lab::ZONE_SIMULATED`].
+    pub fn simulate(&self, node: &str) -> anyhow::Result<()> {
+        self.process(node)?.kill()?;
+        let file = self.dir.join(node).join("agent.toml");
+        let zone = lab::ZONE_SIMULATED;
+        let settings = format!(
+            "driver = 'simulated'\nzone = '{zone}'\nvcpus = 4096\n\
+             memory_mib = 10000000\ndisk_mib = 10000000\n"
+        );
+        let key = |line: &str| line.split(' ').next().map(str::to_owned);
+        let keys: Vec<_> = settings.lines().map(key).collect();
+        let text = fs::read_to_string(&file)?;
+        let others: Vec<_> = text.lines().filter(|it| !keys.contains(&key(it))).collect();
+        fs::write(file, settings + &others.join("\n"))?;
+        self.start()?;
+        self.until("the simulated host is ready", || {
+            let shown = self.json(&["node", "show", node])?;
+            let is_ready = shown["state"] == "NODE_STATE_READY" && shown["zone"] == zone;
+            anyhow::ensure!(is_ready, "{shown}");
+            Ok(())
+        })
+    }
+
     /// Runs `cloudctl up` with a failpoint, such as `disk-copied@1`, in the processes it starts.
     pub fn start_to_crash(&self, point: &str) -> anyhow::Result<()> {
         let (controllers, nodes) = (self.size.controllers, self.size.nodes);

@@ -1,6 +1,7 @@
 //! Starts and removes real clusters for tests through `cloudctl`, as a user would. Access to
 //! internals such as pids and files belongs in this crate.
 
+mod aws;
 mod ceph;
 mod cloud;
 mod cloudctl;
@@ -13,6 +14,7 @@ mod scratch;
 pub mod storage;
 mod workload;
 
+pub use aws::Aws;
 pub use ceph::Ceph;
 pub use cloud::{Cloud, Size, image, micro_image};
 pub use cloudctl::{Cloudctl, PATIENCE};

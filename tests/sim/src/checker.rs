@@ -8,6 +8,7 @@ pub mod books;
 pub mod calls;
 pub mod groups;
 mod hosts;
+mod networks;
 pub mod reference;
 pub mod registers;
 mod settings;

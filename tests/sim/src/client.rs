@@ -3,6 +3,7 @@
 
 pub mod billing;
 pub mod groups;
+pub mod networks;
 pub mod ops;
 pub mod settings;
 pub mod storage;

@@ -132,6 +132,8 @@ pub struct Scenario {
     pub groups: bool,
     /// Clients also use volumes, moves and backups.
     pub storage: bool,
+    /// Clients also use networks, gateways, route tables and public addresses.
+    pub networks: bool,
     pub calendar: Calendar,
     pub faults: Faults,
     /// Numbers of the only faults that happen. `None` for all.
@@ -173,6 +175,7 @@ impl Scenario {
             edits: false,
             groups: false,
             storage: false,
+            networks: false,
             calendar: Calendar::default(),
             faults: Faults::default(),
             only: None,
@@ -199,6 +202,7 @@ impl Scenario {
         scenario.edits = random.random_bool(0.4);
         scenario.groups = random.random_bool(0.25);
         scenario.storage = random.random_bool(0.35);
+        scenario.networks = random.random_bool(0.25);
         scenario.cut(cut);
         scenario
     }

@@ -111,6 +111,12 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
+        // As the console.
+        package: "nube-ec2",
+        may_know: &["nube-client", "nube-types", "nube-proto"],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
         package: "nube-image",
         may_know: &[
             "nube-client",
@@ -137,6 +143,7 @@ pub const CRATES: &[Crate] = &[
         may_know: &[
             "nube-client",
             "nube-console",
+            "nube-ec2",
             "nube-os",
             "nube-types",
             "nube-proto",
@@ -227,6 +234,7 @@ pub const CRATES: &[Crate] = &[
             "nube-state",
             "nube-controller",
             "nube-harness",
+            "nube-e2e",
         ],
         must_not_reach: &[],
     },

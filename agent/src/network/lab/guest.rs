@@ -2,7 +2,7 @@
 //! too, and a thread that carries frames between it and the guest's port.
 
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -13,6 +13,7 @@ use nube_types::InstanceId;
 use nube_types::net::GATEWAY_V6;
 use rtnetlink::RouteMessageBuilder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::{Domain, Socket, Type};
 
 use crate::guest::PortSpec;
 use crate::host::link::Links;
@@ -21,7 +22,7 @@ use crate::host::tap;
 use crate::network::port::Networks;
 
 /// Long enough for a reply on a busy host.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub const PATIENCE: Duration = Duration::from_secs(10);
 /// How long to wait before treating a packet as dropped: a retransmission or two.
 pub const SILENCE: Duration = Duration::from_millis(700);
 
@@ -83,6 +84,22 @@ impl RealGuest {
             Ok(_) => panic!("{} reached {to}:{port}", self.port.address),
             Err(error) => error.kind(),
         }
+    }
+
+    /// Whether an IPv4 packet of this protocol arrives at the other guest.
+    pub async fn delivers(&self, to: &Self, protocol: u8, body: &[u8], within: Duration) -> bool {
+        let open = move || Socket::new(Domain::IPV4, Type::RAW, Some(i32::from(protocol).into()));
+        let receiver = UdpSocket::from(to.namespace.run(open).await.expect("a socket"));
+        let sender = UdpSocket::from(self.namespace.run(open).await.expect("a socket"));
+        receiver.set_read_timeout(Some(within)).expect("set");
+        sender.send_to(body, (to.v4(), 0)).expect("sent");
+        let mut packet = [0; 128];
+        while let Ok(length) = receiver.recv(&mut packet) {
+            if packet[..length].ends_with(body) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Stops its stack; the port stays.

@@ -1,7 +1,7 @@
 //! Tests of reachability inside a network, also across an agent restart.
 
 use super::Lab;
-use super::guest::{SILENCE, exchange, passes};
+use super::guest::{PATIENCE, SILENCE, exchange, passes};
 use super::wire::{self, group, members, range, rule};
 use crate::network::kernel::Changes;
 
@@ -92,13 +92,18 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_may_leave_is_a_rule_as_well() {
     let mut lab = Lab::new(&[3]).await;
-    let only_80 = rule(false, "tcp", (80, 80), members(1));
+    let narrow = vec![
+        rule(false, "tcp", (80, 80), members(1)),
+        rule(false, "icmp/8/0", (0, 0), members(1)),
+        rule(false, "icmp/128", (0, 0), range("::/0")),
+        rule(false, "253", (0, 0), members(1)),
+    ];
     let groups = &mut lab
         .desired_list
         .get_mut(&3)
         .expect("network")
         .security_groups;
-    groups.push(group(2, vec![only_80]));
+    groups.push(group(2, narrow));
     let confined = lab.guest(3, 0, 11, &[2]).await;
     let free = lab.guest(3, 1, 13, &[1]).await;
     let every = rule(true, "any", (0, 0), range("10.0.0.0/24"));
@@ -112,6 +117,13 @@ async fn what_may_leave_is_a_rule_as_well() {
     let (_on_80, _on_81) = (free.listen(80).await, free.listen(81).await);
     drop(confined.connect(free.v4(), 80).await);
     confined.fails(free.v4(), 81).await;
+    // Echo and timestamp requests with their checksums, and the two protocols for experiments.
+    let echo = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
+    let timestamp = [&[13_u8, 0, 0xf2, 0xfe, 0, 1][..], &[0; 14]].concat();
+    assert!(confined.delivers(&free, 1, &echo, PATIENCE).await);
+    assert!(!confined.delivers(&free, 1, &timestamp, SILENCE).await);
+    assert!(confined.delivers(&free, 253, b"allowed", PATIENCE).await);
+    assert!(!confined.delivers(&free, 254, b"denied", SILENCE).await);
     let inside = lab.hosts[0].inside(3);
     assert!(lab.counter(&inside, "inet", "nube", "denied_out").await > 0);
 }

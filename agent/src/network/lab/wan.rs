@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
+use nube_proto::agent::v1::DesiredSubnet;
 use nube_types::net::transit_address;
 
 use super::guest::{SILENCE, dial, exchange, listen, passes};
@@ -42,6 +43,39 @@ async fn the_world_is_reached_through_a_gateway_only() {
         .internet_gateway = true;
     lab.tell().await;
     drop(guest.connect(WORLD.into(), 7000).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_subnet_has_no_internet_while_a_public_one_has() {
+    let mut lab = Lab::new(&[3]).await;
+    open(&mut lab);
+    let half = |first: u8| DesiredSubnet {
+        cidr: format!("10.0.0.{first}/25"),
+        gateway: format!("10.0.0.{}", first + 1),
+        ..Default::default()
+    };
+    lab.desired_list.get_mut(&3).expect("network").subnets = vec![half(0), half(128)];
+    let public = lab.guest(3, 0, 11, &[1]).await;
+    let private = lab.guest(3, 0, 140, &[1]).await;
+    let elastic = wire::elastic(ELASTIC, lab.hosts[0].overlay, private.instance);
+    lab.desired_list.get_mut(&3).expect("network").addresses = vec![elastic];
+    lab.tell().await;
+    let (_server, listener) = (listen(&lab.outside, 7001).await, private.listen(7000).await);
+    // Until its subnet is private, the guest has both directions.
+    drop(private.connect(WORLD.into(), 7001).await);
+    let stream = dial(&lab.outside, ELASTIC.into(), 7000, PATIENCE).await;
+    let (mut stream, (mut other, _)) = (stream.expect("in"), listener.accept());
+    let network = lab.desired_list.get_mut(&3).expect("network");
+    (network.internet_gateway, network.partial_gateway) = (false, true);
+    network.subnets[1].private = true;
+    lab.tell().await;
+    assert!(!passes(&mut stream, &mut other, SILENCE), "inward");
+    assert!(!passes(&mut other, &mut stream, SILENCE), "outward");
+    let inward = dial(&lab.outside, ELASTIC.into(), 7000, SILENCE).await;
+    assert!(inward.is_err());
+    private.fails(WORLD.into(), 7001).await;
+    drop(public.connect(WORLD.into(), 7001).await);
+    drop(public.connect(private.v4(), 7000).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

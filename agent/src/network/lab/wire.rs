@@ -63,6 +63,7 @@ pub fn network(number: u32) -> DesiredNetwork {
         subnets: vec![DesiredSubnet {
             cidr: "10.0.0.0/24".to_owned(),
             gateway: "10.0.0.1".to_owned(),
+            ..Default::default()
         }],
         security_groups: vec![default_group(1)],
         ..Default::default()
@@ -107,6 +108,7 @@ pub fn wire_port(
         placement_epoch: 1,
         local: false,
         security_group_ids: groups.collect(),
+        ..Default::default()
     }
 }
 

@@ -183,6 +183,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
             epoch: PlacementEpoch(1),
             local: true,
             groups: vec![group],
+            image: None,
         };
         (*instance, known)
     };
@@ -195,11 +196,14 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
         subnets: vec![SubnetSpec {
             range: Ipv4Prefix::around(ports[0].1.gateway, ports[0].1.prefix_length),
             gateway: ports[0].1.gateway,
+            id: None,
+            private: false,
         }],
         ports: ports.iter().map(of).collect(),
         groups: BTreeMap::from([(group, rules)]),
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
+        project: None,
     }
 }
 

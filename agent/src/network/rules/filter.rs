@@ -87,6 +87,14 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     let mark = json!({ "mangle": { "key": marked(), "value": generation } });
     first_packets(rules, &mark, local.keys());
     answers(rules, &mark);
+    if policy.spec.subnets.iter().any(|it| it.private) {
+        // Between the internet and a private subnet, only a load balancer's flows pass.
+        rules.chain("private");
+        for (way, chain) in [("original", "balanced_first"), ("reply", "balanced_answer")] {
+            rules.rule("private", vec![direction(way), translated(), jump(chain)]);
+        }
+        rules.rule("private", vec![drop()]);
+    }
 
     let chain = "to_forward";
     rules.base_chain(chain, "filter", "forward", 0, "drop");
@@ -96,6 +104,13 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     for link in ["iifname", "oifname"] {
         let unknown = differs(meta(link), json!("@known"));
         rules.rule(chain, vec![unknown, count("unknown_port"), drop()]);
+    }
+    for subnet in policy.spec.subnets.iter().filter(|it| it.private) {
+        let range = || prefix(subnet.range.address(), subnet.range.length());
+        for (link, field) in [(to_link(UPLINK), "saddr"), (from_link(UPLINK), "daddr")] {
+            let inside = matches(payload("ip", field), range());
+            rules.rule(chain, vec![link, inside, goto("private")]);
+        }
     }
     // Never forward to the metadata or uplink addresses.
     let elsewhere = [
@@ -333,25 +348,31 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
         "saddr"
     };
     let port = if mirrored { "sport" } else { "dport" };
+    let families = match rule.protocol {
+        Protocol::IcmpType(..) => &[(4, "ip")][..],
+        _ => &[(4, "ip"), (6, "ip6")],
+    };
     let peers: Vec<(u8, Value)> = match rule.peer {
         Peer::Range(range) => vec![range_of(range.address(), range.length(), field)],
-        Peer::Group(group) => [(4, "ip"), (6, "ip6")]
-            .map(|(number, family)| {
+        Peer::Group(group) => families
+            .iter()
+            .map(|&(number, family)| {
                 let set = json!(format!("@{}", set_name(group, number)));
                 (number, matches(payload(family, field), set))
             })
-            .to_vec(),
+            .collect(),
     };
     let of_peer = |(family, peer): (u8, Value)| {
         let mut statements = vec![peer];
         let protocol = match (rule.protocol, family) {
-            (Protocol::Any, _) => None,
+            (Protocol::Any | Protocol::Number(_), _) => None,
             (Protocol::Tcp, _) => Some("tcp"),
             (Protocol::Udp, _) => Some("udp"),
-            (Protocol::Icmp, 4) => Some("icmp"),
-            (Protocol::Icmp, _) => Some("ipv6-icmp"),
+            (Protocol::Icmp | Protocol::IcmpType(..), 4) => Some("icmp"),
+            (Protocol::Icmp | Protocol::IcmpType(..), _) => Some("ipv6-icmp"),
         };
         statements.extend(protocol.map(|word| matches(meta("l4proto"), json!(word))));
+        statements.extend(numbers(rule.protocol, family, mirrored));
         if let (Some((first, last)), Some(word)) = (rule.ports, protocol) {
             let ports = match first == last {
                 true => json!(first),
@@ -363,6 +384,25 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
         statements
     };
     peers.into_iter().map(of_peer).collect()
+}
+
+/// Matches a protocol number, or an ICMP type and code.
+fn numbers(protocol: Protocol, family: u8, mirrored: bool) -> Vec<Value> {
+    let (header, echo) = if family == 4 {
+        ("icmp", (8, 0))
+    } else {
+        ("icmpv6", (128, 129))
+    };
+    let is = |field, value: u8| matches(payload(header, field), json!(value));
+    match protocol {
+        Protocol::Number(number) => vec![matches(meta("l4proto"), json!(number))],
+        // A reply has a type of its own: echo reply, or the next one for the other queries.
+        Protocol::IcmpType(kind, _) if mirrored && kind == echo.0 => vec![is("type", echo.1)],
+        Protocol::IcmpType(kind, _) if mirrored => vec![is("type", kind.wrapping_add(1))],
+        Protocol::IcmpType(kind, None) => vec![is("type", kind)],
+        Protocol::IcmpType(kind, Some(code)) => vec![is("type", kind), is("code", code)],
+        _ => Vec::new(),
+    }
 }
 
 fn range_of(address: IpAddr, length: u8, field: &str) -> (u8, Value) {

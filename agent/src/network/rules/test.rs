@@ -30,6 +30,7 @@ fn port(last: u8, host: Ipv4Addr) -> NetworkPortSpec {
         epoch: PlacementEpoch(1),
         local: host == OWN,
         groups: vec![GROUP],
+        image: None,
     }
 }
 
@@ -50,11 +51,14 @@ fn spec() -> NetworkSpec {
         subnets: vec![SubnetSpec {
             range: "10.0.0.0/24".parse().expect("a range"),
             gateway: Ipv4Addr::new(10, 0, 0, 1),
+            id: None,
+            private: false,
         }],
         ports: BTreeMap::from([(ONE, port(11, OWN)), (TWO, port(12, FAR))]),
         groups: BTreeMap::from([(GROUP, vec![rule(1, true), rule(2, false)])]),
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
+        project: None,
     }
 }
 
@@ -73,8 +77,9 @@ fn rendered(spec: &NetworkSpec) -> (String, String) {
 fn equal_policies_are_equal_tables_and_others_are_not() {
     let (mark, _) = rendered(&spec());
     assert_eq!(rendered(&spec()).0, mark);
-    let changes: [fn(&mut NetworkSpec); 5] = [
+    let changes: [fn(&mut NetworkSpec); 6] = [
         |spec| spec.internet_gateway = false,
+        |spec| spec.subnets[0].private = true,
         |spec| spec.groups.get_mut(&GROUP).expect("group").truncate(1),
         |spec| spec.ports.get_mut(&TWO).expect("port").address = Ipv4Addr::new(10, 0, 0, 13),
         |spec| spec.ports.get_mut(&ONE).expect("port").local = false,

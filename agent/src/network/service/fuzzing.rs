@@ -24,6 +24,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
         epoch: guest.epoch,
         local: true,
         groups: Vec::new(),
+        image: None,
     };
     NetworkSpec {
         id: port.network,
@@ -34,11 +35,14 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
         subnets: vec![SubnetSpec {
             range: super::subnet_of(port),
             gateway: port.gateway,
+            id: None,
+            private: false,
         }],
         ports: BTreeMap::from([(guest.instance, of_port)]),
         groups: BTreeMap::new(),
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
+        project: None,
     }
 }
 

@@ -64,6 +64,15 @@ pub struct Launch {
     #[arg(long, value_name = "ADDRESS")]
     pub ip: Option<std::net::Ipv4Addr>,
 
+    /// Give each instance a public address, which is billed until the instance is deleted.
+    /// Default: the subnet's setting.
+    #[arg(long, conflicts_with = "no_public_address")]
+    pub public_address: bool,
+
+    /// Give no public address, even if the subnet does by default.
+    #[arg(long)]
+    pub no_public_address: bool,
+
     /// Use only this node. Requires the cluster admin role.
     #[arg(long, value_name = "NODE", add = complete::names("node"))]
     pub node: Option<String>,
@@ -375,6 +384,10 @@ pub struct Show {
     /// Name or id.
     #[arg(value_name = "NAME", add = complete::names("instance"))]
     pub instance: String,
+
+    /// Print only the user-data. Requires the member role.
+    #[arg(long)]
+    pub user_data: bool,
 }
 
 // No doc comment: clap would show it instead of the subcommand's help.

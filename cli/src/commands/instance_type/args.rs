@@ -1,5 +1,6 @@
 //! Arguments of `type`.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use nube_types::Mib;
 
@@ -22,6 +23,20 @@ pub enum Type {
     Offer {
         /// Name of the type.
         name: String,
+    },
+    /// Give a type another name for launches and resizes, or point an alias at another type.
+    #[command(after_help = "Example: cloudctl type alias t3.micro n1.small")]
+    Alias {
+        /// A family and a size, such as t3.micro.
+        alias: String,
+        /// Name of the type.
+        #[arg(value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+    },
+    /// Remove an alias. Existing instances keep their type.
+    Unalias {
+        /// The alias.
+        alias: String,
     },
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 use crate::commands::security_group::args::Protocol;
 use crate::complete;
@@ -24,6 +24,10 @@ pub enum Network {
         /// Create the network without an internet gateway.
         #[arg(long)]
         isolated: bool,
+        /// Create no subnet and no gateway, like an AWS VPC. --cidr is then the range that must
+        /// contain its subnets, which are private until `cloudctl route-table set-route`.
+        #[arg(long)]
+        without_subnet: bool,
     },
     /// List the project's networks.
     #[command(visible_alias = "ls")]
@@ -80,6 +84,27 @@ pub enum Subnet {
         /// Private CIDR range, /16 to /28, that overlaps no other subnet of the network.
         #[arg(value_name = "RANGE")]
         cidr: String,
+        /// Run the subnet's instances only in this zone.
+        #[arg(long, value_name = "ZONE")]
+        zone: Option<String>,
+        /// Give each instance that is launched in it a public address, which is billed.
+        #[arg(long)]
+        public_addresses: bool,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Change whether later launches in a subnet get a public address.
+    #[command(group = ArgGroup::new("change").required(true))]
+    Update {
+        /// Id, or name within the network.
+        #[arg(add = complete::names("subnet"))]
+        subnet: String,
+        /// Give each new instance a public address, which is billed.
+        #[arg(long, group = "change")]
+        public_addresses: bool,
+        /// Give a public address only to launches that ask for one.
+        #[arg(long, group = "change")]
+        no_public_addresses: bool,
         #[command(flatten)]
         place: Place,
     },

@@ -1,6 +1,9 @@
 //! Arguments of `security-group`.
 
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use std::ffi::OsStr;
+
+use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
+use clap::{Arg, ArgGroup, Args, Command, Subcommand, ValueEnum};
 
 use crate::complete;
 
@@ -12,6 +15,12 @@ pub enum SecurityGroup {
     Create {
         /// Up to 63 letters, digits, '.', '_' and '-'.
         name: String,
+        /// Only instances of this network can have the group. Default: those of any network.
+        #[arg(long, value_name = "NETWORK", add = complete::names("network"))]
+        network: Option<String>,
+        /// Up to 255 characters.
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
     },
     /// List the project's groups.
     #[command(visible_alias = "ls")]
@@ -34,7 +43,7 @@ pub enum SecurityGroup {
     },
     /// Attach groups to an instance, which may be running.
     Attach(Members),
-    /// Detach groups from an instance. An instance without groups uses the group `default`.
+    /// Detach groups from an instance. An instance without groups uses the default group.
     Detach(Members),
     /// Delete a group. Fails while instances or rules refer to it.
     #[command(visible_alias = "rm")]
@@ -68,9 +77,17 @@ pub struct AddRule {
     #[arg(long, conflicts_with = "from")]
     pub egress: bool,
 
-    /// Protocol to match; icmp and any have no ports.
-    #[arg(long, value_enum)]
-    pub protocol: RuleProtocol,
+    /// Protocol to match, or its number, 0 to 255. Only tcp and udp have ports.
+    #[arg(long, value_parser = NameOrNumber)]
+    pub protocol: String,
+
+    /// Match only this type, 0 to 255: of ICMPv6 with an IPv6 range, otherwise of ICMP for IPv4.
+    #[arg(long, value_name = "TYPE")]
+    pub icmp_type: Option<u8>,
+
+    /// Match only this code of the type, 0 to 255.
+    #[arg(long, value_name = "CODE", requires = "icmp_type")]
+    pub icmp_code: Option<u8>,
 
     /// Destination ports, such as 80, 8000-8100 or 80,443. Each item becomes one rule. Default:
     /// all.
@@ -85,6 +102,10 @@ pub struct AddRule {
     /// Destination: a group or a range.
     #[arg(long, value_name = "RANGE|GROUP", add = complete::names("security_group"))]
     pub to: Option<String>,
+
+    /// Up to 255 characters.
+    #[arg(long, value_name = "TEXT")]
+    pub description: Option<String>,
 }
 
 /// An instance and groups.
@@ -118,6 +139,32 @@ impl RuleProtocol {
             Self::Icmp => "icmp",
             Self::Any => "any",
         }
+    }
+}
+
+/// Parses a [`RuleProtocol`] or a number. Help and completion list the names.
+#[derive(Debug, Clone, Copy)]
+struct NameOrNumber;
+
+impl TypedValueParser for NameOrNumber {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<String, clap::Error> {
+        if let Some(number) = value.to_str().and_then(|text| text.parse::<u8>().ok()) {
+            return Ok(number.to_string());
+        }
+        let named = EnumValueParser::<RuleProtocol>::new().parse_ref(command, arg, value)?;
+        Ok(named.word().to_owned())
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        let names = RuleProtocol::value_variants().iter();
+        Some(Box::new(names.filter_map(ValueEnum::to_possible_value)))
     }
 }
 

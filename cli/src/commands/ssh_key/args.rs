@@ -20,6 +20,9 @@ pub enum SshKey {
         name: String,
         /// Public key file; `-` is standard input.
         file: PathBuf,
+        /// Accept a key that is already registered under another name.
+        #[arg(long)]
+        allow_duplicate: bool,
     },
     /// Generate an ed25519 key pair. The cluster stores only the public key.
     ///

@@ -93,6 +93,10 @@ fn row(visit: &Visit, held: &Address) -> Vec<Value> {
             link("/load-balancers", id).detail("load balancer"),
             vec![disassociate.disabled_if(true, "A load balancer listens on it")],
         ),
+        (id, _) if held.ephemeral => (
+            link("/instances", id).detail("ephemeral: released with this instance"),
+            vec![button("Release", "release")],
+        ),
         (id, _) => (
             link("/instances", id).detail("instance"),
             vec![button("Move", "associate?move=1"), disassociate],

@@ -3,7 +3,7 @@
 mod action;
 
 use nube_client::error::Result;
-use nube_present::security_group::ports;
+use nube_present::security_group::{is_default, ports, protocol};
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     Instance, ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection,
@@ -85,7 +85,7 @@ async fn list(visit: Visit) -> Result<Page> {
         SecurityGroupServiceClient.list_security_groups(request)
     )?;
     let row = |group: &SecurityGroup| {
-        let role = if group.is_default {
+        let role = if is_default(group) {
             "for instances without another group"
         } else {
             ""
@@ -133,11 +133,17 @@ async fn show(visit: Visit) -> Result<Page> {
     let group = get(&visit).await?;
     let groups = first_groups(&visit).await?;
     let delete = button(&visit, &group, "Delete", "delete")
-        .disabled_if(group.is_default, "The default group cannot be deleted")
+        .disabled_if(is_default(&group), "The default group cannot be deleted")
         .disabled_if(group.instances > 0, "Remove it from its instances first");
+    let network = match group.network_id.as_str() {
+        "" => Value::from("any"),
+        id => Value::link(id, format!("/networks/{id}")),
+    };
     let details = Card::new("Details")
         .button(label::button(&visit, "security_group", &group.id))
         .with(Part::facts([
+            ("Description", group.description.as_str().into()),
+            ("Network", network),
             ("Labels", Value::labels(&group.labels)),
             ("Created", Value::time(group.created_at_ms)),
             ("Id", Value::code(&group.id)),
@@ -167,7 +173,7 @@ fn rules(
     let row = |rule: &SecurityRule| {
         let remove = button(visit, group, "Remove", &format!("rules/{}/remove", rule.id));
         vec![
-            Value::from(&rule.protocol),
+            Value::from(protocol(rule)).detail(&rule.description),
             ports(rule).into(),
             peer(rule, groups),
             Value::buttons([remove]),
@@ -192,7 +198,7 @@ async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
     found.retain(|it| it.security_groups.contains(&group.name));
     let row = |it: &Instance| {
         let remove = with_query("remove", [("instance", it.name.as_str())]);
-        let is_last = group.is_default && it.security_groups.len() == 1;
+        let is_last = is_default(group) && it.security_groups.len() == 1;
         let remove = button(visit, group, "Remove", &remove)
             .disabled_if(is_last, "Apply another group to it first");
         vec![

@@ -3,6 +3,7 @@
 mod action;
 
 use nube_client::error::Result;
+use nube_present::network::{has_first_subnet, is_private, ranges};
 use nube_present::network_map::picture;
 use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
@@ -50,6 +51,9 @@ fn button(visit: &Visit, network: &Network, label: &str, verb: &str) -> Button {
 
 fn internet(network: &Network) -> Value {
     match network.internet_gateway {
+        true if network.subnets.iter().all(is_private) => {
+            Value::badge("no route to its gateway", Tone::Neutral)
+        }
         true => Value::badge("internet access", Tone::Good),
         false => Value::badge("isolated", Tone::Neutral),
     }
@@ -96,7 +100,7 @@ async fn list(visit: Visit) -> Result<Page> {
         NetworkServiceClient.list_networks(request)
     )?;
     let row = |network: &Network| {
-        let chips = network.subnets.iter().map(|it| it.cidr.clone()).collect();
+        let chips = ranges(network);
         vec![
             Value::link(&network.name, path(network)),
             internet(network),
@@ -135,10 +139,14 @@ async fn show(visit: Visit) -> Result<Page> {
         true => button(&visit, &network, "Isolate", "isolate"),
         false => button(&visit, &network, "Connect to the internet", "connect"),
     };
+    let (own, obstacle) = match has_first_subnet(&network) {
+        true => (1, "Delete its other subnets first"),
+        false => (0, "Delete its subnets first"),
+    };
     let delete = button(&visit, &network, "Delete", "delete")
         .disabled_if(network.is_default, "The default network cannot be deleted")
         .disabled_if(network.instances > 0, "Delete its instances first")
-        .disabled_if(network.subnets.len() > 1, "Delete its other subnets first");
+        .disabled_if(network.subnets.len() > own, obstacle);
     let details = Card::new("Details")
         .button(label::button(&visit, "network", &network.id))
         .with(Part::facts([
@@ -173,10 +181,17 @@ fn subnets(visit: &Visit, network: &Network) -> Card {
             "Delete",
             &format!("subnets/{}/delete", subnet.id),
         )
-        .disabled_if(index == 0, "The first subnet is deleted with its network");
+        .disabled_if(
+            index == 0 && has_first_subnet(network),
+            "The first subnet is deleted with its network",
+        );
         vec![
-            Value::from(&subnet.name),
-            Value::code(&subnet.cidr),
+            Value::from(&subnet.name).detail(&subnet.zone),
+            Value::code(&subnet.cidr).detail(if is_private(subnet) {
+                "no internet access"
+            } else {
+                ""
+            }),
             Value::code(&subnet.gateway),
             subnet.addresses_free.into(),
             Value::buttons([delete]),
@@ -186,7 +201,12 @@ fn subnets(visit: &Visit, network: &Network) -> Card {
         "Subnets",
         &["Name", "Range", "Gateway", ">Free addresses", "Actions"],
     )
-    .rows(network.subnets.iter().enumerate().map(row));
+    .rows(network.subnets.iter().enumerate().map(row))
+    .or(Part::empty(
+        "No subnets",
+        "Add a subnet before you launch instances.",
+        None,
+    ));
     Card::new("Subnets")
         .button(button(visit, network, "Add a subnet", "subnets/create"))
         .with(table)

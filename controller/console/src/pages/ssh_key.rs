@@ -22,7 +22,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// By name.
+/// Returns the project's keys, sorted by name.
 pub async fn all(visit: &Visit) -> Result<Vec<SshKey>> {
     let request = ListSshKeysRequest::default();
     let mut all =
@@ -110,6 +110,7 @@ async fn add(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         name: visit.get("name"),
         public_key: visit.get("public_key"),
+        ..Default::default()
     };
     let key = call!(
         visit.client,

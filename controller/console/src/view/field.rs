@@ -8,7 +8,7 @@ use crate::visit::Visit;
 pub enum Control {
     Text,
     Number,
-    /// Several lines.
+    /// A text area for several lines.
     Area,
     /// Several lines, which may be read from a file.
     FileArea,

@@ -102,7 +102,7 @@ impl Part {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
     Good,
-    /// On its way.
+    /// A change is in progress, such as a start.
     Busy,
     Warning,
     Bad,
@@ -175,7 +175,7 @@ impl Value {
         }
     }
 
-    /// Empty for 0.
+    /// The value is empty if `ms` is 0, which the API uses for an unset time.
     pub fn time(ms: u64) -> Self {
         if ms == 0 {
             Self::default()

@@ -1,8 +1,10 @@
 //! Tests of the network configuration sent to hosts, on states built by applying commands.
 
 use nube_state::Command;
+use nube_state::command::CreateSubnet;
 use nube_state::security_group::Peer;
 use nube_state::trust::RemoveNode;
+use nube_types::{RouteTableId, SubnetId};
 
 use super::*;
 use crate::fixture::{NETWORK, PROJECT, Town, overlay};
@@ -45,6 +47,33 @@ fn a_host_hears_of_all_ports_of_its_networks_and_of_no_other_network() {
         .map(|network| (network.name.as_str(), network.internet_gateway))
         .collect();
     assert_eq!(gateways, [("default", true), ("island", false)]);
+}
+
+#[test]
+fn a_private_subnet_turns_off_the_gateway_that_older_agents_know() {
+    let mut town = Town::new();
+    town.launch("web", 1, NETWORK, &[]);
+    let (subnet, table) = (SubnetId(900), RouteTableId(901));
+    town.done(Command::CreateSubnet(CreateSubnet {
+        project: PROJECT,
+        network: NETWORK,
+        id: subnet,
+        name: crate::fixture::name("back"),
+        range: "172.16.0.0/24".parse().expect("a range"),
+        zone: None,
+        public_addresses: false,
+    }));
+    let seen = |town: &Town| {
+        let told = only(town, HERE);
+        let private: Vec<_> = told.subnets.iter().map(|it| it.private).collect();
+        (told.internet_gateway, told.partial_gateway, private)
+    };
+    assert_eq!(seen(&town), (true, false, vec![false, false]));
+    town.done(Command::CreateRouteTable(PROJECT, table, NETWORK));
+    town.done(Command::SetSubnetRouteTable(PROJECT, subnet, Some(table)));
+    assert_eq!(seen(&town), (false, true, vec![false, true]));
+    town.done(Command::SetInternetGateway(PROJECT, NETWORK, false));
+    assert_eq!(seen(&town), (false, false, vec![true, true]));
 }
 
 #[test]

@@ -38,12 +38,15 @@ pub(super) async fn create(
     )?;
     // Do not copy the disk for a retried request.
     if let Some(done) = mutate::remembered(context, change, permit).await? {
+        change.end_dry_run()?;
         return Ok(done);
     }
     let state = context.views.now();
     let instance = stream::find(context, permit.project, &change.instance).await?;
     image::edition(&state, permit.project, &name, &version)
         .map_err(|refusal| status::from_refusal(&refusal))?;
+    check(&state, &instance)?;
+    change.end_dry_run()?;
     let command = RegisterImage {
         name,
         version,

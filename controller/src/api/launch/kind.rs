@@ -30,7 +30,7 @@ pub fn image<'a>(
     };
     let size = state
         .instance_types
-        .get(&field::instance_type(&request.instance_type));
+        .get(&field::type_or_alias(state, &request.instance_type));
     let wanted = asked.unwrap_or_else(|| size.is_some_and(|size| size.for_containers));
     let fitting = image::candidates(state, project, &resolve::image_reference(named))
         .into_iter()

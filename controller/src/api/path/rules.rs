@@ -3,12 +3,11 @@
 
 use std::net::IpAddr;
 
-use nube_state::security_group::{Direction, Peer, Protocol};
+use nube_state::security_group::{Direction, Only, Peer, Protocol};
 use nube_state::{Instance, SecurityGroup, SecurityRule, State, security_group};
 use nube_types::SecurityGroupId;
 
 use super::Packet;
-use crate::wire::convert;
 
 /// Mismatches listed individually. The rest are only counted.
 const TOLD_MAX: usize = 8;
@@ -118,7 +117,7 @@ fn words(rule: &SecurityRule, groups: &[SecurityGroup]) -> String {
             None => format!("group {id}"),
         },
     };
-    let protocol = convert::protocol_word(rule.protocol);
+    let protocol = rule.protocol_text();
     format!("{protocol}{ports} {} {peer}", towards(rule.direction))
 }
 
@@ -126,6 +125,18 @@ fn words(rule: &SecurityRule, groups: &[SecurityGroup]) -> String {
 fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'static str> {
     if rule.protocol != Protocol::Any && rule.protocol != packet.protocol {
         return Some("another protocol");
+    }
+    // An ICMP packet stands for an echo request.
+    let echo = if other.address.is_some_and(|it| it.is_ipv6()) {
+        128
+    } else {
+        8
+    };
+    match rule.only {
+        None => {}
+        Some(Only::IcmpType(kind, None | Some(0))) if kind == echo => {}
+        Some(Only::IcmpType(..)) => return Some("another ICMP type"),
+        Some(Only::Number(_)) => return Some("another protocol"),
     }
     let all = (rule.port_min, rule.port_max) == (0, 0);
     if !all && !(rule.port_min..=rule.port_max).contains(&packet.port) {

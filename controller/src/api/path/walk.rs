@@ -6,7 +6,7 @@ use nube_proto::v1;
 use nube_state::security_group::Direction;
 use nube_state::{
     Address, AddressTarget, Instance, InstanceState, LoadBalancer, Network, State, load_balancer,
-    security_group,
+    route_table, security_group,
 };
 use nube_types::NetworkId;
 
@@ -247,7 +247,7 @@ impl<'a> Walk<'a> {
     fn leave(&mut self, from: &Instance, to: Option<Ipv4Addr>) -> Step<Option<Ipv4Addr>> {
         let other = Other::internet(to.map(IpAddr::from));
         self.egress(from, self.packet, &other)?;
-        self.gateway(from.network)?;
+        self.gateway(from.network, from.address)?;
         let elastic = convert::elastic_of(self.state, from.id);
         let detail = match elastic {
             Some(address) => format!("{} leaves as {address}", from.name),
@@ -257,7 +257,7 @@ impl<'a> Walk<'a> {
         Ok(elastic)
     }
 
-    fn gateway(&mut self, network: NetworkId) -> Step {
+    fn gateway(&mut self, network: NetworkId, address: u32) -> Step {
         const STAGE: &str = "internet gateway";
         let name = self.network_name(network);
         let isolated = self.network(network).is_none_or(|network| network.isolated);
@@ -266,6 +266,15 @@ impl<'a> Walk<'a> {
             return self.no(STAGE, format!("network {name} has none"), advice);
         }
         self.yes(STAGE, format!("network {name} has one"));
+        let state = self.state;
+        let table = self
+            .network(network)
+            .map(|it| route_table::of_subnet(state, it, convert::subnet_of(state, it, address)));
+        if let Some(table) = table.filter(|it| !it.has_internet(state)) {
+            let detail = format!("{} has no default route to that gateway", table.id);
+            let advice = format!("`cloudctl route-table set-route {}`", table.id);
+            return self.no("route table", detail, advice);
+        }
         Ok(())
     }
 
@@ -282,7 +291,7 @@ impl<'a> Walk<'a> {
             Some(AddressTarget::Instance(id)) => {
                 let to = self.target(id)?;
                 self.yes(STAGE, format!("{address} points at {}", to.name));
-                self.gateway(to.network)?;
+                self.gateway(to.network, to.address)?;
                 self.ingress(to, &Other::internet(source.map(IpAddr::from)))?;
                 self.alive(to)
             }
@@ -292,7 +301,7 @@ impl<'a> Walk<'a> {
                 };
                 let name = &balancer.name;
                 self.yes(STAGE, format!("{address} points at load balancer {name}"));
-                self.gateway(balancer.network)?;
+                self.gateway(balancer.network, balancer.address)?;
                 self.balancer(balancer).map(drop)
             }
         }

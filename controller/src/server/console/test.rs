@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use futures::future::BoxFuture;
+use nube_ec2::{Refused, Signer};
 use nube_tls::provider;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -19,6 +21,14 @@ use crate::setup::bootstrap;
 /// Only ends a test that hangs.
 const LIMIT: Duration = Duration::from_secs(20);
 const LOGIN: &str = "GET /login HTTP/1.1\r\nhost: localhost\r\n";
+
+struct NoKeys;
+
+impl Keys for NoKeys {
+    fn find(&self, _: nube_types::AccessKeyId) -> BoxFuture<'_, Result<Signer, Refused>> {
+        Box::pin(async { Err(Refused::Unknown) })
+    }
+}
 
 struct Console {
     address: SocketAddr,
@@ -48,7 +58,10 @@ impl Console {
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let address = socket.local_addr().expect("an address");
         let incoming = listener::serve(vec![socket], &tls.console_acceptor(), limits);
-        let unused = |_| Services(Arc::new(|_| Box::pin(std::future::pending())));
+        let unused = |_| {
+            let services = Services(Arc::new(|_| Box::pin(std::future::pending())));
+            (services, Arc::new(NoKeys) as Arc<dyn Keys>)
+        };
         tokio::spawn(serve(incoming.expect("a thread"), unused));
         Self { address, tls }
     }

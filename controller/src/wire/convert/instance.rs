@@ -57,6 +57,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         ssh_host_key_fingerprint: fingerprint(&instance.ssh_host_public_key),
         user: instance.user.clone(),
         labels: instance.labels.clone(),
+        root_disk_labels: super::labels(state, state::Kind::RootDisk, instance.id.0),
         scaling_group_id: super::id_or_empty(instance.scaling_group),
         created_at_ms: instance.created_at.0,
         state_changed_at_ms: instance.state_changed_at.0,

@@ -3,12 +3,14 @@
 use std::net::Ipv4Addr;
 
 use nube_proto::v1;
-use nube_state::security_group::{Direction, Peer, Protocol};
+use nube_state::gateway::Gateway;
+use nube_state::route_table::RouteTable;
+use nube_state::security_group::{Direction, Only, Peer, Protocol};
 use nube_state::subnet::first_id;
 use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
-use super::{labels, price};
+use super::{id_or_empty, labels, price};
 use crate::agents::desired::MTU;
 
 /// The billing resource of elastic addresses.
@@ -34,10 +36,13 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         created_at_ms: network.created_at.0,
         revision: network.revision,
         labels: labels(state, Kind::Network, network.id.0),
+        cidr: id_or_empty(network.without_subnet.then(|| network.range())),
     }
 }
 
 pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
+    let place = state.networks.get(&network);
+    let table = place.map(|it| state::route_table::of_subnet(state, it, subnet.id));
     v1::Subnet {
         id: subnet.id.to_string(),
         network_id: network.to_string(),
@@ -48,41 +53,58 @@ pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -
         created_at_ms: subnet.created_at.0,
         revision: subnet.revision,
         labels: labels(state, Kind::Subnet, subnet.id.0),
+        zone: id_or_empty(subnet.zone.as_ref()),
+        public_addresses: subnet.public_addresses,
+        route_table_id: id_or_empty(table.as_ref().map(|it| it.id)),
+        has_internet: table.is_some_and(|it| it.has_internet(state)),
     }
 }
 
 /// Converts an additional subnet's record. A deleted subnet has no free addresses.
 pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
-    let mut known = network::subnets(state, record.network).into_iter();
-    let now = known.find(|one| one.id == record.id);
-    let shown = now.unwrap_or_else(|| network::SubnetView {
-        id: record.id,
-        name: record.name.to_string(),
-        range: record.range,
-        gateway: Ipv4Addr::from_bits(record.range.address().to_bits().saturating_add(1)),
-        free: 0,
-        created_at: record.created_at,
-        revision: record.revision,
-    });
-    subnet(state, record.network, &shown)
+    let mut view = record.view(state);
+    if state.subnets.get(&record.id).is_none() {
+        view.free = 0;
+    }
+    subnet(state, record.network, &view)
 }
 
 /// The subnet that an address of a network lies in.
 #[must_use]
 pub fn subnet_of(state: &State, network: &state::Network, address: u32) -> SubnetId {
-    let address = Ipv4Addr::from_bits(address);
-    let first = first_id(network.id);
-    if network.range().has(address) {
-        return first;
+    let found = state::subnet::around(state, network, address);
+    found.map_or(first_id(network.id), |it| it.id)
+}
+
+fn network_name(state: &State, id: Option<NetworkId>) -> String {
+    id_or_empty(
+        id.and_then(|id| state.networks.get(&id))
+            .map(state::Network::name),
+    )
+}
+
+pub fn gateway(state: &State, gateway: &Gateway) -> v1::Gateway {
+    v1::Gateway {
+        id: gateway.id.to_string(),
+        project_id: gateway.project.to_string(),
+        network_id: id_or_empty(gateway.network),
+        network_name: network_name(state, gateway.network),
+        labels: labels(state, Kind::Gateway, gateway.id.0),
     }
-    let all = (network.id, SubnetId(0))..=(network.id, SubnetId(u64::MAX));
-    let mut later = state.derived.network.subnets.range(all);
-    let inside = |id: &SubnetId| {
-        let found = state.subnets.get(id);
-        found.is_some_and(|subnet| subnet.range.has(address))
-    };
-    let found = later.find(|(_, id)| inside(id));
-    found.map_or(first, |(_, id)| *id)
+}
+
+pub fn route_table(state: &State, table: &RouteTable) -> v1::RouteTable {
+    v1::RouteTable {
+        id: table.id.to_string(),
+        project_id: table.project.to_string(),
+        network_id: table.network.to_string(),
+        network_name: network_name(state, Some(table.network)),
+        is_main: table.is_main(),
+        gateway_id: id_or_empty(table.target(state).map(|(id, _)| id)),
+        has_internet: table.has_internet(state),
+        subnet_ids: table.subnets.iter().map(ToString::to_string).collect(),
+        labels: labels(state, Kind::RouteTable, table.id.0),
+    }
 }
 
 pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::SecurityGroup {
@@ -91,12 +113,14 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
         id: group.id.to_string(),
         project_id: group.project.to_string(),
         name: group.name.to_string(),
-        rules: group.rules.iter().map(rule).collect(),
+        rules: group.rules.iter().map(|it| rule(state, it)).collect(),
         instances: u32::try_from(instances).unwrap_or(u32::MAX),
         is_default: group.id == state::security_group::default_id(group.project),
         created_at_ms: group.created_at.0,
         revision: group.revision,
         labels: labels(state, Kind::SecurityGroup, group.id.0),
+        network_id: id_or_empty(group.network),
+        description: group.description.clone().unwrap_or_default(),
     }
 }
 
@@ -111,7 +135,11 @@ pub fn protocol_word(protocol: Protocol) -> &'static str {
     }
 }
 
-fn rule(rule: &state::SecurityRule) -> v1::SecurityRule {
+fn rule(state: &State, rule: &state::SecurityRule) -> v1::SecurityRule {
+    let (protocol, icmp_type, icmp_code) = match rule.only {
+        Some(Only::IcmpType(kind, code)) => ("icmp".to_owned(), Some(kind), code),
+        _ => (rule.protocol_text(), None, None),
+    };
     let (cidr, group) = match rule.peer {
         Peer::Range(range) => (range.to_string(), String::new()),
         Peer::Group(group) => (String::new(), group.to_string()),
@@ -123,11 +151,15 @@ fn rule(rule: &state::SecurityRule) -> v1::SecurityRule {
     v1::SecurityRule {
         id: rule.id.to_string(),
         direction: direction.into(),
-        protocol: protocol_word(rule.protocol).to_owned(),
+        protocol,
         port_min: rule.port_min.into(),
         port_max: rule.port_max.into(),
         cidr,
         group,
+        description: rule.description.clone().unwrap_or_default(),
+        icmp_type: icmp_type.map(Into::into),
+        icmp_code: icmp_code.map(Into::into),
+        labels: labels(state, Kind::SecurityRule, rule.id.0),
     }
 }
 
@@ -159,6 +191,7 @@ pub fn address(state: &State, address: &state::Address) -> v1::Address {
         created_at_ms: address.created_at.0,
         revision: address.revision,
         labels: labels(state, Kind::Address, address.id.0),
+        ephemeral: address.ephemeral,
     }
 }
 
@@ -230,6 +263,8 @@ pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &
         message.subnet_id = subnet_of(state, network, instance.address).to_string();
     }
     message.security_groups = groups.iter().map(|group| group.name.to_string()).collect();
+    message.security_group_ids = groups.iter().map(|group| group.id.to_string()).collect();
+    message.port_labels = labels(state, Kind::Port, instance.id.0);
     let elastic = elastic_of(state, instance.id);
     message.elastic_address = elastic.map(|one| one.to_string()).unwrap_or_default();
     if let Some(counter) = state.traffic_counters.get(&instance.id) {

@@ -4,14 +4,14 @@
 use std::net::Ipv4Addr;
 
 use nube_billing::{EndReason, Subject};
-use nube_types::{AddressId, InstanceId, LoadBalancerId, ProjectId};
+use nube_types::{AddressId, InstanceId, LoadBalancerId, Name, ProjectId};
 
 use super::{Address, AddressTarget, RESOURCE, network_of, of_instance, of_project, pool};
 use crate::command::{AllocateAddress, AssociateAddress};
 use crate::instance::{self, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{network, project, resource, usage};
+use crate::{network, project, resource, subnet, usage};
 
 fn in_use(address: &Address, why: impl Into<String>) -> Refusal {
     Refusal::AddressInUse {
@@ -73,10 +73,49 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
         target: None,
         created_at: state.time,
         revision: state.index,
+        ephemeral: false,
     };
     usage::hold(state, command.id, project, RESOURCE, 1);
     store(state, address);
     Ok(Outcome::Address(command.id))
+}
+
+/// Gives a new instance an address with its digits, if its launch or its subnet asks for one.
+pub(crate) fn allocate_at_launch(
+    state: &mut State,
+    id: InstanceId,
+    is_asked: bool,
+) -> Result<(), Refusal> {
+    let instance: &Instance = resource::get(state, &id)?;
+    let subnet = subnet::around(
+        state,
+        resource::get(state, &instance.network)?,
+        instance.address,
+    );
+    if !is_asked && !subnet.is_some_and(|it| it.public_addresses) {
+        return Ok(());
+    }
+    let command = AllocateAddress {
+        project: instance.project,
+        id: AddressId(id.0),
+        name: Name::general(&format!("ip-{}", id.hex())).expect("a name"),
+    };
+    allocate(state, &command)?;
+    let address = Address {
+        target: Some(AddressTarget::Instance(id)),
+        ephemeral: true,
+        ..resource::get::<Address>(state, &command.id)?.clone()
+    };
+    store(state, address);
+    Ok(())
+}
+
+fn check_elastic(address: &Address) -> Result<(), Refusal> {
+    let why = "came with its instance's launch, and cannot leave it; release it instead";
+    match address.ephemeral {
+        true => Err(in_use(address, why)),
+        false => Ok(()),
+    }
 }
 
 /// Returns the instance if the address may be associated with it.
@@ -94,7 +133,7 @@ fn check_instance(state: &State, command: &AssociateAddress) -> Result<Instance,
         });
     }
     let other = of_instance(state, instance.id).filter(|other| other.id != command.address);
-    if let Some(other) = other {
+    if let Some(other) = other.filter(|other| !other.ephemeral) {
         let why = format!(
             "points at instance `{}`, which can have one address; disassociate it first",
             instance.name
@@ -106,6 +145,7 @@ fn check_instance(state: &State, command: &AssociateAddress) -> Result<Instance,
 
 pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result<Outcome, Refusal> {
     let mut address = resource::owned::<Address>(state, command.project, &command.address)?.clone();
+    check_elastic(&address)?;
     let instance = check_instance(state, command)?;
     let wanted = AddressTarget::Instance(instance.id);
     match address.target {
@@ -121,6 +161,9 @@ pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result
         // Already associated with this target.
         Some(target) if target == wanted => return Ok(Outcome::Address(address.id)),
         Some(_) => {}
+    }
+    if let Some(ephemeral) = of_instance(state, instance.id).cloned() {
+        give_back(state, &ephemeral);
     }
     address.target = Some(wanted);
     store(state, address);
@@ -149,6 +192,7 @@ pub(crate) fn disassociate(
     id: AddressId,
 ) -> Result<Outcome, Refusal> {
     let mut address = resource::owned::<Address>(state, project, &id)?.clone();
+    check_elastic(&address)?;
     match address.target {
         Some(target @ AddressTarget::LoadBalancer(_)) => {
             let text = target_text(state, target);
@@ -167,6 +211,9 @@ pub(crate) fn disassociate(
 /// Disassociates the address of an instance that is being deleted.
 pub(crate) fn forget_instance(state: &mut State, instance: InstanceId) {
     if let Some(mut address) = of_instance(state, instance).cloned() {
+        if address.ephemeral {
+            return give_back(state, &address);
+        }
         address.target = None;
         store(state, address);
     }
@@ -185,16 +232,24 @@ pub(crate) fn release(
     id: AddressId,
 ) -> Result<Outcome, Refusal> {
     let address = resource::owned::<Address>(state, project, &id)?.clone();
-    if let Some(target) = address.target {
+    if let Some(target) = address.target.filter(|_| !address.ephemeral) {
         let text = target_text(state, target);
         let why = format!("points at {text}; disassociate it first");
         return Err(in_use(&address, why));
     }
+    give_back(state, &address);
+    Ok(Outcome::Done)
+}
+
+fn give_back(state: &mut State, address: &Address) {
+    let id = address.id;
+    if let Some(network) = address.target.and_then(|it| network_of(state, it)) {
+        network::touch(state, network);
+    }
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
     network::release(state, network::PUBLIC, address.address);
-    state.derived.network.forget_address(&address);
+    state.derived.network.forget_address(address);
     state.addresses.remove(&id);
     crate::label::forget(state, crate::Kind::Address, id.0);
-    Ok(Outcome::Done)
 }

@@ -309,6 +309,7 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
 pub(crate) fn abort(state: &mut State, mut operation: Operation, status: Status, problem: &str) {
     if let Work::Backup(job) = &mut operation.work {
         job.files = None;
+        crate::label::forget(state, Kind::Backup, operation.id.0);
         if job.is_scheduled && status == Status::Failed {
             schedule::failed(state, operation.subject, problem);
         }

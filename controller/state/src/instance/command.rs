@@ -66,6 +66,9 @@ pub struct LaunchOptions {
     pub protected: bool,
     #[n(2)]
     pub expires_at: Option<TimestampMs>,
+    /// Each instance gets an ephemeral address. `None` lets its subnet decide.
+    #[n(3)]
+    pub public_address: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

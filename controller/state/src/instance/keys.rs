@@ -220,8 +220,8 @@ pub(crate) fn change(
 pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcome, Refusal> {
     let (project, key) = (command.project, marker(&command.public_key));
     project::find(state, project)?;
-    let registered = ssh_key::of_project(state, project).find(|it| marker(&it.public_key) == key);
-    if let Some(id) = registered.map(|it| it.id) {
+    let registered = ssh_key::of_project(state, project).filter(|it| marker(&it.public_key) == key);
+    for id in registered.map(|it| it.id).collect::<Vec<_>>() {
         ssh_key::delete(state, project, id)?;
     }
     let mut markers = revoked(state, project).to_vec();

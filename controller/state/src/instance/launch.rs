@@ -16,13 +16,37 @@ use crate::isolation::Isolation;
 use crate::node::NodeUse;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{budget, eviction, network, placement, project, resource, security_group, traffic};
+use crate::{
+    address, budget, eviction, network, placement, project, resource, security_group, subnet,
+    traffic,
+};
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
     launch_into(state, command, None, false)
 }
 
 pub(crate) fn launch_into(
+    state: &mut State,
+    command: &LaunchInstances,
+    group: Option<ScalingGroupId>,
+    has_root_volume: bool,
+) -> Result<Outcome, Refusal> {
+    let asked = command.options.and_then(|options| options.public_address);
+    let network = find_network(state, command).ok();
+    let by_subnet = || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
+    if !asked.unwrap_or_else(by_subnet) {
+        return create(state, command, group, has_root_volume);
+    }
+    state.atomically(|state| {
+        let outcome = create(state, command, group, has_root_volume)?;
+        for new in &command.instances {
+            address::allocate_at_launch(state, new.id, asked.is_some())?;
+        }
+        Ok(outcome)
+    })
+}
+
+fn create(
     state: &mut State,
     command: &LaunchInstances,
     group: Option<ScalingGroupId>,
@@ -41,8 +65,10 @@ pub(crate) fn launch_into(
     update::check_lifetime(options.protected, options.expires_at)?;
     check_names(state, command)?;
     check_places(state, command, &size, isolation)?;
-    let groups = security_group::chosen(state, command.project, &command.security_groups)?;
-    let network = find_network(state, command)?;
+    let network = find_network(state, command);
+    let (project, within) = (command.project, network.as_ref().ok().copied());
+    let groups = security_group::chosen(state, project, within, &command.security_groups)?;
+    let network = network?;
     let ask = network::Ask {
         network,
         subnet: command.subnet,

@@ -9,10 +9,10 @@ use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
 use crate::operation::moves;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
-use crate::{address, budget, load_balancer, resource, trust, volume};
+use crate::{address, budget, label, load_balancer, resource, trust, volume};
 
 pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
     let id = &command.instance;
@@ -133,8 +133,10 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     instance.generation += 1;
     instance.stage = InstanceStage::None;
     instance.reason.clear();
-    // The project keeps the elastic address.
+    // The project keeps the address, unless it is ephemeral.
     address::forget_instance(state, instance.id);
+    label::forget(state, Kind::RootDisk, instance.id.0);
+    label::forget(state, Kind::Port, instance.id.0);
     load_balancer::forget_target(state, instance.network, instance.id);
     let reachable = state
         .nodes

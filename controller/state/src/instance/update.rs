@@ -1,10 +1,10 @@
-//! Changes an instance's name, delete protection, expiry time and SSH keys.
+//! Changes an instance's name, delete protection, expiry time, SSH keys and user-data.
 
 use minicbor::{Decode, Encode};
 use nube_types::{InstanceId, Name, ProjectId, SshKeyId, TimestampMs};
 
 use crate::event::Note;
-use crate::instance::{self, Instance, keys};
+use crate::instance::{self, Instance, InstanceState, keys};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{SshKey, resource};
@@ -35,6 +35,9 @@ pub struct UpdateInstance {
     /// Refuse if the instance has changed since.
     #[n(8)]
     pub if_revision: Option<u64>,
+    /// Encrypted by the proposer. Only for a stopped instance.
+    #[cbor(n(9), with = "minicbor::bytes")]
+    pub user_data_sealed: Option<Vec<u8>>,
 }
 
 pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outcome, Refusal> {
@@ -53,6 +56,19 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
     if instance.protected && instance.scaling_group.is_some() {
         let rule = "a scaling group must be able to delete its members; clone this one to keep it";
         return Err(Refusal::invalid("delete_protection", rule));
+    }
+    if let Some(sealed) = &command.user_data_sealed {
+        if !matches!(
+            instance.state,
+            InstanceState::Stopped | InstanceState::Failed
+        ) {
+            return Err(Refusal::WrongState {
+                name: instance.name,
+                state: instance.state.word().to_owned(),
+                advice: "stop it to change its user-data".to_owned(),
+            });
+        }
+        instance.user_data_sealed.clone_from(sealed);
     }
     keys::change(state, &mut instance, command)?;
     instance::store(state, instance);
@@ -95,6 +111,11 @@ pub(crate) fn note(state: &State, c: &UpdateInstance) -> Note {
         0 => "no expiry".to_owned(),
         _ => format!("expires in {} s", at.since_ms(state.time) / 1000),
     }));
+    parts.extend(
+        c.user_data_sealed
+            .as_ref()
+            .map(|_| "new user-data".to_owned()),
+    );
     let key = |id| match state.ssh_keys.get(id) {
         Some(SshKey { name, .. }) => name.to_string(),
         None => id.to_string(),

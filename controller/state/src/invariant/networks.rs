@@ -15,6 +15,7 @@ use crate::state::State;
 pub(super) fn broken(state: &State, found: &mut Vec<String>) {
     holders(state, found);
     subnets(state, found);
+    routes(state, found);
     groups(state, found);
     elastic(state, found);
     balancers(state, found);
@@ -84,6 +85,31 @@ fn subnets(state: &State, found: &mut Vec<String>) {
     }
 }
 
+/// C3: a network has one gateway unless it is isolated, and a subnet is in at most one route table,
+/// which is of its network.
+fn routes(state: &State, found: &mut Vec<String>) {
+    let (mut networks, mut subnets) = (BTreeSet::new(), BTreeSet::new());
+    for gateway in state.gateways.iter() {
+        let is_right = |id| {
+            let network = network::find(state, gateway.project, id);
+            network.is_ok_and(|it| !it.isolated) && networks.insert(id)
+        };
+        if state.projects.get(&gateway.project).is_none() || !gateway.network.is_none_or(is_right) {
+            found.push(format!("C3: {} has a wrong network", gateway.id));
+        }
+    }
+    for table in state.route_tables.iter() {
+        let is_right = |id: &_| {
+            let network = crate::subnet::network_of(state, table.project, *id);
+            network.is_ok_and(|it| it.id == table.network) && subnets.insert(*id)
+        };
+        let network = network::find(state, table.project, table.network);
+        if network.is_err() || !table.subnets.iter().all(is_right) {
+            found.push(format!("C3: {} has a wrong network or subnet", table.id));
+        }
+    }
+}
+
 /// C9: the groups that ports and rules refer to exist in the same project.
 fn groups(state: &State, found: &mut Vec<String>) {
     let exists = |project, id| security_group::find(state, project, id).is_some();
@@ -99,6 +125,12 @@ fn groups(state: &State, found: &mut Vec<String>) {
         }
     }
     for group in state.security_groups.iter() {
+        if group
+            .network
+            .is_some_and(|id| network::find(state, group.project, id).is_err())
+        {
+            found.push(format!("C9: {} is in no network", group.id));
+        }
         let mut ids = BTreeSet::new();
         for rule in &group.rules {
             let named = match rule.peer {
@@ -131,7 +163,7 @@ fn elastic(state: &State, found: &mut Vec<String>) {
             found.push(format!("C3: elastic address {id} is of no pool"));
         }
         let right = match address.target {
-            None => true,
+            None => !address.ephemeral,
             Some(AddressTarget::Instance(instance)) => {
                 let there = state.instances.get(&instance);
                 instances.insert(instance)

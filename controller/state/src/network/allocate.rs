@@ -101,20 +101,20 @@ fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Ref
 }
 
 fn pools(state: &State, network: &Network, asked: Option<SubnetId>) -> Result<Vec<Pool>, Refusal> {
-    let first = Pool {
+    let first = (!network.without_subnet).then(|| Pool {
         subnet: None,
         range: network.range(),
         next_offset: network.next_offset,
-    };
+    });
     let further = subnet::further(state, network.id).map(|subnet| Pool {
         subnet: Some(subnet.id),
         range: subnet.range,
         next_offset: subnet.next_offset,
     });
     let Some(asked) = asked else {
-        return Ok(std::iter::once(first).chain(further).collect());
+        return Ok(first.into_iter().chain(further).collect());
     };
-    if asked == subnet::first_id(network.id) {
+    if let Some(first) = first.filter(|_| asked == subnet::first_id(network.id)) {
         return Ok(vec![first]);
     }
     let found = further.into_iter().find(|pool| pool.subnet == Some(asked));

@@ -23,6 +23,9 @@ pub struct CreateNetwork {
     /// Without an internet gateway.
     #[n(4)]
     pub isolated: bool,
+    /// See [`Network::without_subnet`].
+    #[cbor(n(5), skip_if = "std::ops::Not::not")]
+    pub without_subnet: bool,
 }
 
 pub(crate) fn note_create(_: &State, c: &CreateNetwork) -> Note {

@@ -210,7 +210,12 @@ pub(crate) fn create(state: &mut State, command: &CreateScalingGroup) -> Result<
     {
         return Err(resource::absent::<crate::Subnet>(&id));
     }
-    security_group::chosen(state, project, &template.security_groups)?;
+    security_group::chosen(
+        state,
+        project,
+        Some(template.network),
+        &template.security_groups,
+    )?;
     check_keys(state, project, &template.ssh_keys)?;
     launch::check_image_and_type(state, &step::launch_of(state, &group, Vec::new()))?;
     store(state, group);

@@ -105,8 +105,10 @@ fn launch_members(
         let each = launch_of(state, group, new.to_vec());
         match launch::launch_into(state, &each, Some(group.id), false) {
             Ok(_) => rest = later,
-            // A launch is all or nothing, and the network may have addresses for some.
-            Err(Refusal::NoAddress) if new.len() > 1 => {
+            // A launch is all or nothing, and there may be addresses for some.
+            Err(Refusal::NoAddress | Refusal::NoElasticAddress | Refusal::QuotaExceeded { .. })
+                if new.len() > 1 =>
+            {
                 at_once = 1;
                 continue;
             }

@@ -1,18 +1,17 @@
-//! Changes to security groups. Rules are validated again here, whatever their source, because hosts
-//! rely on it.
+//! Creates and deletes security groups, and gives them to instances.
 
 use std::collections::BTreeSet;
 
 use nube_types::limits::{
-    RULES_PER_SECURITY_GROUP_MAX, SECURITY_GROUPS_PER_INSTANCE_MAX, SECURITY_GROUPS_PER_PROJECT_MAX,
+    DESCRIPTION_CHARS_MAX, SECURITY_GROUPS_PER_INSTANCE_MAX, SECURITY_GROUPS_PER_PROJECT_MAX,
 };
-use nube_types::{InstanceId, ProjectId, SecurityGroupId, SecurityRuleId};
+use nube_types::{InstanceId, Name, NetworkId, ProjectId, SecurityGroupId};
 
-use super::{Peer, Protocol, SecurityGroup, SecurityRule, all_out, default_id, find};
-use crate::command::{AddSecurityRule, CreateSecurityGroup};
+use super::{SecurityGroup, all_out, built_in, default_id, find};
+use crate::command::CreateSecurityGroup;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{instance, network, project, resource};
+use crate::{Network, instance, label, network, project, resource};
 
 fn invalid(field: &str, rule: impl Into<String>) -> Refusal {
     Refusal::Invalid {
@@ -21,7 +20,16 @@ fn invalid(field: &str, rule: impl Into<String>) -> Refusal {
     }
 }
 
-fn find_or_refuse(
+pub(super) fn check_description(text: Option<&str>) -> Result<(), Refusal> {
+    let text = text.unwrap_or_default();
+    if text.chars().nth(DESCRIPTION_CHARS_MAX).is_some() || text.contains(char::is_control) {
+        let rule = format!("at most {DESCRIPTION_CHARS_MAX} characters, on one line");
+        return Err(invalid("description", rule));
+    }
+    Ok(())
+}
+
+pub(super) fn find_or_refuse(
     state: &State,
     project: ProjectId,
     id: SecurityGroupId,
@@ -30,10 +38,11 @@ fn find_or_refuse(
 }
 
 /// Normalises a list of groups for the instance record: sorted, without duplicates, and empty if it
-/// is only the default group.
+/// is only the project's default group. No group stands for the network's default one, if it has one.
 pub(crate) fn chosen(
     state: &State,
     project: ProjectId,
+    network: Option<NetworkId>,
     asked: &[SecurityGroupId],
 ) -> Result<Vec<SecurityGroupId>, Refusal> {
     if asked.len() > SECURITY_GROUPS_PER_INSTANCE_MAX {
@@ -41,9 +50,17 @@ pub(crate) fn chosen(
         return Err(invalid("security_groups", rule));
     }
     for id in asked {
-        find_or_refuse(state, project, *id)?;
+        let group = find_or_refuse(state, project, *id)?;
+        if group.network.is_some() && group.network != network {
+            let rule = format!("`{}` belongs to another network", group.name);
+            return Err(invalid("security_groups", rule));
+        }
     }
-    let groups: BTreeSet<_> = asked.iter().copied().collect();
+    let mut groups: BTreeSet<_> = asked.iter().copied().collect();
+    if groups.is_empty() {
+        let own = network.and_then(|id| state.security_groups.get(&SecurityGroupId(id.0)));
+        groups.extend(own.filter(|it| it.is_network_default()).map(|it| it.id));
+    }
     if groups.iter().eq([&default_id(project)]) {
         return Ok(Vec::new());
     }
@@ -64,7 +81,47 @@ pub(crate) fn store(state: &mut State, mut group: SecurityGroup) {
 fn forget(state: &mut State, group: &SecurityGroup) {
     state.derived.network.forget_group(group);
     state.security_groups.remove(&group.id);
-    crate::label::forget(state, Kind::SecurityGroup, group.id.0);
+    label::forget(state, Kind::SecurityGroup, group.id.0);
+    for rule in &group.rules {
+        label::forget(state, Kind::SecurityRule, rule.id.0);
+    }
+}
+
+/// A project's id shares its digits with its default group.
+pub(crate) fn has_digits(state: &State, digits: u64) -> bool {
+    state
+        .security_groups
+        .get(&SecurityGroupId(digits))
+        .is_some()
+        || state.projects.get(&ProjectId(digits)).is_some()
+}
+
+pub(crate) fn create_for_network(state: &mut State, network: &Network) {
+    let name = format!("default.{}", network.id.hex());
+    let group = SecurityGroup {
+        name: Name::general(&name).expect("a name"),
+        network: Some(network.id),
+        ..built_in(network.project, SecurityGroupId(network.id.0), state.time)
+    };
+    store(state, group);
+}
+
+fn of_network(state: &State, network: &Network) -> Vec<SecurityGroup> {
+    let mut groups = super::of_project(state, network.project);
+    groups.retain(|it| it.network == Some(network.id));
+    groups
+}
+
+/// The groups that keep a network from being deleted.
+pub(crate) fn count_in(state: &State, network: &Network) -> u64 {
+    let groups = of_network(state, network);
+    groups.iter().filter(|it| !it.is_network_default()).count() as u64
+}
+
+pub(crate) fn forget_network(state: &mut State, network: &Network) {
+    for group in of_network(state, network) {
+        forget(state, &group);
+    }
 }
 
 pub(crate) fn forget_default(state: &mut State, project: ProjectId) {
@@ -77,14 +134,22 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
     project::find(state, command.project)?;
     let groups = super::of_project(state, command.project);
     resource::check_name(groups.iter(), &command.name)?;
-    // A project's id shares its digits with its default group.
-    let taken = state.security_groups.get(&command.id).is_some()
-        || state.projects.get(&ProjectId(command.id.0)).is_some();
+    check_description(command.description.as_deref())?;
+    let network = command
+        .network
+        .map(|id| network::find(state, command.project, id));
+    network.transpose()?;
+    let is_network = command.network.is_some_and(|id| id.0 == command.id.0);
+    let taken = has_digits(state, command.id.0) || is_network;
     if taken || command.rules.0 == command.rules.1 {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
-    // The default group does not count.
-    let own = groups.len().saturating_sub(1);
+    // Default groups do not count.
+    let own = groups
+        .iter()
+        .filter(|it| !it.is_network_default())
+        .count()
+        .saturating_sub(1);
     resource::check_room("security groups", own, SECURITY_GROUPS_PER_PROJECT_MAX)?;
     let group = SecurityGroup {
         id: command.id,
@@ -93,76 +158,11 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
         rules: all_out([command.rules.0, command.rules.1]).to_vec(),
         created_at: state.time,
         revision: state.index,
+        network: command.network,
+        description: command.description.clone(),
     };
     store(state, group);
     Ok(Outcome::SecurityGroup(command.id))
-}
-
-fn check_ports(rule: &SecurityRule) -> Result<(), Refusal> {
-    let (min, max) = (rule.port_min, rule.port_max);
-    let all = (min, max) == (0, 0);
-    match rule.protocol {
-        Protocol::Any | Protocol::Icmp if all => Ok(()),
-        Protocol::Any | Protocol::Icmp => Err(invalid("port_min", "only tcp and udp have ports")),
-        Protocol::Tcp | Protocol::Udp if all => Ok(()),
-        Protocol::Tcp | Protocol::Udp if min == 0 => Err(invalid(
-            "port_min",
-            "1 to 65535, or 0 together with port_max for all ports",
-        )),
-        Protocol::Tcp | Protocol::Udp if min > max => {
-            let rule = format!("{max} is below port_min {min}: the range is reversed");
-            Err(invalid("port_max", rule))
-        }
-        Protocol::Tcp | Protocol::Udp => Ok(()),
-    }
-}
-
-pub(crate) fn add_rule(state: &mut State, command: &AddSecurityRule) -> Result<Outcome, Refusal> {
-    let mut group = find_or_refuse(state, command.project, command.group)?;
-    let rule = command.rule;
-    check_ports(&rule)?;
-    if let Peer::Group(named) = rule.peer {
-        find_or_refuse(state, command.project, named)?;
-    }
-    let same = |known: &SecurityRule| {
-        SecurityRule {
-            id: rule.id,
-            ..*known
-        } == rule
-    };
-    if group.rules.iter().any(same) {
-        return Ok(Outcome::SecurityGroup(group.id));
-    }
-    if group.rules.iter().any(|known| known.id == rule.id) {
-        return Err(Refusal::IdTaken(rule.id.to_string()));
-    }
-    resource::check_room(
-        "rules of a security group",
-        group.rules.len(),
-        RULES_PER_SECURITY_GROUP_MAX,
-    )?;
-    group.rules.push(rule);
-    store(state, group);
-    Ok(Outcome::SecurityGroup(command.group))
-}
-
-pub(crate) fn remove_rule(
-    state: &mut State,
-    project: ProjectId,
-    id: SecurityGroupId,
-    rule: SecurityRuleId,
-) -> Result<Outcome, Refusal> {
-    let mut group = find_or_refuse(state, project, id)?;
-    let before = group.rules.len();
-    group.rules.retain(|known| known.id != rule);
-    if group.rules.len() == before {
-        return Err(Refusal::NotFound {
-            kind: Kind::SecurityRule,
-            reference: rule.to_string(),
-        });
-    }
-    store(state, group);
-    Ok(Outcome::SecurityGroup(id))
 }
 
 pub(crate) fn set_of_instance(
@@ -172,7 +172,7 @@ pub(crate) fn set_of_instance(
     asked: Vec<SecurityGroupId>,
 ) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, project, id)?.clone();
-    instance.security_groups = chosen(state, project, &asked)?;
+    instance.security_groups = chosen(state, project, Some(instance.network), &asked)?;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))
 }
@@ -185,6 +185,10 @@ pub(crate) fn delete(
     let group = find_or_refuse(state, project, id)?;
     if id == default_id(project) {
         let rule = "the default group stays as long as its project";
+        return Err(invalid("security_group", rule));
+    }
+    if group.is_network_default() {
+        let rule = "a network's default group stays as long as that network";
         return Err(invalid("security_group", rule));
     }
     let (kind, name) = (Kind::SecurityGroup, group.name.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nube_state::command::{LaunchInstances, TargetVerdict};
 use nube_state::security_group::{self, Peer, Protocol};
-use nube_state::{Command, HostFailurePolicy, State, load_balancer, network};
+use nube_state::{Command, HostFailurePolicy, State, load_balancer, network, route_table};
 use nube_types::limits::{LINK_BYTES_PER_MS, TRAFFIC_REPORT_MS};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{AddressId, InstanceId, NetworkId, NodeId, SecurityGroupId, SubnetId};
@@ -251,9 +251,13 @@ fn picture(state: &State, id: NetworkId) -> Picture {
             ))
         )
     };
+    let has_internet = |subnet| {
+        let network = state.networks.get(&id);
+        network.map(|it| route_table::of_subnet(state, it, subnet).has_internet(state))
+    };
     let subnets: Vec<_> = network::subnets(state, id)
         .iter()
-        .map(|s| (s.id, s.range))
+        .map(|s| (s.id, s.range, has_internet(s.id)))
         .collect();
     let isolated = state.networks.get(&id).map(|network| network.isolated);
     Picture {

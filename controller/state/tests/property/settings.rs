@@ -10,7 +10,7 @@ use crate::{INSTANCES, instance, instant, node};
 
 /// Every kind with labels, with the ids that the other strategies use, and one kind without.
 fn resource() -> impl Strategy<Value = (Kind, u64)> {
-    let kinds: [(Kind, &[u64]); 11] = [
+    let kinds: [(Kind, &[u64]); 16] = [
         (Kind::Instance, &[1, 1, 2, 2, 3, 4, 5]),
         (Kind::Image, &[1, 2, 3, 5]),
         (Kind::Snapshot, &[5, 6]),
@@ -21,6 +21,11 @@ fn resource() -> impl Strategy<Value = (Kind, u64)> {
         (Kind::SecurityGroup, &[1, 2, 40, 41]),
         (Kind::LoadBalancer, &[60, 61]),
         (Kind::Project, &[1, 2]),
+        (Kind::Gateway, &[20, 70]),
+        (Kind::RouteTable, &[20, 71]),
+        (Kind::SecurityRule, &[3, 4_001]),
+        (Kind::RootDisk, &[1]),
+        (Kind::Port, &[2]),
         (Kind::Node, &[1]),
     ];
     let mut all = Vec::new();
@@ -58,12 +63,14 @@ fn update() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.3, INSTANCES),
         prop::option::weighted(0.3, any::<bool>()),
         prop::option::weighted(0.3, instant()),
+        prop::option::weighted(0.1, Just(vec![8_u8; 5])),
         (keys(), keys(), any::<bool>(), revision()),
     );
-    parts.prop_map(|(id, name, protected, expires_at, rest)| {
+    parts.prop_map(|(id, name, protected, expires_at, user_data, rest)| {
         settings::update(id, |it| {
             it.name = name.map(|number| fixture::name(&format!("web-{number}")));
             (it.protected, it.expires_at) = (protected, expires_at);
+            it.user_data_sealed = user_data;
             (it.add_keys, it.remove_keys, it.force, it.if_revision) = rest;
         })
     })
@@ -129,10 +136,14 @@ pub fn sequence() -> impl Strategy<Value = Vec<Command>> {
 pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
     let disk = prop::option::of(prop_oneof![9 => 500..4_000_u64, 1 => any::<u64>()]);
     let parts = (disk, prop::bool::weighted(0.3), prop::option::of(instant()));
-    let options = parts.prop_map(|(disk, protected, expires_at)| LaunchOptions {
-        disk: disk.map(Mib),
-        protected,
-        expires_at,
-    });
+    let parts = (parts, prop::option::of(any::<bool>()));
+    let options = parts.prop_map(
+        |((disk, protected, expires_at), public_address)| LaunchOptions {
+            disk: disk.map(Mib),
+            protected,
+            expires_at,
+            public_address,
+        },
+    );
     prop::option::weighted(0.2, options)
 }

@@ -433,6 +433,9 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     edits(&mut teller);
     scaling(&mut teller);
     volumes(&mut teller);
+    for command in fixture::routes::scenario() {
+        teller.ask(command);
+    }
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));

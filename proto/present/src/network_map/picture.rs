@@ -6,6 +6,7 @@ use nube_proto::v1::{MappedNetwork, NetworkMap};
 use svg::Document;
 use svg::node::element::{Line, Rectangle, Text};
 
+use crate::network::subnet_line;
 use crate::text::escape;
 
 const COLUMN: usize = 420;
@@ -63,7 +64,7 @@ fn lines(mapped: &MappedNetwork) -> Vec<(usize, String)> {
     let network = mapped.network.clone().unwrap_or_default();
     let mut lines = Vec::new();
     for subnet in &network.subnets {
-        lines.push((0, format!("subnet {} {}", subnet.name, subnet.cidr)));
+        lines.push((0, subnet_line(&network, subnet)));
         for port in mapped.ports.iter().filter(|p| p.subnet_id == subnet.id) {
             let mut text = format!("{} {} {}", port.instance_name, port.private_ip, port.state);
             for (word, value) in [("on", &port.host), ("as", &port.elastic_address)] {

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap};
 
+use crate::network::subnet_line;
 use crate::text::escape;
 
 /// Every line ends with a newline.
@@ -24,8 +25,7 @@ fn one(out: &mut String, mapped: &MappedNetwork) {
     // Writing to a string cannot fail.
     let _ = writeln!(out, "{link} {}", escape(&network.name));
     for subnet in &network.subnets {
-        let (name, cidr) = (escape(&subnet.name), escape(&subnet.cidr));
-        let _ = writeln!(out, "│   ├── subnet {name} {cidr}");
+        let _ = writeln!(out, "│   ├── {}", escape(&subnet_line(&network, subnet)));
         let inside = |port: &&MappedPort| port.subnet_id == subnet.id;
         for port in mapped.ports.iter().filter(inside) {
             let _ = writeln!(out, "│   │   ├── {}", port_line(port));

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
+use nube_e2e::browser::Browser;
+use nube_e2e::web::listener;
 use nube_harness::{Cloud, Finished, Size};
 use serde_json::Value;
 
@@ -85,6 +87,12 @@ impl Cluster {
     /// A controller's own directory, after [`Self::separate`].
     pub fn archive_of(&self, id: u16) -> PathBuf {
         self.home(id).join("images/sha256")
+    }
+
+    /// A browser for the first controller's console.
+    pub fn browser(&self) -> Result<Browser> {
+        let (ca, origin) = (self.dir.join("pki/ca.pem"), listener(&self.cloud, 1));
+        Browser::start_in(self.cloud.scratch(), &ca, &origin)
     }
 
     /// The path of a scratch file.

@@ -12,6 +12,7 @@ use crate::python::Python;
 use crate::year::{DEPARTED, DOMESTIC, MONTHS, POLISH, TENANTS, Year};
 
 const CHECKER: &str = "docs/examples/check_invoice.py";
+const TOKEN: &str = "tenant.token";
 
 pub fn list(cluster: &Cluster) -> Result<Vec<Value>> {
     let list = cluster.json(&["invoice", "list", "--all-projects"])?;
@@ -102,7 +103,7 @@ pub fn are_complete(all: &[Value], year: &Year) -> Result<()> {
 
 /// A client configuration with a viewer's access key for [`DOMESTIC`].
 fn tenant(cluster: &Cluster) -> Result<String> {
-    let (name, project, token) = ("accounting", DOMESTIC.name, cluster.file("tenant.token"));
+    let (name, project, token) = ("accounting", DOMESTIC.name, cluster.file(TOKEN));
     cluster.ctl(&["principal", "create", name])?;
     cluster.ctl(&["principal", "role", name, "viewer", "--project", project])?;
     let create = [
@@ -115,6 +116,35 @@ fn tenant(cluster: &Cluster) -> Result<String> {
     ];
     cluster.ctl(&[&create[..], &["--project", project, "--save", &token]].concat())?;
     cluster.config(1, Some(&token))
+}
+
+/// A viewer of [`DOMESTIC`] gets the same PDF in Chromium as from `cloudctl`.
+pub fn the_console_downloads(cluster: &Cluster, number: &str) -> Result<()> {
+    let config = tenant(cluster)?;
+    // This read also ensures that the browser's controller knows the key.
+    let by_cli = cluster.download(&config, number, "pdf")?;
+    let browser = cluster.browser()?;
+    browser.open("/")?;
+    browser.fill("_key", fs::read_to_string(cluster.file(TOKEN))?.trim())?;
+    browser.click("form .primary")?;
+    browser.wait_until("document.querySelector('#live[data-state=live]')")?;
+    browser.open("/bill/invoices")?;
+    browser.click(&format!("a[href$='/{number}']"))?;
+    browser.wait_for("table", "Elastic address")?;
+    let saved = browser.download("a[href$='/pdf']", "pdf")?;
+    ensure!(saved == fs::read(&by_cli)?, "the PDFs differ");
+    let out = text_of_pdf(&by_cli)?;
+    for part in [number, "Köln", "Elastic address"] {
+        ensure!(out.contains(part), "`{part}` is not in: {out}");
+    }
+    let errors = browser.errors()?;
+    ensure!(errors.is_empty(), "{errors:?}");
+    Ok(())
+}
+
+fn text_of_pdf(file: &str) -> Result<String> {
+    let mut extract = Command::new("pdftotext");
+    nube_harness::run(extract.args(["-enc", "UTF-8", file, "-"]))?.ok()
 }
 
 pub fn exports_are_recomputed(cluster: &Cluster, all: &[Value], python: &Python) -> Result<()> {
@@ -167,8 +197,7 @@ pub fn every_controller_renders_the_same(cluster: &Cluster, all: &[Value]) -> Re
             );
         }
         let pdf = cluster.file(&format!("{number}.pdf"));
-        let mut extract = Command::new("pdftotext");
-        let out = nube_harness::run(extract.args(["-enc", "UTF-8", &pdf, "-"]))?.ok()?;
+        let out = text_of_pdf(&pdf)?;
         let city = text(&document["buyer"]["city"]);
         ensure!(out.contains(number) && out.contains(city), "{out}");
         assert_eq!(out.contains("Łódź"), project == POLISH.name, "{out}");

@@ -21,16 +21,19 @@ use nube_types::TimestampMs;
 use crate::cluster::{CONTROLLERS, Cluster, keep, number, text};
 use crate::model::Model;
 use crate::python::Python;
-use crate::year::{HOUR_MS, MONTHS, Year};
+use crate::year::{DOMESTIC, HOUR_MS, MONTHS, Year};
 
 const SEED: u64 = 31;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The simulated months end with the newest one that can close, which it can an hour after its end.
-fn past_year() -> Result<Year> {
+/// The oldest month that cannot close yet. A month can close an hour after its end.
+fn current_month() -> Result<UtcMonth> {
     let now = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-    let current = UtcMonth::of(TimestampMs(now - 2 * HOUR_MS));
-    Year::simulate(UtcMonth(current.0 - MONTHS), SEED)
+    Ok(UtcMonth::of(TimestampMs(now - 2 * HOUR_MS)))
+}
+
+fn past_year() -> Result<Year> {
+    Year::simulate(UtcMonth(current_month()?.0 - MONTHS), SEED)
 }
 
 /// Restores the year, and lets the real leader close and archive its last two months.
@@ -104,6 +107,21 @@ fn the_ledger_equals_the_model_in_any_calendar() -> Result<()> {
         assert_eq!(Model::of_ledger(&year.state, &year.files)?, year.model);
     }
     Ok(())
+}
+
+#[test]
+fn the_leader_issues_an_invoice_and_a_tenant_downloads_it_in_the_console() -> Result<()> {
+    let month = UtcMonth(current_month()?.0 - 1);
+    let year = Year::with_an_address(month)?;
+    let cluster = Cluster::restore(&year, |file| year.save(file))?;
+    let month = month.to_string();
+    let invoice = eventually("the month is invoiced", PATIENCE, || {
+        let mut all = documents::list(&cluster)?.into_iter();
+        let own = all.find(|it| it["project_name"] == DOMESTIC.name && it["month"] == month);
+        own.context("no invoice")
+    })?;
+    assert_eq!(invoice["kind"], "INVOICE_KIND_INVOICE");
+    documents::the_console_downloads(&cluster, text(&invoice["number"]))
 }
 
 #[test]

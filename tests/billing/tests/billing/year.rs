@@ -14,11 +14,11 @@ use nube_billing::UtcMonth;
 use nube_controller::archive::blob_of;
 use nube_controller::auth::secret::Secret;
 use nube_controller::setup::backup;
-use nube_state::command::{NodeSeen, Tick};
+use nube_state::command::{AllocateAddress, NodeSeen, Tick};
 use nube_state::{
     Command, Envelope, Outcome, Request, State, archive, budget, closing, codec, invariant,
 };
-use nube_types::{InstanceId, NodeId, ProjectId, RequestId, TimestampMs};
+use nube_types::{AddressId, InstanceId, Name, NodeId, ProjectId, RequestId, TimestampMs};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -50,6 +50,24 @@ pub struct Year {
 
 impl Year {
     pub fn simulate(first: UtcMonth, seed: u64) -> Result<Self> {
+        let mut year = Self::begin(first, seed)?;
+        year.play()?;
+        Ok(year)
+    }
+
+    /// Stops in the month's second hour, when [`DOMESTIC`] has an address and no host exists.
+    pub fn with_an_address(month: UtcMonth) -> Result<Self> {
+        let mut year = Self::begin(month, 0)?;
+        let address = AllocateAddress {
+            project: DOMESTIC.id,
+            id: AddressId(year.fresh_id()),
+            name: Name::new("www")?,
+        };
+        year.apply(DOMESTIC.id, Command::AllocateAddress(address))?;
+        Ok(year)
+    }
+
+    fn begin(first: UtcMonth, seed: u64) -> Result<Self> {
         let mut year = Self {
             first,
             state: State::default(),
@@ -63,7 +81,6 @@ impl Year {
             guests: BTreeMap::new(),
         };
         year.set_up()?;
-        year.play()?;
         Ok(year)
     }
 

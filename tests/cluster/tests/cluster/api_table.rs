@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 /// include which.
 const ALLOWED: &str = "
 AccessKeyService: ConfirmAccessKey a, CreateAccessKey s, DeleteAccessKey s, ListAccessKeys s, WhoAmI s
-AccessKeyService: CreateSession s, EndSession s
+AccessKeyService: CreateSession s, EndSession s, GetAwsCredentials s
 AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, DisassociateAddress m
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
@@ -40,10 +40,11 @@ EventService: ListEvents v
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
 ImageService: PreviewImage m, RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
 InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstance v
-InstanceService: Exec m, LaunchInstances m, RebuildInstance m, UpdateInstance m
+InstanceService: Exec m, GetUserData m, LaunchInstances m, RebuildInstance m, UpdateInstance m
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
 InstanceService: RebootInstance m, ResizeInstance m, StartInstance m, StopInstance m, WatchInstance v
 InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeRetired a
+InstanceTypeService: SetInstanceTypeAlias a
 InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingDetails v
 InvoiceService: GetInvoice v, ListInvoices v, SetBuyer p, SetInvoicePaid a, SetSeller a
 InvoiceService: SetVatRate a
@@ -64,16 +65,19 @@ PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
 ProjectService: OnboardProject a, SetProjectIsolation p, SetProjectQuota a
+RouteService: AttachGateway m, CreateGateway m, CreateRouteTable m, DeleteGateway m
+RouteService: DeleteRouteTable m, ListGateways v, ListRouteTables v, SetDefaultRoute m
+RouteService: SetSubnetRouteTable m
 ScalingGroupService: CreateScalingGroup m, DeleteScalingGroup m, GetScalingGroup v
 ScalingGroupService: ListScalingGroupMembers v, ListScalingGroups v, UpdateScalingGroup m
 SecurityGroupService: AddSecurityRule m, CreateSecurityGroup m, DeleteSecurityGroup m
 SecurityGroupService: GetSecurityGroup v, ListSecurityGroups v, RemoveSecurityRule m
-SecurityGroupService: SetInstanceSecurityGroups m
+SecurityGroupService: ChangeSecurityRules m, SetInstanceSecurityGroups m
 SnapshotService: CreateSnapshot m, DeleteSnapshot m, GetSnapshot v, ListSnapshots v
 SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SshKeyService: RevokeSshKey m
-SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v
+SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v, SetSubnetPublicAddresses m
 VolumeService: AttachVolume m, CreateVolume m, DeleteVolume m, DetachVolume m, GetVolume v
 VolumeService: ListVolumes v, UpdateVolume m
 WatchService: Watch v

@@ -1,6 +1,6 @@
 //! Reads the markup that the console's templates write. It is not a general HTML parser.
 
-/// A start tag.
+/// The start tag of an element, with its attributes.
 #[derive(Debug, Clone, Copy)]
 pub struct Tag<'a> {
     attributes: &'a str,

@@ -37,7 +37,7 @@ fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
         nodes: 2,
     })?;
     let container = launch(&cloud, "box", &[])?;
-    let machine = cloud.launch("vm")?;
+    let machine = nube_e2e::launch(&cloud, "vm", &["--cold"])?;
     assert_eq!(container["kind"], "INSTANCE_KIND_CONTAINER");
     assert_eq!(machine["kind"], "INSTANCE_KIND_MACHINE");
     // They reach each other by DNS name.

@@ -43,7 +43,7 @@ fn number(cloud: &Cloud, command: &str) -> anyhow::Result<u64> {
 }
 
 /// Growing a mounted file system requires `CAP_SYS_RESOURCE`.
-fn may_grow_mounted() -> anyhow::Result<bool> {
+pub fn may_grow_mounted() -> anyhow::Result<bool> {
     const SYS_RESOURCE: u64 = 1 << 24;
     let status = std::fs::read_to_string("/proc/self/status")?;
     let rights = status.lines().find_map(|line| line.strip_prefix("CapEff:"));

@@ -14,8 +14,8 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
         nodes: 2,
     })?;
     cloud.ctl(&["security-group", "create", "server"])?;
-    let server = launch(&cloud, "server", &["--security-group", "server"])?;
-    launch(&cloud, "client", &[])?;
+    let server = launch(&cloud, "server", &["--cold", "--security-group", "server"])?;
+    launch(&cloud, "client", &["--cold"])?;
     let address = server["private_ip"].as_str().context("address")?;
     let probe = Probe::build(&cloud)?;
     for guest in ["server", "client"] {

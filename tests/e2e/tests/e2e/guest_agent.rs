@@ -19,7 +19,7 @@ fn cloud() -> anyhow::Result<Cloud> {
         controllers: 1,
         nodes: 1,
     })?;
-    cloud.launch("web")?;
+    nube_e2e::launch(&cloud, "web", &["--cold"])?;
     Ok(cloud)
 }
 

@@ -25,6 +25,8 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo random=$(head -c 32 /dev/urandom | sha256sum)";
 const FIELDS: usize = 15;
 const KEPT_WITHIN: Duration = Duration::from_secs(180);
+/// The load of earlier tests takes minutes to leave the average.
+const IDLE_WITHIN: Duration = Duration::from_secs(900);
 
 fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let facts = facts(cloud, name, WHO)?;
@@ -116,5 +118,19 @@ fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
     kept(&cloud, KEPT_WITHIN)?;
     cloud.launch("third")?;
     assert_eq!(stage(&cloud, "third")?, "INSTANCE_STAGE_CONTINUED");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: waits until the machine's load average shows that it is idle"]
+fn the_first_vm_on_an_idle_host_resumes() -> anyhow::Result<()> {
+    let cloud = Cloud::up(Size {
+        controllers: 1,
+        nodes: 1,
+    })?;
+    kept(&cloud, IDLE_WITHIN)?;
+    cloud.launch("first")?;
+    assert_eq!(stage(&cloud, "first")?, "INSTANCE_STAGE_CONTINUED");
+    assert_eq!(cloud.ssh("first", &["hostname"])?, "first");
     Ok(())
 }

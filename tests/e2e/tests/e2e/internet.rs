@@ -24,7 +24,7 @@ fn guests_reach_the_internet_and_elastic_addresses_reach_guests() -> anyhow::Res
     cloud.ctl(&[&rule[..], &open, &["--from", "0.0.0.0/0"]].concat())?;
     let mut hosts = Vec::new();
     for name in ["one", "two"] {
-        let shown = launch(&cloud, name, &["--security-group", "web"])?;
+        let shown = launch(&cloud, name, &["--cold", "--security-group", "web"])?;
         hosts.push(shown["node_name"].clone());
     }
     assert_ne!(hosts[0], hosts[1]);

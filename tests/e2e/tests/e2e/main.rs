@@ -17,6 +17,7 @@ mod crash;
 mod debian;
 mod delete;
 mod docker_images;
+mod ec2;
 mod exec;
 mod failing_host;
 mod firewall;

@@ -27,6 +27,8 @@ fn a_newcomer_rents_a_machine_and_checks_the_bill() -> anyhow::Result<()> {
         anyhow::ensure!(log.contains("ssh ready"), "{log}");
         Ok(())
     })?;
+    the_guest_network_is_out_of_reach_and_ssh_works(&cloud)?;
+    a_swapped_host_key_is_refused(&cloud)?;
     power_and_disk(&cloud)?;
     the_bill(&cloud)?;
     deletes_leave_nothing(&cloud)?;
@@ -143,16 +145,13 @@ fn deletes_leave_nothing(cloud: &Cloud) -> anyhow::Result<()> {
 
 /// Anyone with access to the guest's disk can replace its host key. `cloudctl ssh` must then refuse
 /// to connect.
-#[test]
-fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
-    let cloud = Cloud::shared(&["micro"])?;
-    cloud.launch("victim")?;
+fn a_swapped_host_key_is_refused(cloud: &Cloud) -> anyhow::Result<()> {
     let swap = "dropbearkey -t ed25519 -f /run/other >/dev/null 2>&1; \
                 cp /run/other /run/nube/host-key; killall dropbear";
     // Killing the SSH server may close this connection.
-    let _ = cloud.try_ctl(&["ssh", "victim", "--", swap])?;
+    let _ = cloud.try_ctl(&["ssh", "web-2", "--", swap])?;
     let refused = eventually("ssh refuses", PATIENCE, || {
-        let answer = cloud.try_ctl(&["ssh", "victim", "--", "true"])?;
+        let answer = cloud.try_ctl(&["ssh", "web-2", "--", "true"])?;
         anyhow::ensure!(answer.code != Some(0), "the new key was accepted");
         anyhow::ensure!(answer.err.contains("verification failed"), "{}", answer.err);
         Ok(answer.err)
@@ -162,10 +161,8 @@ fn a_swapped_host_key_is_refused() -> anyhow::Result<()> {
 }
 
 /// `cloudctl ssh` works from a client that has no route to the guest network.
-#[test]
-fn the_guest_network_is_out_of_reach_and_ssh_works() -> anyhow::Result<()> {
-    let cloud = Cloud::shared(&["micro"])?;
-    let record = cloud.launch("inside")?;
+fn the_guest_network_is_out_of_reach_and_ssh_works(cloud: &Cloud) -> anyhow::Result<()> {
+    let record = cloud.json(&["show", "web-2"])?;
     let address = record["private_ip"].as_str().context("an address")?;
     let direct = run(std::process::Command::new("timeout").args([
         "2",
@@ -176,6 +173,6 @@ fn the_guest_network_is_out_of_reach_and_ssh_works() -> anyhow::Result<()> {
         "true",
     ]))?;
     assert_ne!(direct.code, Some(0), "there is a route to {address}");
-    assert_eq!(cloud.ssh("inside", &["hostname"])?, "inside");
+    assert_eq!(cloud.ssh("web-2", &["hostname"])?, "web-2");
     Ok(())
 }

@@ -1,8 +1,11 @@
 //! Snapshots of running and stopped VMs. A restore brings back the disk's contents and keeps the
-//! VM's identity.
+//! VM's identity. An export merges the snapshot's layer with its base.
+
+use std::process::Command;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, guest_of};
+use nube_harness::storage::text;
+use nube_harness::{Cloud, Size, guest_of, run};
 
 /// Prints the identifiers that are stable across boots.
 const WHO: &str = "cat /etc/machine-id /var/lib/nube/instance-id /sys/class/net/eth0/address; \
@@ -27,6 +30,7 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
     assert_eq!(guest_of(&id)?, guest, "the guest did not notice");
     let taken = cloud.try_ctl(&["snapshot", "create", "before", "--from", "web"])?;
     assert!(taken.refused(5)?.contains("before"));
+    the_export_has_base_and_layer(&cloud, &text(&made, "image_id")?)?;
 
     // Restore twice: each restore gives a fresh disk and a new boot.
     let mut random = vec![cloud.ssh("web", &[RANDOM])?];
@@ -48,6 +52,26 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
     cloud.ctl(&["reboot", "web", "--wait"])?;
     assert_eq!(cloud.ssh("web", &["cat kept"])?, "written before");
     cloud.verify_bill()
+}
+
+fn the_export_has_base_and_layer(cloud: &Cloud, image: &str) -> anyhow::Result<()> {
+    let shown = cloud.json(&["image", "show", image])?;
+    assert!(shown["layer"].is_object(), "{shown:#}");
+    let file = cloud.scratch().join("exported.raw").display().to_string();
+    cloud.ctl(&["image", "export", image, &file])?;
+    // Replays the journal, which debugfs ignores. Exit code 1 means that e2fsck changed something.
+    let checked = run(Command::new("e2fsck").args(["-p", &file]))?;
+    assert!(matches!(checked.code, Some(0 | 1)), "{checked:?}");
+    let exported = |path: &str| {
+        let request = format!("cat {path}");
+        run(Command::new("debugfs").args(["-R", &request, &file]))?.ok()
+    };
+    let changed = format!("{}/kept", cloud.ssh("web", &["pwd"])?);
+    assert_eq!(exported(&changed)?, "written before\n");
+    let unchanged = "/usr/lib/nube/finish";
+    let inside = cloud.ssh("web", &["cat", unchanged])?;
+    assert_eq!(exported(unchanged)?.trim(), inside);
+    Ok(())
 }
 
 #[test]
@@ -116,7 +140,7 @@ fn a_restore_that_fails_leaves_the_guest_alone() -> anyhow::Result<()> {
     let snapshot = cloud.json(&["snapshot", "show", "before"])?;
     let sha256 = snapshot["disk"]["sha256"].as_str().context("a digest")?;
     // Delete the file from both the host and the controller.
-    let find = std::process::Command::new("find")
+    let find = Command::new("find")
         .arg(cloud.dir())
         .args(["-name", sha256, "-print", "-delete"])
         .output()?;

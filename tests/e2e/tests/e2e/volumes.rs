@@ -1,7 +1,9 @@
 //! Volumes are attached and detached while their guests run. They grow, and outlive the guests.
 
-use nube_harness::storage::{as_root, device, host_of, other_host};
+use nube_harness::storage::{as_root, device, host_of, other_host, text};
 use nube_harness::{Cloud, PATIENCE, Size, eventually};
+
+use crate::container_copy::may_grow_mounted;
 
 #[test]
 fn a_volume_grows_in_a_running_vm_and_outlives_it() -> anyhow::Result<()> {
@@ -56,10 +58,21 @@ fn a_volume_of_a_container_grows_and_follows_to_another_host() -> anyhow::Result
     as_root(&cloud, "first", "echo written >/data/kept")?;
     let full = as_root(&cloud, "first", fill).expect_err("the volume is too small");
     assert!(format!("{full:#}").contains("No space"), "{full:#}");
-    // A mounted file system grows only with CAP_SYS_RESOURCE, which a test host may lack.
+    let resize = ["volume", "resize", "data", "--size", "128MiB"];
+    if may_grow_mounted()? {
+        cloud.ctl(&resize)?;
+        as_root(&cloud, "first", fill)?;
+    } else {
+        cloud.ctl(&[&resize[..], &["--no-wait"]].concat())?;
+        eventually("the host reports why it cannot grow", PATIENCE, || {
+            let problem = text(&cloud.json(&["volume", "show", "data"])?, "problem")?;
+            anyhow::ensure!(problem.contains("cannot grow while mounted"), "{problem}");
+            Ok(())
+        })?;
+    }
+    assert_eq!(as_root(&cloud, "first", "cat /data/kept")?, "written");
     cloud.ctl(&["volume", "detach", "data"])?;
     as_root(&cloud, "first", "test ! -e /data/kept")?;
-    cloud.ctl(&["volume", "resize", "data", "--size", "128MiB"])?;
     cloud.ctl(&["volume", "attach", "data", "first", "--path", "/data"])?;
     as_root(&cloud, "first", fill)?;
 

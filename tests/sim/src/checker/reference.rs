@@ -18,7 +18,7 @@ use prost::Message;
 use super::books::Books;
 use super::groups::Groups;
 use super::storage::Storage;
-use super::{fail, hold, settings};
+use super::{fail, hold, networks, settings};
 use crate::clock::{Calendar, Clock};
 
 /// A majority of clocks is accurate to 100 ms and runs at most 0.4 % fast for two minutes. Clocks
@@ -158,7 +158,8 @@ impl Reference {
             .and_then(|asked| request::recall(&self.state, &asked));
         let before = self.state.time;
         let (enabled, issued) = (version::of(&self.state), self.certificates());
-        let compares = recalled.is_none() && Books::compares(&self.state, &envelope.command);
+        let command = networks::unlabeled(&envelope.command);
+        let compares = recalled.is_none() && Books::compares(&self.state, command);
         let earlier = compares.then(|| self.state.clone());
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
         let is_enabled = version::needed(&envelope.command) <= enabled;
@@ -183,19 +184,20 @@ impl Reference {
         // A repeated launch gets its old answer and creates nothing. The limit may have been
         // lowered since.
         if recalled.is_none() {
-            self.check_quota(index, &envelope.command, &outcome);
-            self.check_revocation(issued, &envelope.command, &outcome);
+            self.check_quota(index, command, &outcome);
+            self.check_revocation(issued, command, &outcome);
+            let marks = &mut self.books.marks;
+            networks::applied(&self.state, &envelope.command, &outcome, marks);
         }
         if let Some(earlier) = earlier {
-            let states = (&earlier, &self.state);
-            self.books.check_entry(states, &envelope.command);
+            self.books.check_entry((&earlier, &self.state), command);
         }
-        self.books.applied(&self.state, &envelope.command, &outcome);
+        self.books.applied(&self.state, command, &outcome);
         let marks = &mut self.books.marks;
-        settings::mark(&self.state, &envelope.command, &outcome, marks);
-        self.groups.applied(&self.state, &envelope.command, marks);
-        let entry = (&envelope.command, &outcome);
-        self.storage.applied(&self.state, entry, marks);
+        settings::mark(&self.state, command, &outcome, marks);
+        self.groups.applied(&self.state, command, marks);
+        self.storage
+            .applied(&self.state, (command, &outcome), marks);
         let changes = self.state.take_changes();
         let seen = visible(&self.state, index, &changes);
         if !seen.is_empty() {
@@ -204,15 +206,13 @@ impl Reference {
         self.check_state(index, &envelope.command);
         let hash = codec::replica_hash(&self.state);
         let data = data.to_vec();
-        self.log.insert(
-            index,
-            Entry {
-                term,
-                data,
-                outcome,
-                hash,
-            },
-        );
+        let entry = Entry {
+            term,
+            data,
+            outcome,
+            hash,
+        };
+        self.log.insert(index, entry);
     }
 
     /// Checks the invariants of the state. That takes longer the larger the state is, so large ones
@@ -289,8 +289,8 @@ impl Reference {
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
             let invariant = [
-                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C2", "C3", "D2", "D8", "D9", "E5",
-                "H",
+                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C2", "C3", "C9", "D2", "D8", "D9",
+                "E5", "H",
             ];
             let invariant = invariant
                 .into_iter()

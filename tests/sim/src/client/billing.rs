@@ -10,7 +10,7 @@ use nube_state::budget::{self, Action, Budget, Threshold};
 use nube_state::command::{AddCredit, ApplyPrices, CreditInvoice};
 use nube_state::node::overcommit::Overcommit;
 use nube_state::webhook::CreateWebhook;
-use nube_state::{Command, InstanceType, State, account, books, version};
+use nube_state::{Command, InstanceType, State, account, address, books, version};
 use nube_types::{Mib, Nanos, ProjectId, TimestampMs, WebhookId};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -68,6 +68,9 @@ fn prices(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Comm
     for resource in [TYPE, LARGER, DISK, IMAGE] {
         let price = random.random_range(CENT_PER_SECOND / 2..5 * CENT_PER_SECOND);
         entries.insert(resource.to_owned(), price);
+    }
+    if !state.address_pools.is_empty() {
+        entries.insert(address::RESOURCE.to_owned(), CENT_PER_SECOND);
     }
     let terms = match random.random_bool(0.5) {
         true => Terms {

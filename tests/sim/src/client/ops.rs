@@ -19,6 +19,7 @@ use nube_types::{ImageId, InstanceId, Labels, Mib, Name, NetworkId, ProjectId, S
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use super::networks::{self, Port};
 use super::{Client, Known, billing, groups, settings, storage};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
@@ -28,6 +29,9 @@ use crate::scenario::Scenario;
 pub(super) const TYPE: &str = "n1.micro";
 /// The other type that instances may get.
 pub(super) const LARGER: &str = "n1.small";
+
+/// Draws a command of one part of the workload, or none. The text is an unused name.
+pub type Draw = fn(&mut StdRng, &State, ProjectId, &str) -> Option<Command>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
@@ -61,6 +65,7 @@ pub enum Op {
         pack: bool,
         replace: bool,
         options: Option<LaunchOptions>,
+        port: Option<Port>,
     },
     Change {
         project: ProjectId,
@@ -82,7 +87,7 @@ pub enum Op {
     List {
         project: ProjectId,
     },
-    /// See [`billing::draw`], [`groups::draw`], [`settings::draw`] and [`storage::draw`].
+    /// The result of a [`Draw`].
     Prepared(Box<Command>),
 }
 
@@ -202,18 +207,7 @@ impl Op {
                 };
                 Command::SetProjectQuota(*project, quota)
             }
-            Self::ImportKey {
-                project,
-                name: text,
-            } => Command::ImportSshKey(ImportSshKey {
-                project: *project,
-                id: SshKeyId(random.random()),
-                name: name(text),
-                // Agents accept only base64 text.
-                public_key: format!("ssh-ed25519 {}", text.replace('-', "+")),
-                fingerprint: format!("SHA256:{project}/{text}"),
-                algorithm: "ssh-ed25519".to_owned(),
-            }),
+            Self::ImportKey { project, name } => key(*project, name, random),
             Self::RegisterImage { project, name } => image(*project, name, random),
             Self::Launch {
                 project,
@@ -222,9 +216,11 @@ impl Op {
                 pack,
                 replace,
                 options,
+                port,
             } => {
                 let how = (*pack, *replace, *options);
-                return launch((state, hosts), random, (*project, name, *count), how);
+                let made = launch((state, hosts), random, (*project, name, *count), how);
+                return port.iter().fold(made, |made, port| port.apply(made));
             }
             Self::Change {
                 project,
@@ -261,6 +257,19 @@ fn resize(
         instance,
         instance_type: Some(instance_type.to_owned()),
         disk: known.map(|known| Mib(known.disk.0 + 256)),
+    })
+}
+
+fn key(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
+    Command::ImportSshKey(ImportSshKey {
+        project,
+        id: SshKeyId(random.random()),
+        name: name(text),
+        // Agents accept only base64 text.
+        public_key: format!("ssh-ed25519 {}", text.replace('-', "+")),
+        fingerprint: format!("SHA256:{project}/{text}"),
+        algorithm: "ssh-ed25519".to_owned(),
+        allow_duplicate: false,
     })
 }
 
@@ -382,7 +391,6 @@ pub(super) fn launch(
 }
 
 pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario: &Scenario) -> Op {
-    let (bills, edits) = (scenario.bills, scenario.edits);
     let known = &mut client.known;
     known.names += 1;
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
@@ -392,21 +400,17 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
     }
-    if bills && let Some(command) = billing::draw(random, state, project, &fresh("b", known)) {
-        return Op::Prepared(Box::new(command));
-    }
-    if edits && let Some(command) = settings::draw(random, state, project, &fresh("e", known)) {
-        return Op::Prepared(Box::new(command));
-    }
-    if scenario.groups
-        && let Some(command) = groups::draw(random, state, project, &fresh("g", known))
-    {
-        return Op::Prepared(Box::new(command));
-    }
-    if scenario.storage
-        && let Some(command) = storage::draw(random, state, project, &fresh("s", known))
-    {
-        return Op::Prepared(Box::new(command));
+    let parts: [(bool, &str, Draw); 5] = [
+        (scenario.bills, "b", billing::draw),
+        (scenario.edits, "e", settings::draw),
+        (scenario.groups, "g", groups::draw),
+        (scenario.storage, "s", storage::draw),
+        (scenario.networks, "n", networks::draw),
+    ];
+    for (is_on, prefix, draw) in parts {
+        if is_on && let Some(command) = draw(random, state, project, &fresh(prefix, known)) {
+            return Op::Prepared(Box::new(command));
+        }
     }
     match random.random_range(0..100) {
         0..=2 => Op::CreateProject {
@@ -436,8 +440,13 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
             },
             pack: random.random_bool(0.3),
             replace: random.random_bool(0.5),
-            options: edits
+            options: scenario
+                .edits
                 .then(|| settings::launch_options(random, state))
+                .flatten(),
+            port: scenario
+                .networks
+                .then(|| Port::draw(random, state, project))
                 .flatten(),
         },
         _ => change(random, known).unwrap_or(Op::List { project }),

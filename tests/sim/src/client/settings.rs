@@ -6,7 +6,9 @@ use nube_state::command::{
     SetLabels, UpdateInstance,
 };
 use nube_state::session::Session;
-use nube_state::{Command, DesiredState, Instance, Kind, PrincipalKind, SshKey, State, network};
+use nube_state::{
+    Command, DesiredState, Instance, InstanceState, Kind, PrincipalKind, SshKey, State, network,
+};
 use nube_types::{AccessKeyId, Labels, Mib, NetworkId, PrincipalId, ProjectId, TimestampMs};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -121,6 +123,7 @@ fn update(
         remove_keys: Vec::new(),
         force: random.random_bool(0.7),
         if_revision: random.random_bool(0.2).then_some(instance.revision),
+        user_data_sealed: (instance.state == InstanceState::Stopped).then(Vec::new),
     };
     match random.random_range(0..8) {
         // Clients forget an instance once they have tried to delete it, so let it expire.

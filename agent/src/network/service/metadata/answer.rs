@@ -208,9 +208,13 @@ fn identity(about: &About<'_>) -> Found {
     let mut document = serde_json::json!({
         "version": "2017-09-30",
         "instanceId": guest.instance.to_string(),
+        "imageId": tree::image_id(about),
         "privateIp": guest.port.address.to_string(),
         "architecture": std::env::consts::ARCH,
     });
+    if let Some(project) = about.network.project {
+        document["accountId"] = project.account().into();
+    }
     if let Some(zone) = about.zone {
         document["availabilityZone"] = zone.into();
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nube_types::InstanceId;
+use nube_types::{ImageId, InstanceId};
 
 use super::About;
 use crate::guest::seed;
@@ -68,7 +68,7 @@ fn leaves(about: &About<'_>) -> BTreeMap<String, String> {
     let name = format!("{}.{}.internal", guest.hostname, about.network.name);
     let mut leaves = BTreeMap::new();
     let mut put = |path: &str, value: String| leaves.insert(path.to_owned(), value);
-    put("ami-id", image_id(&guest.image.disk_sha256));
+    put("ami-id", image_id(about));
     put("hostname", name.clone());
     put("local-hostname", name.clone());
     put("instance-id", guest.instance.to_string());
@@ -87,6 +87,9 @@ fn leaves(about: &About<'_>) -> BTreeMap<String, String> {
     let mut of_interface = |leaf: &str, value: String| {
         put(&format!("network/interfaces/macs/{mac}/{leaf}"), value);
     };
+    for (leaf, id) in interface_ids(about) {
+        of_interface(leaf, id);
+    }
     of_interface("device-number", "0".to_owned());
     of_interface("mac", mac.clone());
     of_interface("local-hostname", name);
@@ -102,9 +105,34 @@ fn leaves(about: &About<'_>) -> BTreeMap<String, String> {
     leaves
 }
 
-/// An AMI id made from the start of the disk's digest.
-fn image_id(disk_sha256: &str) -> String {
-    format!("ami-{}", disk_sha256.get(..16).unwrap_or("unknown"))
+/// The image's id at the EC2 endpoint. Under an older controller, the start of the disk's digest.
+pub fn image_id(about: &About<'_>) -> String {
+    let port = about.network.ports.get(&about.guest.instance);
+    let digest = about.guest.image.disk_sha256.get(..16).unwrap_or("unknown");
+    let digits = port.and_then(|it| it.image).map(ImageId::hex);
+    format!("ami-{}", digits.as_deref().unwrap_or(digest))
+}
+
+/// As the EC2 endpoint shows them.
+fn interface_ids(about: &About<'_>) -> Vec<(&'static str, String)> {
+    let (network, guest) = (about.network, about.guest);
+    let (Some(project), Some(port)) = (network.project, network.ports.get(&guest.instance)) else {
+        return Vec::new();
+    };
+    let groups: Vec<_> = port.groups.iter().map(ToString::to_string).collect();
+    let subnet = network.subnets.iter().find(|it| it.range.has(port.address));
+    let mut ids = vec![
+        ("interface-id", format!("eni-{}", guest.instance.hex())),
+        ("owner-id", project.account()),
+        ("security-group-ids", groups.join("\n")),
+        ("vpc-id", format!("vpc-{}", network.id.hex())),
+    ];
+    ids.extend(
+        subnet
+            .and_then(|it| it.id)
+            .map(|id| ("subnet-id", id.to_string())),
+    );
+    ids
 }
 
 /// The elastic address that points at the instance.

@@ -2,7 +2,7 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_client::security_group as calls;
-use nube_present::security_group::{ports, rules};
+use nube_present::security_group::{default_name, ports, protocol, rules};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
@@ -13,7 +13,7 @@ use nube_types::port::parse_ranges;
 
 use super::{first_groups, get, path, peer};
 use crate::action::Done;
-use crate::pages::choice;
+use crate::pages::{choice, network};
 use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
 use crate::visit::Visit;
@@ -64,6 +64,7 @@ async fn create(visit: Visit) -> Result<Done> {
     let request = CreateSecurityGroupRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
+        ..Default::default()
     };
     let group = call!(
         visit.client,
@@ -136,7 +137,7 @@ async fn remove_rule_form(visit: Visit) -> Result<Form> {
         .argument(&rule.id);
     Ok(form(&group, "Remove a rule", "Remove rule", command)
         .note(Part::facts([
-            ("Protocol", rule.protocol.as_str().into()),
+            ("Protocol", protocol(rule).into()),
             ("Ports", ports(rule).into()),
             (other_end, peer(rule, &groups)),
         ]))
@@ -174,7 +175,7 @@ async fn apply_form(visit: Visit) -> Result<Form> {
 async fn remove_form(visit: Visit) -> Result<Form> {
     let form = instance_form(&visit, "Remove", "security-group detach").await?;
     let warning = "Connections that only this group allows are cut. An instance without groups \
-        gets the group `default`.";
+        gets the default group.";
     Ok(form.note(Part::note(Tone::Warning, warning)).danger())
 }
 
@@ -189,11 +190,12 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
         "show instance",
         InstanceServiceClient.get_instance(request)
     )?;
+    let network = network::find(&visit, instance.network_id).await?;
     let mut security_groups = instance.security_groups;
     security_groups.retain(|it| *it != group.name);
     security_groups.extend(is_applied.then(|| group.name.clone()));
     // A repeated submission reads the default group, and must make the same request.
-    if security_groups == ["default"] {
+    if security_groups == [default_name(&network)] {
         security_groups.clear();
     }
     let request = SetInstanceSecurityGroupsRequest {

@@ -82,6 +82,7 @@ async fn create(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         cidr: visit.get("cidr"),
         isolated: visit.is_checked("isolated"),
+        ..Default::default()
     };
     let network = call!(
         visit.client,
@@ -95,8 +96,8 @@ async fn create(visit: Visit) -> Result<Done> {
 }
 
 async fn connect_form(visit: Visit) -> Result<Form> {
-    let text = "Its instances can reach the internet at once. Their security groups still \
-        decide what passes.";
+    let text = "Instances in subnets with a default route can reach the internet at once. Their \
+        security groups still decide what passes.";
     Ok(form(&get(&visit).await?, "Connect", "network attach-gateway").note(Part::text(text)))
 }
 
@@ -129,7 +130,7 @@ async fn set_gateway(visit: Visit, attached: bool) -> Result<Done> {
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let warning = "The network and its first subnet are deleted.";
+    let warning = "The network is deleted, with its first subnet if it has one.";
     Ok(form(&get(&visit).await?, "Delete", "network delete")
         .note(Part::note(Tone::Warning, warning))
         .danger())
@@ -151,10 +152,16 @@ async fn delete(visit: Visit) -> Result<Done> {
 async fn create_subnet_form(visit: Visit) -> Result<Form> {
     let network = get(&visit).await?;
     let command = Command::new("subnet create").option("--network", &network.name);
+    let help = match network.cidr.as_str() {
+        "" => {
+            "A private range, /16 to /28, that overlaps no other subnet of the network.".to_owned()
+        }
+        cidr => format!("A range in `{cidr}`, /16 to /28, that overlaps no other subnet."),
+    };
     let range = Field::text("cidr", "Range")
         .required()
         .example("10.1.0.0/24")
-        .help("A private range, /16 to /28, that overlaps no other subnet of the network.")
+        .help(help)
         .argument();
     Ok(Form::new("Add a subnet", "Add subnet", command)
         .summary("The subnets of a network are routed to each other.")
@@ -174,6 +181,7 @@ async fn create_subnet(visit: Visit) -> Result<Done> {
         network: visit.parameter("id"),
         name: visit.get("name"),
         cidr: visit.get("cidr"),
+        ..Default::default()
     };
     let subnet = call!(
         visit.client,

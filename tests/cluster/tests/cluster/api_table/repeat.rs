@@ -80,17 +80,41 @@ const CALLS: &[(&str, &str)] = &[
     ("NetworkService/CreateNetwork", r#"{"name": "lan"}"#),
     (
         "NetworkService/SetInternetGateway",
-        r#"{"network": "lan", "attached": true}"#,
+        r#"{"network": "lan", "attached": false}"#,
     ),
     (
         "SubnetService/CreateSubnet",
         r#"{"network": "lan", "name": "second", "cidr": "10.1.0.0/24"}"#,
     ),
     (
+        "SubnetService/SetSubnetPublicAddresses",
+        r#"{"network": "lan", "subnet": "second", "public_addresses": true}"#,
+    ),
+    // First, because its response has the id of the main table.
+    (
+        "RouteService/SetSubnetRouteTable",
+        r#"{"network": "lan", "subnet": "second"}"#,
+    ),
+    ("RouteService/CreateGateway", "{}"),
+    (
+        "RouteService/AttachGateway",
+        r#"{"gateway": "$igw-", "network": "lan"}"#,
+    ),
+    ("RouteService/CreateRouteTable", r#"{"network": "lan"}"#),
+    (
+        "RouteService/SetDefaultRoute",
+        r#"{"route_table": "$rtb-", "gateway": "$igw-"}"#,
+    ),
+    (
+        "RouteService/DeleteRouteTable",
+        r#"{"route_table": "$rtb-"}"#,
+    ),
+    (
         "SubnetService/DeleteSubnet",
         r#"{"network": "lan", "subnet": "second"}"#,
     ),
     ("NetworkService/DeleteNetwork", r#"{"network": "lan"}"#),
+    ("RouteService/DeleteGateway", r#"{"gateway": "$igw-"}"#),
     (
         "InstanceService/LaunchInstances",
         r#"{"name": "once", "image": "micro", "node": "node-1", "labels": {"app": "web"}}"#,
@@ -106,6 +130,10 @@ const CALLS: &[(&str, &str)] = &[
     (
         "SecurityGroupService/RemoveSecurityRule",
         r#"{"security_group": "web", "rule_id": "$sgr-"}"#,
+    ),
+    (
+        "SecurityGroupService/ChangeSecurityRules",
+        r#"{"security_group": "web", "add": [{"direction": "TRAFFIC_DIRECTION_INGRESS", "protocol": "icmp", "icmp_type": 8, "cidr": "0.0.0.0/0"}]}"#,
     ),
     (
         "SecurityGroupService/DeleteSecurityGroup",
@@ -249,6 +277,10 @@ const CALLS: &[(&str, &str)] = &[
     (
         "InstanceTypeService/CreateInstanceType",
         r#"{"name": "m1.wide", "vcpus": 8, "memory_mib": 1024, "disk_mib": 1024}"#,
+    ),
+    (
+        "InstanceTypeService/SetInstanceTypeAlias",
+        r#"{"alias": "m5.wide", "name": "m1.wide"}"#,
     ),
     (
         "InstanceTypeService/SetInstanceTypeRetired",

@@ -45,7 +45,7 @@ const SETUP: [&str; 17] = [
     "--project zebra network create zebra-network",
     "--project zebra volume create zebra-volume --size 64MiB",
 ];
-/// Kind and name.
+/// The kind and name of the resources that get markup in a label, and must stay unchanged.
 const RESOURCES: [(&str, &str); 11] = [
     ("instance", "web"),
     ("image", "micro"),

@@ -202,6 +202,34 @@ fn the_tree_is_what_cloud_init_reads() {
 }
 
 #[test]
+fn ids_are_those_of_the_ec2_endpoint() {
+    use nube_types::{ImageId, NetworkId, ProjectId, SubnetId};
+    let mut bench = Bench::new();
+    let mac = "network/interfaces/macs/02:00:00:00:00:05";
+    // An older controller sends no ids.
+    assert_eq!(bench.get(&format!("/latest/meta-data/{mac}/vpc-id")).0, 404);
+    let network = &mut bench.network;
+    (network.id, network.project) = (NetworkId(0xa), Some(ProjectId(42)));
+    network.subnets[0].id = Some(SubnetId(0xb));
+    let port = network.ports.get_mut(&bench.guest.instance);
+    port.expect("its port").image = Some(ImageId(0xc));
+    for (path, value) in [
+        ("ami-id".to_owned(), "ami-000000000000000c"),
+        (format!("{mac}/vpc-id"), "vpc-000000000000000a"),
+        (format!("{mac}/subnet-id"), "subnet-000000000000000b"),
+        (format!("{mac}/interface-id"), "eni-0000000000001005"),
+        (format!("{mac}/owner-id"), "000000000042"),
+    ] {
+        let found = bench.get(&format!("/latest/meta-data/{path}"));
+        assert_eq!(found, (200, value.to_owned()), "{path}");
+    }
+    let (_, document) = bench.get("/latest/dynamic/instance-identity/document");
+    let document: serde_json::Value = serde_json::from_str(&document).expect("json");
+    assert_eq!(document["imageId"], "ami-000000000000000c");
+    assert_eq!(document["accountId"], "000000000042");
+}
+
+#[test]
 fn what_is_not_there_is_not_found() {
     let mut bench = Bench::new();
     bench.guest.user_data.clear();

@@ -1,0 +1,236 @@
+//! The `gateway` and `route-table` commands.
+
+pub mod args;
+
+use nube_client::Client;
+use nube_client::error::{Error, Exit, Result};
+use nube_present::text::{escape, or_dash};
+use nube_proto::v1::route_service_client::RouteServiceClient as Service;
+use nube_proto::v1::{
+    AttachGatewayRequest, CreateGatewayRequest, CreateRouteTableRequest, DeleteGatewayRequest,
+    DeleteRouteTableRequest, Gateway, ListGatewaysRequest, ListGatewaysResponse,
+    ListRouteTablesRequest, ListRouteTablesResponse, RouteTable, SetDefaultRouteRequest,
+    SetSubnetRouteTableRequest,
+};
+
+use self::args::{Gateway as GatewayVerb, RouteTable as TableVerb};
+use super::{App, label};
+use crate::output::table::{Style, Table};
+
+pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let request_id = client.request_id();
+    let now = match verb {
+        GatewayVerb::Create => {
+            let request = CreateGatewayRequest { request_id };
+            call!(client, "create gateway", Service.create_gateway(request))?
+        }
+        GatewayVerb::List => {
+            let all = gateways(&client).await?;
+            return app
+                .output
+                .message(&all, |style| gateway_rows(style, &all.gateways));
+        }
+        GatewayVerb::Attach { gateway, network } => {
+            let request = AttachGatewayRequest {
+                request_id,
+                gateway,
+                network,
+            };
+            call!(client, "attach gateway", Service.attach_gateway(request))?
+        }
+        GatewayVerb::Detach { gateway } => {
+            let request = AttachGatewayRequest {
+                request_id,
+                gateway,
+                network: String::new(),
+            };
+            call!(client, "detach gateway", Service.attach_gateway(request))?
+        }
+        GatewayVerb::Delete { gateway } => {
+            let text = format!("deleted gateway {}\n", escape(&gateway));
+            let request = DeleteGatewayRequest {
+                request_id,
+                gateway,
+            };
+            let done = call!(client, "delete gateway", Service.delete_gateway(request))?;
+            return app.output.message(&done, |_| text);
+        }
+    };
+    app.output.message(&now, |style| {
+        gateway_rows(style, std::slice::from_ref(&now))
+    })
+}
+
+pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
+    app.output.refuse_csv()?;
+    let client = app.client()?;
+    let now = match verb {
+        TableVerb::Create(place) => {
+            let request = CreateRouteTableRequest {
+                request_id: client.request_id(),
+                network: place.network.unwrap_or_default(),
+            };
+            call!(
+                client,
+                "create route table",
+                Service.create_route_table(request)
+            )?
+        }
+        TableVerb::List => {
+            let all = tables(&client).await?;
+            return app
+                .output
+                .message(&all, |style| table_rows(style, &all.route_tables));
+        }
+        TableVerb::SetRoute { table, gateway } => {
+            let gateway = match gateway {
+                Some(gateway) => gateway,
+                None => attached(&client, &table).await?,
+            };
+            set_route(&client, table, gateway).await?
+        }
+        TableVerb::RemoveRoute { table } => set_route(&client, table, String::new()).await?,
+        TableVerb::Associate { table, subnet } => {
+            let network = find(&client, &table).await?.network_id;
+            associate(&client, network, subnet, table).await?
+        }
+        TableVerb::Disassociate { subnet, place } => {
+            let network = place.network.unwrap_or_default();
+            associate(&client, network, subnet, String::new()).await?
+        }
+        TableVerb::Delete { table } => {
+            let text = format!("deleted route table {}\n", escape(&table));
+            let request = DeleteRouteTableRequest {
+                request_id: client.request_id(),
+                route_table: table,
+            };
+            let done = call!(
+                client,
+                "delete route table",
+                Service.delete_route_table(request)
+            )?;
+            return app.output.message(&done, |_| text);
+        }
+    };
+    app.output
+        .message(&now, |style| table_rows(style, std::slice::from_ref(&now)))
+}
+
+async fn gateways(client: &Client) -> Result<ListGatewaysResponse> {
+    let request = ListGatewaysRequest::default();
+    Ok(pages!(client, "list gateways", Service.list_gateways(request) -> gateways))
+}
+
+async fn tables(client: &Client) -> Result<ListRouteTablesResponse> {
+    let request = ListRouteTablesRequest::default();
+    Ok(pages!(client, "list route tables", Service.list_route_tables(request) -> route_tables))
+}
+
+async fn find(client: &Client, id: &str) -> Result<RouteTable> {
+    let mut all = tables(client).await?.route_tables.into_iter();
+    all.find(|it| it.id == id).ok_or_else(|| {
+        Error::new(Exit::NotFound, format!("route table `{id}` not found"))
+            .hint("`cloudctl route-table list` shows the ids")
+    })
+}
+
+/// The id of the gateway of a table's network.
+async fn attached(client: &Client, table: &str) -> Result<String> {
+    let table = find(client, table).await?;
+    let mut all = gateways(client).await?.gateways.into_iter();
+    let found = all.find(|it| it.network_id == table.network_id);
+    let name = table.network_name;
+    found.map(|it| it.id).ok_or_else(|| {
+        Error::failed(format!("network `{name}` has no gateway"))
+            .hint(format!("`cloudctl network attach-gateway {name}`"))
+    })
+}
+
+async fn set_route(client: &Client, route_table: String, gateway: String) -> Result<RouteTable> {
+    let request = SetDefaultRouteRequest {
+        request_id: client.request_id(),
+        route_table,
+        gateway,
+    };
+    call!(
+        client,
+        "change the route",
+        Service.set_default_route(request)
+    )
+}
+
+async fn associate(
+    client: &Client,
+    network: String,
+    subnet: String,
+    route_table: String,
+) -> Result<RouteTable> {
+    let request = SetSubnetRouteTableRequest {
+        request_id: client.request_id(),
+        subnet,
+        network,
+        route_table,
+    };
+    call!(
+        client,
+        "change the route table",
+        Service.set_subnet_route_table(request)
+    )
+}
+
+fn gateway_rows(style: Style, gateways: &[Gateway]) -> String {
+    let mut table = Table::new(style, &["GATEWAY", "NETWORK", "+LABELS"]);
+    for gateway in gateways {
+        table.row([
+            gateway.id.as_str().into(),
+            or_dash(&gateway.network_name).into(),
+            or_dash(&label::text(&gateway.labels)).into(),
+        ]);
+    }
+    table.render_or("no gateways")
+}
+
+fn table_rows(style: Style, tables: &[RouteTable]) -> String {
+    let header = ["TABLE", "NETWORK", "DEFAULT ROUTE", "SUBNETS", "+LABELS"];
+    let mut table = Table::new(style, &header);
+    for one in tables {
+        let route = match one.gateway_id.as_str() {
+            id if id.is_empty() || one.has_internet => or_dash(id),
+            id => format!("{id} (not attached)"),
+        };
+        let main = one.is_main.then_some("(main)");
+        let subnets: Vec<_> = main
+            .into_iter()
+            .chain(one.subnet_ids.iter().map(String::as_str))
+            .collect();
+        table.row([
+            one.id.as_str().into(),
+            one.network_name.as_str().into(),
+            route.into(),
+            or_dash(&subnets.join(" ")).into(),
+            or_dash(&label::text(&one.labels)).into(),
+        ]);
+    }
+    table.render_or("no route tables")
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_route_to_a_detached_gateway_is_marked() {
+        let text = |has_internet| {
+            let table = RouteTable {
+                gateway_id: "igw-0000000000000001".into(),
+                has_internet,
+                ..RouteTable::default()
+            };
+            table_rows(Style::default(), &[table])
+        };
+        assert!(text(false).contains("igw-0000000000000001 (not attached)"));
+        assert!(!text(true).contains("not attached"));
+    }
+}

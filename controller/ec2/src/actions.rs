@@ -1,0 +1,185 @@
+//! The list of all actions, with how each differs from EC2's.
+
+mod address;
+mod attribute;
+mod catalog;
+mod gateway;
+mod group;
+mod image;
+mod instance;
+mod interface;
+mod key_pair;
+mod launch;
+mod route_table;
+mod rule;
+mod snapshot;
+mod subnet;
+mod tag;
+mod volume;
+mod vpc;
+
+use futures::future::BoxFuture;
+
+use crate::call::Call;
+use crate::fault::{Fault, Result, shown};
+use crate::listing::{Listing, Query};
+use crate::xml::Xml;
+
+type Handler<T> = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<T>>;
+
+#[derive(Clone, Copy)]
+pub enum Work {
+    Do(Handler<Xml>),
+    List(&'static Listing, Handler<Vec<Xml>>),
+}
+
+pub struct Action {
+    pub name: &'static str,
+    pub work: Work,
+    #[cfg(test)]
+    pub note: &'static str,
+}
+
+/// Each entry is `Name handler`, for a list `[listing]`, and then a note for the manual.
+macro_rules! actions {
+    ($($name:ident $module:ident::$handler:ident $([$listing:ident])? $($note:literal)?;)*) => {
+        pub const ACTIONS: &[Action] = &[$(Action {
+            name: stringify!($name),
+            work: actions!(@work $module $handler $($listing)?),
+            #[cfg(test)]
+            note: concat!($($note)?),
+        }),*];
+    };
+    (@work $module:ident $handler:ident) => { Work::Do(|call| Box::pin($module::$handler(call))) };
+    (@work $module:ident $handler:ident $listing:ident) => {
+        Work::List(&$module::$listing, |call| Box::pin($module::$handler(call)))
+    };
+}
+
+actions! {
+    RunInstances launch::run "One interface and no block device but the root disk, which is at \
+        least as large as the type's. `HttpTokens=optional` is accepted, but tokens stay required.";
+    DescribeInstances instance::all [INSTANCES] "A failed instance is `stopped`, with a \
+        `stateReason`. There are no public DNS names.";
+    DescribeInstanceStatus instance::statuses [STATUSES] "`ok` means that the instance runs and \
+        its host answers; the guest may still be booting.";
+    StartInstances instance::start;
+    StopInstances instance::stop "A public address from the launch is kept, and billed.";
+    RebootInstances instance::reboot;
+    TerminateInstances instance::terminate;
+    GetConsoleOutput instance::console_output;
+    DescribeInstanceAttribute attribute::describe "`userData` needs the role `member`.";
+    ModifyInstanceAttribute attribute::modify "Type, user-data, groups and termination \
+        protection. A type with a larger disk grows the root disk.";
+    DescribeInstanceTypes catalog::types [TYPES] "Nube's types and their aliases.";
+    DescribeInstanceTypeOfferings catalog::offerings [OFFERINGS];
+    DescribeRegions catalog::regions [REGIONS] "The one that the request is signed for.";
+    DescribeAvailabilityZones catalog::zones [ZONES] "The hosts' zones, under their own names.";
+    DescribeAccountAttributes catalog::account [ACCOUNT] "`supported-platforms` and `default-vpc`.";
+    GetCallerIdentity catalog::identity "An action of STS.";
+    DescribeImages image::all [IMAGES] "The project's own, shared and public images. They have no \
+        snapshots.";
+    CreateImage image::create "Returns when the image is available, so raise the client's read \
+        timeout for a large disk. Copies only the root disk, and never reboots.";
+    DeregisterImage image::deregister "Refused while instances use the image.";
+    DescribeImageAttribute image::attribute "`description` and `launchPermission`.";
+    ModifyImageAttribute image::modify "Only the description.";
+    CreateKeyPair key_pair::create;
+    ImportKeyPair key_pair::import "OpenSSH format only.";
+    DescribeKeyPairs key_pair::all [KEY_PAIRS] "Fingerprints are SHA-256, also for RSA.";
+    DeleteKeyPair key_pair::delete;
+    CreateTags tag::create;
+    DeleteTags tag::delete;
+    DescribeTags tag::all [TAGS];
+    CreateVpc vpc::create "One private IPv4 range.";
+    DescribeVpcs vpc::all [VPCS];
+    DescribeVpcAttribute vpc::attribute;
+    ModifyVpcAttribute vpc::modify "Guests always have DNS and private names, whatever \
+        `EnableDnsHostnames` is.";
+    DeleteVpc vpc::delete;
+    CreateSubnet subnet::create "Without a zone, its instances run in any, and it shows the first.";
+    DescribeSubnets subnet::all [SUBNETS];
+    ModifySubnetAttribute subnet::modify "Only `MapPublicIpOnLaunch`.";
+    DeleteSubnet subnet::delete;
+    CreateInternetGateway gateway::create;
+    DescribeInternetGateways gateway::all [GATEWAYS];
+    AttachInternetGateway gateway::attach;
+    DetachInternetGateway gateway::detach "Allowed while instances have public addresses.";
+    DeleteInternetGateway gateway::delete;
+    CreateRouteTable route_table::create;
+    DescribeRouteTables route_table::all [ROUTE_TABLES];
+    DeleteRouteTable route_table::delete;
+    CreateRoute route_table::create_route "Only `0.0.0.0/0` to an internet gateway. With it, \
+        instances without a public address also reach the internet, as through a NAT gateway.";
+    ReplaceRoute route_table::replace_route;
+    DeleteRoute route_table::delete_route;
+    AssociateRouteTable route_table::associate "Only with subnets.";
+    ReplaceRouteTableAssociation route_table::replace_association "The main table cannot change.";
+    DisassociateRouteTable route_table::disassociate;
+    CreateSecurityGroup group::create "A new group also allows egress to `::/0`.";
+    DescribeSecurityGroups group::all [GROUPS] "Groups that belong to no network are shown in the \
+        default VPC, and work in all.";
+    DeleteSecurityGroup group::delete;
+    AuthorizeSecurityGroupIngress rule::authorize "No prefix lists. Port 0 only in 0 to 65535.";
+    AuthorizeSecurityGroupEgress rule::authorize;
+    RevokeSecurityGroupIngress rule::revoke "Also cuts the connections that the rule allowed.";
+    RevokeSecurityGroupEgress rule::revoke;
+    DescribeSecurityGroupRules rule::all [RULES];
+    ModifySecurityGroupRules rule::modify;
+    UpdateSecurityGroupRuleDescriptionsIngress rule::describe;
+    UpdateSecurityGroupRuleDescriptionsEgress rule::describe;
+    DescribeNetworkInterfaces interface::all [INTERFACES] "The primary interface of each instance.";
+    ModifyNetworkInterfaceAttribute interface::modify "Only the groups.";
+    AllocateAddress address::allocate;
+    DescribeAddresses address::all [ADDRESSES];
+    DescribeAddressesAttribute address::attributes [ATTRIBUTES] "There is no reverse DNS.";
+    AssociateAddress address::associate "Refused if the instance has another elastic address.";
+    DisassociateAddress address::disassociate;
+    ReleaseAddress address::release;
+    CreateVolume volume::create "`gp3`, `gp2` and `standard` are all the same local volume, \
+        without encryption. It follows its instance into any zone.";
+    DescribeVolumes volume::all [VOLUMES] "Includes the instances' root disks.";
+    AttachVolume volume::attach "The guest sees `/dev/disk/by-id/virtio-VOLUME_ID`, whatever the \
+        device name is. At most four per instance.";
+    DetachVolume volume::detach "A guest that keeps the volume cannot be forced to release it.";
+    ModifyVolume volume::modify;
+    DescribeVolumesModifications volume::modifications [MODIFICATIONS] "Shows each volume's \
+        current values.";
+    DeleteVolume volume::delete;
+    CreateSnapshot snapshot::create "A snapshot is a backup. The volume must have been attached \
+        once.";
+    DescribeSnapshots snapshot::all [SNAPSHOTS];
+    DeleteSnapshot snapshot::delete;
+}
+
+pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
+    let home = if call.action == "GetCallerIdentity" {
+        "sts"
+    } else {
+        "ec2"
+    };
+    let found = ACTIONS
+        .iter()
+        .find(|it| it.name == call.action && service == home);
+    let Some(action) = found else {
+        // An expired key learns nothing, not even this.
+        catalog::who_am_i(call).await?;
+        return Err(Fault::unsupported(format!(
+            "Nube does not support the action {}:{}; its manual lists those that it does",
+            shown(service),
+            shown(call.action)
+        )));
+    };
+    let result = match action.work {
+        Work::Do(handler) => handler(call).await?,
+        Work::List(listing, handler) => {
+            let query = Query::parse(listing, &call.params)?;
+            query.answer(handler(call).await?)?
+        }
+    };
+    call.check_all_read()?;
+    match call.is_dry_run {
+        true => Err(Fault::dry_run()),
+        false => Ok(result),
+    }
+}

@@ -1,0 +1,180 @@
+//! What the cluster offers, and who is calling: types, regions, zones and the account.
+
+use nube_proto::v1;
+use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
+use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+
+use crate::call::Call;
+use crate::fault::{Fault, Result};
+use crate::id::VPC;
+use crate::listing::Listing;
+use crate::xml::{Xml, list};
+
+pub const TYPES: Listing = Listing {
+    names: Some(("InstanceType", "instanceType", "InvalidInstanceType")),
+    ..Listing::new(
+        "instanceTypeSet",
+        "instanceType",
+        "instance-type current-generation free-tier-eligible memory-info.size-in-mib=memoryInfo.sizeInMiB \
+         vcpu-info.default-vcpus=vCpuInfo.defaultVCpus \
+         processor-info.supported-architecture=processorInfo.supportedArchitectures",
+    )
+};
+pub const OFFERINGS: Listing =
+    Listing::new("instanceTypeOfferingSet", "_key", "instance-type location");
+pub const REGIONS: Listing = Listing {
+    names: Some(("RegionName", "regionName", "InvalidParameterValue")),
+    ..Listing::new("regionInfo", "regionName", "region-name opt-in-status")
+};
+pub const ZONES: Listing = Listing {
+    names: Some(("ZoneName", "zoneName", "InvalidParameterValue")),
+    ..Listing::new(
+        "availabilityZoneInfo",
+        "zoneName",
+        "zone-name zone-id zone-type region-name opt-in-status state=zoneState",
+    )
+};
+pub const ACCOUNT: Listing = Listing {
+    names: Some(("AttributeName", "attributeName", "InvalidParameterValue")),
+    ..Listing::new("accountAttributeSet", "attributeName", "")
+};
+
+/// The label that holds `ALIAS=TYPE`, so that an instance shows the name that it was given.
+pub const ALIAS: &str = "aws:instance-type";
+
+pub async fn offered(call: &Call<'_>) -> Result<v1::ListInstanceTypesResponse> {
+    read!(
+        call,
+        InstanceTypeServiceClient.list_instance_types(ListInstanceTypesRequest {})
+    )
+}
+
+pub async fn who_am_i(call: &Call<'_>) -> Result<v1::WhoAmIResponse> {
+    read!(call, AccessKeyServiceClient.who_am_i(WhoAmIRequest {}))
+}
+
+/// It stands in for the zone of what has none.
+pub async fn first_zone(call: &Call<'_>) -> Result<String> {
+    Ok(offered(call)
+        .await?
+        .zones
+        .into_iter()
+        .next()
+        .unwrap_or_default())
+}
+
+/// The value of [`ALIAS`] for a type or an alias.
+pub async fn alias(call: &Call<'_>, name: &str) -> Result<String> {
+    let types = offered(call).await?.instance_types;
+    let found = types.iter().find(|it| names(it).any(|own| own == name));
+    let found = found.ok_or_else(|| {
+        let rule = "DescribeInstanceTypes lists the types, and the operator can add an alias with \
+                    `cloudctl type alias`";
+        Fault::invalid("InstanceType", name, rule)
+    })?;
+    Ok(format!("{name}={}", found.name))
+}
+
+fn names(size: &v1::InstanceType) -> impl Iterator<Item = &String> {
+    std::iter::once(&size.name).chain(&size.aliases)
+}
+
+pub async fn types(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let show = |size: &v1::InstanceType, name: &String| {
+        xml! {
+            instanceType: name,
+            currentGeneration: true,
+            freeTierEligible: false,
+            bareMetal: false,
+            burstablePerformanceSupported: false,
+            hibernationSupported: false,
+            instanceStorageSupported: false,
+            supportedUsageClasses: list(["on-demand"]),
+            supportedRootDeviceTypes: list(["ebs"]),
+            supportedVirtualizationTypes: list(["hvm"]),
+            processorInfo: xml! { supportedArchitectures: list(["x86_64"]) },
+            vCpuInfo: xml! {
+                defaultVCpus: size.vcpus, defaultCores: size.vcpus, defaultThreadsPerCore: 1,
+            },
+            memoryInfo: xml! { sizeInMiB: size.memory_mib },
+            networkInfo: xml! { maximumNetworkInterfaces: 1, ipv4AddressesPerInterface: 1 },
+        }
+    };
+    let types = offered(call).await?.instance_types;
+    Ok(types
+        .iter()
+        .flat_map(|size| names(size).map(|name| show(size, name)))
+        .collect())
+}
+
+pub async fn offerings(call: &Call<'_>) -> Result<Vec<Xml>> {
+    call.params.only(&[(
+        "LocationType",
+        "region|availability-zone|availability-zone-id",
+    )])?;
+    let (kind, offered) = (
+        call.params.text("LocationType").unwrap_or("region"),
+        offered(call).await?,
+    );
+    let places = if kind == "region" {
+        vec![call.region.to_owned()]
+    } else {
+        offered.zones
+    };
+    let show = |name: &String, place: &String| {
+        let (key, kind) = (format!("{name} {place}"), kind.to_owned());
+        xml! { instanceType: name, locationType: kind, location: place, _key: key }
+    };
+    let names = offered.instance_types.iter().flat_map(names);
+    Ok(names
+        .flat_map(|name| places.iter().map(|place| show(name, place)))
+        .collect())
+}
+
+pub async fn regions(call: &Call<'_>) -> Result<Vec<Xml>> {
+    call.params.flag("AllRegions")?;
+    who_am_i(call).await?;
+    Ok(vec![
+        xml! { regionName: call.region.to_owned(), optInStatus: "opt-in-not-required" },
+    ])
+}
+
+pub async fn zones(call: &Call<'_>) -> Result<Vec<Xml>> {
+    call.params.flag("AllAvailabilityZones")?;
+    let (region, ids) = (call.region.to_owned(), call.params.list("ZoneId"));
+    let show = |zone: &String| {
+        xml! {
+            zoneName: zone,
+            zoneId: zone,
+            zoneState: "available",
+            zoneType: "availability-zone",
+            optInStatus: "opt-in-not-required",
+            regionName: &region,
+            groupName: &region,
+            networkBorderGroup: &region,
+            _omit: !ids.is_empty() && !ids.contains(&zone.as_str()),
+        }
+    };
+    Ok(offered(call).await?.zones.iter().map(show).collect())
+}
+
+pub async fn account(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let default = VPC.of(&super::vpc::default(call).await?);
+    let show = |(name, value): (&'static str, String)| {
+        xml! { attributeName: name, attributeValueSet: list([xml! { attributeValue: value }]) }
+    };
+    Ok([
+        ("supported-platforms", "VPC".to_owned()),
+        ("default-vpc", default),
+    ]
+    .map(show)
+    .into())
+}
+
+pub async fn identity(call: &Call<'_>) -> Result<Xml> {
+    let caller = who_am_i(call).await?;
+    let name = caller.actor.rsplit('/').next().unwrap_or_default();
+    let arn = format!("arn:aws:iam::{}:user/{name}", call.account);
+    let result = xml! { Arn: arn, UserId: caller.access_key_id, Account: &call.account };
+    Ok(xml! { GetCallerIdentityResult: result })
+}

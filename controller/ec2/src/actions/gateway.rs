@@ -1,0 +1,94 @@
+//! Internet gateways.
+
+use nube_proto::v1;
+use nube_proto::v1::route_service_client::RouteServiceClient;
+
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result};
+use crate::id::{GATEWAY, VPC};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, list, some};
+
+pub const GATEWAYS: Listing = Listing::new(
+    "internetGatewaySet",
+    "internetGatewayId",
+    "internet-gateway-id owner-id attachment.vpc-id=attachmentSet.vpcId attachment.state=attachmentSet.state",
+)
+.of("InternetGatewayId", &GATEWAY);
+
+pub async fn gateways(call: &Call<'_>) -> Result<Vec<v1::Gateway>> {
+    Ok(all!(
+        call,
+        RouteServiceClient
+            .list_gateways(ListGatewaysRequest {})
+            .gateways
+    ))
+}
+
+fn show(call: &Call<'_>, gateway: &v1::Gateway) -> Xml {
+    let attachment =
+        some(&gateway.network_id).map(|id| xml! { vpcId: VPC.of(&id), state: "available" });
+    xml! {
+        internetGatewayId: &gateway.id,
+        ownerId: &call.account,
+        attachmentSet: list(attachment),
+        tagSet: tags::show(&gateway.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    Ok(gateways(call)
+        .await?
+        .iter()
+        .map(|it| show(call, it))
+        .collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let made = change!(
+        call,
+        RouteServiceClient.create_gateway(CreateGatewayRequest {}),
+        tags::of_new(call, &GATEWAY, &[])?
+    );
+    let made = made.on("LIMIT_REACHED", "InternetGatewayLimitExceeded")?;
+    Ok(xml! { internetGateway: show(call, &made) })
+}
+
+async fn set(call: &Call<'_>, gateway: String, network: String) -> Result<Xml> {
+    change!(
+        call,
+        RouteServiceClient.attach_gateway(AttachGatewayRequest { gateway, network })
+    )
+    .on("CONFLICT", "Resource.AlreadyAssociated")?;
+    Ok(done())
+}
+
+pub async fn attach(call: &Call<'_>) -> Result<Xml> {
+    let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
+    set(call, gateway, call.params.id("VpcId", &VPC)?).await
+}
+
+pub async fn detach(call: &Call<'_>) -> Result<Xml> {
+    let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
+    let network = call.params.id("VpcId", &VPC)?;
+    let found = gateways(call)
+        .await?
+        .into_iter()
+        .find(|it| it.id == gateway);
+    if found.ok_or_else(|| GATEWAY.absent(&gateway))?.network_id != network {
+        let text = format!("{gateway} is not attached to {}", VPC.of(&network));
+        return Err(Fault::new("Gateway.NotAttached", text));
+    }
+    set(call, gateway, String::new()).await
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
+    change!(
+        call,
+        RouteServiceClient.delete_gateway(DeleteGatewayRequest { gateway })
+    )
+    .on("CONFLICT", "DependencyViolation")?;
+    Ok(done())
+}

@@ -1,0 +1,165 @@
+//! Security groups. The default VPC has those that belong to no network.
+
+use nube_proto::v1;
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+
+use super::{rule, vpc};
+use crate::call::Call;
+use crate::fault::{Recode, Result};
+use crate::id::{GROUP, VPC, digits, native_name};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, some};
+
+pub const GROUPS: Listing = Listing {
+    names: Some(("GroupName", "groupName", "InvalidGroup.NotFound")),
+    ..Listing::new(
+        "securityGroupInfo",
+        "groupId",
+        "group-id group-name vpc-id owner-id description=groupDescription \
+         ip-permission.protocol=ipPermissions.ipProtocol ip-permission.from-port=ipPermissions.fromPort \
+         ip-permission.to-port=ipPermissions.toPort ip-permission.cidr=ipPermissions.ipRanges.cidrIp \
+         ip-permission.group-id=ipPermissions.groups.groupId \
+         egress.ip-permission.cidr=ipPermissionsEgress.ipRanges.cidrIp \
+         egress.ip-permission.group-id=ipPermissionsEgress.groups.groupId",
+    )
+    .of("GroupId", &GROUP)
+};
+
+pub async fn groups(call: &Call<'_>) -> Result<Vec<v1::SecurityGroup>> {
+    Ok(all!(
+        call,
+        SecurityGroupServiceClient
+            .list_security_groups(ListSecurityGroupsRequest {})
+            .security_groups
+    ))
+}
+
+fn is_default(group: &v1::SecurityGroup) -> bool {
+    group.is_default || digits(&group.id) == digits(&group.network_id)
+}
+
+pub fn name(group: &v1::SecurityGroup) -> String {
+    match is_default(group) {
+        true => "default".to_owned(),
+        false => tags::attribute(&group.labels, tags::NAME, &group.name),
+    }
+}
+
+/// The group with this name in a network. An empty id stands for the default VPC.
+pub fn named<'a>(
+    groups: &'a [v1::SecurityGroup],
+    network: &str,
+    wanted: &str,
+) -> Result<&'a v1::SecurityGroup> {
+    let found = groups
+        .iter()
+        .find(|it| it.network_id == network && name(it) == wanted);
+    found.ok_or_else(|| GROUP.absent(wanted))
+}
+
+/// The group that the request names by `GroupId` or `GroupName`.
+pub fn chosen<'a>(
+    call: &Call<'_>,
+    groups: &'a [v1::SecurityGroup],
+) -> Result<&'a v1::SecurityGroup> {
+    match (
+        call.params.optional_id("GroupId", &GROUP)?,
+        call.params.text("GroupName"),
+    ) {
+        (Some(id), _) => groups
+            .iter()
+            .find(|it| it.id == id)
+            .ok_or_else(|| GROUP.absent(&id)),
+        (None, Some(wanted)) => named(groups, "", wanted),
+        (None, None) => Err(call.params.missing("GroupId")),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let default = vpc::default(call).await?;
+    let show = |group: &v1::SecurityGroup| {
+        let usual = if is_default(group) {
+            "default VPC security group"
+        } else {
+            ""
+        };
+        xml! {
+            groupId: &group.id,
+            groupName: name(group),
+            groupDescription: some(&group.description).unwrap_or_else(|| usual.to_owned()),
+            securityGroupArn: call.arn("security-group", &group.id),
+            ownerId: &call.account,
+            vpcId: VPC.of(some(&group.network_id).as_ref().unwrap_or(&default)),
+            ipPermissions: rule::permissions(call, group, v1::TrafficDirection::Ingress),
+            ipPermissionsEgress: rule::permissions(call, group, v1::TrafficDirection::Egress),
+            tagSet: tags::show(&group.labels),
+        }
+    };
+    Ok(groups(call).await?.iter().map(show).collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let params = &call.params;
+    let text = params
+        .line("GroupName")?
+        .ok_or_else(|| params.missing("GroupName"))?;
+    if text == "default" || text.starts_with("sg-") {
+        return Err(params.invalid(
+            "GroupName",
+            "`default` and names that start with sg- are reserved",
+        ));
+    }
+    let description = params.required("GroupDescription")?.to_owned();
+    let (network, default) = (
+        params.optional_id("VpcId", &VPC)?,
+        vpc::default(call).await?,
+    );
+    let network = network.filter(|it| *it != default).unwrap_or_default();
+    let name = native_name(text, &network);
+    let labels = tags::of_new(
+        call,
+        &GROUP,
+        &[(tags::NAME, (name != text).then_some(text))],
+    )?;
+    let made = change!(
+        call,
+        SecurityGroupServiceClient.create_security_group(CreateSecurityGroupRequest {
+            name,
+            network,
+            description
+        }),
+        labels
+    );
+    let made = made
+        .on("NAME_TAKEN", "InvalidGroup.Duplicate")
+        .on("LIMIT_REACHED", "SecurityGroupLimitExceeded")?;
+    let arn = call.arn("security-group", &made.id);
+    Ok(done()
+        .and(xml! { groupId: made.id, securityGroupArn: arn, tagSet: tags::show(&made.labels) }))
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let id = chosen(call, &groups(call).await?)?.id.clone();
+    change!(
+        call,
+        SecurityGroupServiceClient.delete_security_group(DeleteSecurityGroupRequest {
+            security_group: id.clone()
+        })
+    )
+    .on("security_group", "CannotDelete")
+    .on("CONFLICT", "DependencyViolation")?;
+    Ok(done().and(xml! { groupId: id }))
+}
+
+/// Replaces an instance's groups.
+pub async fn assign(call: &Call<'_>, instance: String, security_groups: Vec<String>) -> Result<()> {
+    change!(
+        call,
+        SecurityGroupServiceClient.set_instance_security_groups(SetInstanceSecurityGroupsRequest {
+            instance,
+            security_groups
+        })
+    )?;
+    Ok(())
+}

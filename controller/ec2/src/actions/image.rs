@@ -1,0 +1,165 @@
+//! Images.
+
+use std::time::Duration;
+
+use nube_proto::v1;
+use nube_proto::v1::image_service_client::ImageServiceClient;
+use nube_types::ProjectId;
+
+use super::{tag, volume};
+use crate::call::Call;
+use crate::fault::{Recode, Result};
+use crate::id::{IMAGE, INSTANCE, native_name};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, list, some, time};
+
+pub const IMAGES: Listing = Listing::new(
+    "imagesSet",
+    "imageId",
+    "image-id name description architecture image-type is-public creation-date root-device-type \
+     root-device-name virtualization-type platform owner-alias=imageOwnerAlias owner-id=imageOwnerId \
+     state=imageState block-device-mapping.volume-type=blockDeviceMapping.ebs.volumeType",
+)
+.of("ImageId", &IMAGE);
+
+/// Limit on copying a disk.
+const COPY_MAX: Duration = Duration::from_secs(6 * 3600);
+
+fn description(image: &v1::Image) -> Option<String> {
+    some(&tags::attribute(
+        &image.labels,
+        tags::DESCRIPTION,
+        &image.version,
+    ))
+}
+
+fn show(image: &v1::Image, owner: &String) -> Xml {
+    let name = tags::attribute(&image.labels, tags::NAME, &image.name);
+    let ebs = xml! {
+        volumeSize: image.disk_mib_min.div_ceil(1024),
+        volumeType: "gp3",
+        deleteOnTermination: true,
+        encrypted: false,
+    };
+    xml! {
+        imageId: IMAGE.of(&image.id),
+        imageLocation: format!("{owner}/{name}"),
+        name: name,
+        description: description(image),
+        imageState: "available",
+        imageOwnerId: owner,
+        creationDate: time(image.created_at_ms),
+        isPublic: image.public,
+        architecture: &image.architecture,
+        imageType: "machine",
+        virtualizationType: "hvm",
+        platformDetails: "Linux/UNIX",
+        bootMode: if image.firmware() == v1::Firmware::Uefi { "uefi" } else { "legacy-bios" },
+        rootDeviceType: "ebs",
+        rootDeviceName: volume::ROOT_DEVICE,
+        blockDeviceMapping: list([xml! { deviceName: volume::ROOT_DEVICE, ebs: ebs }]),
+        tagSet: tags::show(&image.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    call.params.flag("IncludeDeprecated")?;
+    call.params.flag("IncludeDisabled")?;
+    let (owners, users) = (call.params.list("Owner"), call.params.list("ExecutableBy"));
+    let is_caller = |it: &str| it == "self" || it == call.account;
+    let images = all!(
+        call,
+        ImageServiceClient.list_images(ListImagesRequest {}).images
+    );
+    let show = |image: &v1::Image| {
+        let owner = image
+            .project_id
+            .parse()
+            .map(ProjectId::account)
+            .unwrap_or_default();
+        let is_own = image.offered_by.is_empty();
+        let is_owner = |it: &&str| *it == owner || is_own && is_caller(it);
+        let is_user = |it: &&str| {
+            if *it == "all" {
+                image.public
+            } else {
+                !is_own && is_caller(it)
+            }
+        };
+        let is_wanted = (owners.is_empty() || owners.iter().any(is_owner))
+            && (users.is_empty() || users.iter().any(is_user));
+        // The image of a clone or a snapshot is shown only to those who ask for it by id.
+        let is_internal = !image.clones_of.is_empty() && call.params.list("ImageId").is_empty();
+        show(image, &owner).and(xml! { _omit: !is_wanted || is_internal })
+    };
+    Ok(images.iter().map(show).collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
+    params.flag("NoReboot")?;
+    let text = params.line("Name")?.ok_or_else(|| params.missing("Name"))?;
+    let name = native_name(text, "");
+    let attributes = [
+        (tags::NAME, (name != text).then_some(text)),
+        (tags::DESCRIPTION, params.line("Description")?),
+    ];
+    let (client, request_id) = call.prepare(vec![tags::of_new(call, &IMAGE, &attributes)?])?;
+    let (client, request) = (
+        client.without_deadline(),
+        message!(CreateImageRequest {
+            request_id,
+            name,
+            instance
+        }),
+    );
+    // The copy goes on if the client gives up waiting, so that its retry can find the result.
+    let copy = tokio::spawn(async move {
+        nube_client::call!(
+            client,
+            "CreateImage",
+            ImageServiceClient.create_image(request),
+            COPY_MAX
+        )
+    });
+    let made = copy.await.map_err(nube_client::error::Error::failed)?;
+    let made = call
+        .finish(made)
+        .on("NAME_TAKEN", "InvalidAMIName.Duplicate")?;
+    Ok(xml! { imageId: IMAGE.of(&made.id) })
+}
+
+pub async fn deregister(call: &Call<'_>) -> Result<Xml> {
+    call.params.flag("DeleteAssociatedSnapshots")?;
+    let image = call.params.id("ImageId", &IMAGE)?;
+    change!(
+        call,
+        ImageServiceClient.delete_image(DeleteImageRequest { image })
+    )?;
+    Ok(done())
+}
+
+pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
+    let image = call.params.id("ImageId", &IMAGE)?;
+    call.params
+        .only(&[("Attribute", "description|launchPermission")])?;
+    let image = read!(
+        call,
+        ImageServiceClient.get_image(GetImageRequest { image })
+    )?;
+    let attribute = match call.params.required("Attribute")? {
+        "description" => xml! { description: xml! { value: description(&image) } },
+        _ => xml! { launchPermission: list(image.public.then(|| xml! { group: "all" })) },
+    };
+    Ok(xml! { imageId: IMAGE.of(&image.id) }.and(attribute))
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let (params, image) = (&call.params, call.params.id("ImageId", &IMAGE)?);
+    params.only(&[("Attribute", "description")])?;
+    let text = params.line("Description.Value")?.or(params.line("Value")?);
+    let labels = tags::attributes(&[(tags::DESCRIPTION, text.or(Some("")))]);
+    tag::set(call, (IMAGE.native, &image), labels, Vec::new()).await?;
+    Ok(done())
+}

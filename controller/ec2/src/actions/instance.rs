@@ -1,0 +1,375 @@
+//! Instances: their descriptions, status, power actions and console output.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::{self, DesiredState, InstanceState};
+
+use super::{catalog, group, interface, key_pair, volume};
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result};
+use crate::id::{IMAGE, INSTANCE, VPC, digits};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{EMPTY, Xml, done, list, some, time};
+
+pub const INSTANCES: Listing = Listing {
+    arrange: reservations,
+    ..Listing::new(
+        "reservationSet",
+        "instanceId",
+        "instance-id instance-type image-id key-name client-token architecture launch-time vpc-id subnet-id \
+         instance-state-name=instanceState.name instance-state-code=instanceState.code \
+         availability-zone=placement.availabilityZone ip-address private-ip-address private-dns-name dns-name \
+         root-device-type root-device-name virtualization-type reservation-id=_reservation owner-id=_owner \
+         instance.group-id=groupSet.groupId instance.group-name=groupSet.groupName \
+         group-id=groupSet.groupId group-name=groupSet.groupName \
+         block-device-mapping.volume-id=blockDeviceMapping.ebs.volumeId block-device-mapping.device-name \
+         network-interface.network-interface-id=networkInterfaceSet.networkInterfaceId \
+         network-interface.subnet-id=subnetId network-interface.vpc-id=vpcId \
+         network-interface.addresses.private-ip-address=privateIpAddress",
+    )
+    .of("InstanceId", &INSTANCE)
+};
+pub const STATUSES: Listing = Listing {
+    ids: Some(("InstanceId", &INSTANCE)),
+    ..Listing::new(
+        "instanceStatusSet",
+        "instanceId",
+        "availability-zone instance-state-name=instanceState.name instance-state-code=instanceState.code \
+         instance-status.status system-status.status",
+    )
+};
+
+pub const RESERVATION: &str = "aws:reservation";
+pub const KEY_NAME: &str = "aws:key-name";
+pub const CLIENT_TOKEN: &str = "aws:client-token";
+
+pub async fn get(call: &Call<'_>, instance: String) -> Result<v1::Instance> {
+    read!(
+        call,
+        InstanceServiceClient.get_instance(GetInstanceRequest { instance })
+    )
+}
+
+/// At least those of these instances that exist. Without ids, all instances.
+pub async fn including(call: &Call<'_>, mut ids: Vec<String>) -> Result<Vec<v1::Instance>> {
+    ids.sort();
+    ids.dedup();
+    if !(1..=4).contains(&ids.len()) {
+        return Ok(all!(
+            call,
+            InstanceServiceClient
+                .list_instances(ListInstancesRequest {
+                    include_deleted: true
+                })
+                .instances
+        ));
+    }
+    let mut found = Vec::new();
+    for id in ids {
+        match get(call, id).await {
+            Err(fault) if fault.is("NOT_FOUND") => {}
+            other => found.push(other?),
+        }
+    }
+    Ok(found)
+}
+
+pub fn is_terminated(instance: &v1::Instance) -> bool {
+    instance.state() == InstanceState::Deleted
+}
+
+pub fn state(instance: &v1::Instance) -> Xml {
+    let (code, name) = match instance.state() {
+        InstanceState::Unspecified | InstanceState::Pending | InstanceState::Starting => {
+            ("0", "pending")
+        }
+        InstanceState::Stopping if instance.desired_state() == DesiredState::Running => {
+            ("0", "pending")
+        }
+        InstanceState::Running => ("16", "running"),
+        InstanceState::Deleting => ("32", "shutting-down"),
+        InstanceState::Deleted => ("48", "terminated"),
+        InstanceState::Stopping => ("64", "stopping"),
+        InstanceState::Stopped | InstanceState::Failed => ("80", "stopped"),
+    };
+    xml! { code: code, name: name }
+}
+
+/// The type of its next start, under the name that it was given here.
+pub fn type_name(instance: &v1::Instance) -> String {
+    let next =
+        some(&instance.next_instance_type).filter(|_| instance.state() != InstanceState::Running);
+    let own = next.as_ref().unwrap_or(&instance.instance_type);
+    let given = instance
+        .labels
+        .get(catalog::ALIAS)
+        .and_then(|it| it.split_once('='));
+    given
+        .filter(|(_, name)| name == own)
+        .map_or(own.as_str(), |(alias, _)| alias)
+        .to_owned()
+}
+
+/// What instances refer to.
+#[derive(Default)]
+pub struct Related {
+    /// Names by id.
+    pub groups: BTreeMap<String, String>,
+    keys: BTreeMap<String, String>,
+    volumes: BTreeMap<String, v1::Volume>,
+}
+
+impl Related {
+    pub async fn of(call: &Call<'_>, instances: &[v1::Instance]) -> Result<Self> {
+        let mut related = Self::default();
+        let groups = group::groups(call).await?;
+        related
+            .groups
+            .extend(groups.iter().map(|it| (it.id.clone(), group::name(it))));
+        if instances
+            .iter()
+            .any(|it| !it.ssh_key_ids.is_empty() && !it.labels.contains_key(KEY_NAME))
+        {
+            let keys = key_pair::keys(call).await?;
+            related
+                .keys
+                .extend(keys.iter().map(|it| (it.id.clone(), key_pair::name(it))));
+        }
+        if instances.iter().any(|it| !it.volume_ids.is_empty()) {
+            let volumes = volume::volumes(call).await?;
+            related
+                .volumes
+                .extend(volumes.into_iter().map(|it| (it.id.clone(), it)));
+        }
+        Ok(related)
+    }
+
+    pub fn groups_of(&self, instance: &v1::Instance) -> Xml {
+        let ids = instance.security_group_ids.iter();
+        list(ids.map(|id| xml! { groupId: id, groupName: self.groups.get(id) }))
+    }
+
+    pub fn devices_of(&self, instance: &v1::Instance) -> Xml {
+        let volumes = instance
+            .volume_ids
+            .iter()
+            .filter_map(|id| self.volumes.get(id));
+        let has_own = !is_terminated(instance) && !volumes.clone().any(|it| it.is_root);
+        let root = has_own.then(|| volume::root_attachment(instance));
+        let all = root
+            .into_iter()
+            .chain(volumes.filter_map(volume::attachment));
+        list(all.map(|it| {
+            let field = |name| it.get(name).clone();
+            let ebs = xml! {
+                volumeId: field("volumeId"),
+                status: field("status"),
+                attachTime: field("attachTime"),
+                deleteOnTermination: field("deleteOnTermination"),
+            };
+            xml! { deviceName: field("device"), ebs: ebs }
+        }))
+    }
+}
+
+pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml {
+    let key = || related.keys.get(instance.ssh_key_ids.first()?);
+    let failure = (instance.state() == InstanceState::Failed)
+        .then(|| xml! { code: "Server.InternalError", message: &instance.reason });
+    let reservation = instance
+        .labels
+        .get(RESERVATION)
+        .map_or(digits(&instance.id), String::as_str);
+    let own = xml! {
+        instanceId: &instance.id,
+        _reservation: format!("r-{reservation}"),
+        _owner: &call.account,
+        imageId: IMAGE.of(&instance.image_id),
+        instanceState: state(instance),
+        stateReason: failure,
+        reason: &instance.reason,
+        keyName: instance.labels.get(KEY_NAME).or_else(key),
+        amiLaunchIndex: "0",
+        instanceType: type_name(instance),
+        launchTime: time(instance.created_at_ms),
+        placement: xml! { availabilityZone: &instance.zone, groupName: "", tenancy: "default" },
+        monitoring: xml! { state: "disabled" },
+        architecture: "x86_64",
+        virtualizationType: "hvm",
+        rootDeviceType: "ebs",
+        rootDeviceName: volume::ROOT_DEVICE,
+        blockDeviceMapping: related.devices_of(instance),
+        clientToken: instance.labels.get(CLIENT_TOKEN),
+        ebsOptimized: false,
+        cpuOptions: xml! { coreCount: instance.vcpus, threadsPerCore: "1" },
+        metadataOptions: xml! {
+            state: "applied", httpEndpoint: "enabled", httpTokens: "required",
+            httpPutResponseHopLimit: "1", httpProtocolIpv6: "disabled",
+            instanceMetadataTags: "disabled",
+        },
+        dnsName: "",
+        tagSet: tags::show(&instance.labels),
+    };
+    if is_terminated(instance) {
+        return own.and(xml! { privateDnsName: "", groupSet: EMPTY, networkInterfaceSet: EMPTY });
+    }
+    own.and(xml! {
+        vpcId: VPC.of(&instance.network_id),
+        subnetId: &instance.subnet_id,
+        privateIpAddress: &instance.private_ip,
+        privateDnsName: interface::dns_name(instance),
+        ipAddress: some(&instance.elastic_address),
+        sourceDestCheck: true,
+        groupSet: related.groups_of(instance),
+        networkInterfaceSet: list([interface::show(call, instance, related, None)]),
+    })
+}
+
+/// Joins the instances that were launched together.
+pub fn reservations(instances: Vec<Xml>) -> Vec<Xml> {
+    let mut joined: BTreeMap<_, Vec<Xml>> = BTreeMap::new();
+    for instance in instances {
+        let key = ["_reservation", "_owner"].map(|it| instance.get(it).text().to_owned());
+        joined.entry(key).or_default().push(instance);
+    }
+    let show = |([id, owner], instances): ([String; 2], Vec<Xml>)| {
+        xml! { reservationId: id, ownerId: owner, groupSet: EMPTY, instancesSet: Xml::List(instances) }
+    };
+    joined.into_iter().map(show).collect()
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let instances = including(call, call.params.ids("InstanceId", &INSTANCE)?).await?;
+    let related = Related::of(call, &instances).await?;
+    Ok(instances
+        .iter()
+        .map(|it| show(call, it, &related))
+        .collect())
+}
+
+pub async fn statuses(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let with_all = call.params.flag("IncludeAllInstances")? == Some(true);
+    let show = |instance: &v1::Instance| {
+        let is_running = instance.state() == InstanceState::Running;
+        let check = |status: &'static str, detail: &'static str| {
+            xml! { status: status, details: list([xml! { name: "reachability", status: detail }]) }
+        };
+        let status = match (is_running, instance.node_reachable) {
+            (false, _) => xml! { status: "not-applicable" },
+            (true, true) => check("ok", "passed"),
+            (true, false) => check("impaired", "failed"),
+        };
+        xml! {
+            instanceId: &instance.id,
+            availabilityZone: &instance.zone,
+            instanceState: state(instance),
+            systemStatus: status.clone(),
+            instanceStatus: status,
+            _omit: !is_running && !with_all,
+        }
+    };
+    let instances = including(call, call.params.ids("InstanceId", &INSTANCE)?).await?;
+    Ok(instances.iter().map(show).collect())
+}
+
+async fn power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
+    let (client, request_id) = call.prepare(Vec::new())?;
+    let request = message!(ChangeInstanceRequest {
+        request_id,
+        instance: id.to_owned(),
+        force
+    });
+    let attempt = |link| {
+        let (mut service, request) = (InstanceServiceClient::new(link), request.clone());
+        async move {
+            match call.action {
+                "StartInstances" => service.start_instance(request).await,
+                "StopInstances" => service.stop_instance(request).await,
+                "RebootInstances" => service.reboot_instance(request).await,
+                _ => service.delete_instance(request).await,
+            }
+        }
+    };
+    call.finish(client.call(call.action, attempt).await)
+}
+
+/// Applies the request's action to its instances.
+async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
+    let ids = call.params.ids("InstanceId", &INSTANCE)?;
+    if ids.is_empty() {
+        return Err(call.params.missing("InstanceId"));
+    }
+    let (known, mut before) = (including(call, ids.clone()).await?, Vec::new());
+    for id in &ids {
+        let found = known
+            .iter()
+            .find(|it| it.id == *id)
+            .ok_or_else(|| INSTANCE.absent(id))?;
+        if found.desired_state() == DesiredState::Deleted && call.action != "TerminateInstances" {
+            return Err(Fault::new(
+                "IncorrectInstanceState",
+                format!("{id} is terminated"),
+            ));
+        }
+        before.push(found);
+    }
+    let after = for_all!(call, &ids, |id| power(call, id, force).await);
+    let changes = before.iter().zip(&after).map(|(before, after)| {
+        xml! { instanceId: &after.id, currentState: state(after), previousState: state(before) }
+    });
+    Ok(xml! { instancesSet: list(changes) })
+}
+
+pub async fn start(call: &Call<'_>) -> Result<Xml> {
+    change_all(call, false).await
+}
+
+pub async fn stop(call: &Call<'_>) -> Result<Xml> {
+    call.params.only(&[("Hibernate", "false")])?;
+    let flags = [
+        call.params.flag("Force")?,
+        call.params.flag("SkipOsShutdown")?,
+    ];
+    change_all(call, flags.contains(&Some(true))).await
+}
+
+pub async fn reboot(call: &Call<'_>) -> Result<Xml> {
+    change_all(call, false)
+        .await
+        .on("WRONG_STATE", "IncorrectState")?;
+    Ok(done())
+}
+
+pub async fn terminate(call: &Call<'_>) -> Result<Xml> {
+    let flags = [
+        call.params.flag("Force")?,
+        call.params.flag("SkipOsShutdown")?,
+    ];
+    change_all(call, flags.contains(&Some(true))).await
+}
+
+pub async fn console_output(call: &Call<'_>) -> Result<Xml> {
+    call.params.flag("Latest")?;
+    let found = get(call, call.params.id("InstanceId", &INSTANCE)?).await?;
+    let mut output = Vec::new();
+    if matches!(
+        found.state(),
+        InstanceState::Running | InstanceState::Stopping | InstanceState::Stopped
+    ) {
+        let instance = found.id.clone();
+        let mut log = read!(
+            call,
+            InstanceServiceClient.read_serial_log(ReadSerialLogRequest { instance })
+        )?;
+        let broken = |status| nube_client::error::Error::from_status(call.action, &status);
+        while let Some(chunk) = log.message().await.map_err(broken)? {
+            output.extend(chunk.data);
+        }
+    }
+    let now = format!("{:.3}", jiff::Timestamp::now());
+    Ok(xml! { instanceId: found.id, timestamp: now, output: STANDARD.encode(output) })
+}

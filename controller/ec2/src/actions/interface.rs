@@ -1,0 +1,113 @@
+//! The primary network interface, which is an instance's port and has its digits.
+
+use nube_proto::v1;
+
+use super::instance::{self, Related};
+use super::{address, group};
+use crate::call::Call;
+use crate::fault::{Recode, Result};
+use crate::id::{ADDRESS, GROUP, INTERFACE, VPC, digits};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, list, some, time};
+
+pub const INTERFACES: Listing = Listing::new(
+    "networkInterfaceSet",
+    "networkInterfaceId",
+    "network-interface-id subnet-id vpc-id availability-zone description status owner-id mac-address \
+     interface-type requester-id private-ip-address private-dns-name group-id=groupSet.groupId \
+     group-name=groupSet.groupName addresses.private-ip-address=privateIpAddress association.public-ip \
+     association.allocation-id association.association-id attachment.attachment-id attachment.instance-id \
+     attachment.instance-owner-id attachment.device-index attachment.status",
+)
+.of("NetworkInterfaceId", &INTERFACE);
+
+pub fn dns_name(instance: &v1::Instance) -> String {
+    format!("{}.{}.internal", instance.name, instance.network_name)
+}
+
+/// The fields that an instance's description has too.
+pub fn show(
+    call: &Call<'_>,
+    instance: &v1::Instance,
+    related: &Related,
+    elastic: Option<&v1::Address>,
+) -> Xml {
+    let association = some(&instance.elastic_address).map(|ip| {
+        xml! {
+            publicIp: ip,
+            publicDnsName: "",
+            ipOwnerId: &call.account,
+            allocationId: elastic.map(|it| ADDRESS.of(&it.id)),
+            associationId: elastic.and_then(address::association_id),
+        }
+    });
+    let address = xml! {
+        privateIpAddress: &instance.private_ip,
+        privateDnsName: dns_name(instance),
+        association: association,
+    };
+    let own = xml! {
+        networkInterfaceId: INTERFACE.of(&instance.id),
+        subnetId: &instance.subnet_id,
+        vpcId: VPC.of(&instance.network_id),
+        description: "",
+        ownerId: &call.account,
+        status: "in-use",
+        interfaceType: "interface",
+        macAddress: &instance.mac_address,
+        sourceDestCheck: true,
+        groupSet: related.groups_of(instance),
+        attachment: xml! {
+            attachmentId: format!("eni-attach-{}", digits(&instance.id)),
+            instanceId: &instance.id,
+            instanceOwnerId: &call.account,
+            deviceIndex: "0",
+            networkCardIndex: "0",
+            status: "attached",
+            attachTime: time(instance.created_at_ms),
+            deleteOnTermination: true,
+        },
+        privateIpAddressesSet: list([address.clone().and(xml! { primary: true })]),
+    };
+    own.and(address)
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let mut instances =
+        instance::including(call, call.params.ids("NetworkInterfaceId", &INTERFACE)?).await?;
+    instances.retain(|it| !instance::is_terminated(it));
+    let (related, addresses) = (
+        Related::of(call, &instances).await?,
+        address::addresses(call).await?,
+    );
+    let show = |instance: &v1::Instance| {
+        let elastic = addresses.iter().find(|it| it.instance_id == instance.id);
+        show(call, instance, &related, elastic).and(xml! {
+            availabilityZone: &instance.zone,
+            requesterManaged: false,
+            tagSet: tags::show(&instance.port_labels),
+        })
+    };
+    Ok(instances.iter().map(show).collect())
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let (params, instance) = (
+        &call.params,
+        call.params.id("NetworkInterfaceId", &INTERFACE)?,
+    );
+    params.only(&[("SourceDestCheck.Value", "true")])?;
+    let groups = params.ids("SecurityGroupId", &GROUP)?;
+    let changed = match groups.is_empty() {
+        true => instance::get(call, instance.clone()).await.map(drop),
+        false => group::assign(call, instance.clone(), groups).await,
+    };
+    changed
+        .on("security_groups", "InvalidGroup.NotFound")
+        .map_err(|fault| match fault.code {
+            "InvalidInstanceID.NotFound" => INTERFACE.absent(&INTERFACE.of(&instance)),
+            _ => fault,
+        })?;
+    Ok(done())
+}

@@ -1,0 +1,165 @@
+//! Key pairs, which are SSH keys.
+
+use nube_proto::v1;
+use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
+use rsa::pkcs1::{EncodeRsaPrivateKey, LineEnding};
+use rsa::traits::PublicKeyParts;
+use ssh_key::Mpint;
+use ssh_key::public::{KeyData, RsaPublicKey};
+use tokio::sync::Semaphore;
+
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result};
+use crate::id::{KEY_PAIR, native_name};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, time};
+
+pub const KEY_PAIRS: Listing = Listing {
+    names: Some(("KeyName", "keyName", "InvalidKeyPair.NotFound")),
+    ..Listing::new(
+        "keySet",
+        "keyPairId",
+        "key-name key-pair-id key-type fingerprint=keyFingerprint",
+    )
+    .of("KeyPairId", &KEY_PAIR)
+};
+
+/// An RSA key takes a core for a fraction of a second.
+static GENERATING: Semaphore = Semaphore::const_new(1);
+
+pub async fn keys(call: &Call<'_>) -> Result<Vec<v1::SshKey>> {
+    Ok(all!(
+        call,
+        SshKeyServiceClient
+            .list_ssh_keys(ListSshKeysRequest {})
+            .ssh_keys
+    ))
+}
+
+pub fn name(key: &v1::SshKey) -> String {
+    tags::attribute(&key.labels, tags::NAME, &key.name)
+}
+
+pub async fn named(call: &Call<'_>, wanted: &str) -> Result<Option<v1::SshKey>> {
+    Ok(keys(call).await?.into_iter().find(|it| name(it) == wanted))
+}
+
+fn show(key: &v1::SshKey) -> Xml {
+    xml! {
+        keyPairId: &key.id,
+        keyName: name(key),
+        keyFingerprint: format!("{}=", key.fingerprint.trim_start_matches("SHA256:")),
+        keyType: key.algorithm.trim_start_matches("ssh-").to_owned(),
+        createTime: time(key.created_at_ms),
+        tagSet: tags::show(&key.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let with_keys = call.params.flag("IncludePublicKey")? == Some(true);
+    let show =
+        |it: &v1::SshKey| show(it).and(xml! { publicKey: with_keys.then_some(&it.public_key) });
+    Ok(keys(call).await?.iter().map(show).collect())
+}
+
+/// Imports a key, or has the API generate one. Also returns the private half of that.
+async fn register(call: &Call<'_>, public_key: Option<String>) -> Result<(v1::SshKey, String)> {
+    let text = call
+        .params
+        .line("KeyName")?
+        .ok_or_else(|| call.params.missing("KeyName"))?;
+    let name = native_name(text, "");
+    let labels = tags::of_new(
+        call,
+        &KEY_PAIR,
+        &[(tags::NAME, (name != text).then_some(text))],
+    )?;
+    let made = match public_key {
+        Some(public_key) => change!(
+            call,
+            SshKeyServiceClient.import_ssh_key(ImportSshKeyRequest {
+                name,
+                public_key,
+                allow_duplicate: true
+            }),
+            labels
+        )
+        .map(|key| (key, String::new())),
+        None => change!(
+            call,
+            SshKeyServiceClient.generate_ssh_key(GenerateSshKeyRequest { name }),
+            labels
+        )
+        .map(|it| (it.ssh_key.unwrap_or_default(), it.private_key)),
+    };
+    made.on("NAME_TAKEN", "InvalidKeyPair.Duplicate")
+        .on("public_key", "InvalidKey.Format")
+        .on("QUOTA_EXCEEDED", "KeyPairLimitExceeded")
+}
+
+/// The public half in OpenSSH's format, and the private half in PEM.
+fn generate_rsa() -> Option<(String, String)> {
+    let key = rsa::RsaPrivateKey::new(&mut ssh_key::rand_core::OsRng, 2048).ok()?;
+    let number = |it: &rsa::BigUint| Mpint::from_positive_bytes(&it.to_bytes_be()).ok();
+    let (e, n) = (number(key.e())?, number(key.n())?);
+    let public = ssh_key::PublicKey::from(KeyData::Rsa(RsaPublicKey { e, n }));
+    Some((
+        public.to_openssh().ok()?,
+        key.to_pkcs1_pem(LineEnding::LF).ok()?.to_string(),
+    ))
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    call.params
+        .only(&[("KeyType", "rsa|ed25519"), ("KeyFormat", "pem")])?;
+    if call.is_dry_run
+        || call
+            .params
+            .text("KeyType")
+            .is_some_and(|it| !it.eq_ignore_ascii_case("rsa"))
+    {
+        let (key, private) = register(call, None).await?;
+        return Ok(show(&key).and(xml! { keyMaterial: private }));
+    }
+    // Only a request that will succeed gets the processor.
+    call.rehearse(true);
+    if let Err(fault) = register(call, None).await
+        && !fault.is_dry_run()
+    {
+        return Err(fault);
+    }
+    call.rehearse(false);
+    let turn = GENERATING.acquire().await;
+    let generating = tokio::task::spawn_blocking(move || (generate_rsa(), turn).0);
+    let failed = || Fault::new("InternalError", "The RSA key could not be generated");
+    let (public, private) = generating.await.ok().flatten().ok_or_else(failed)?;
+    Ok(show(&register(call, Some(public)).await?.0).and(xml! { keyMaterial: private }))
+}
+
+pub async fn import(call: &Call<'_>) -> Result<Xml> {
+    let bytes = call.params.bytes("PublicKeyMaterial")?;
+    let bytes = bytes.ok_or_else(|| call.params.missing("PublicKeyMaterial"))?;
+    let text = nube_types::text::decode(&bytes);
+    let text = text.map_err(|error| Fault::new("InvalidKey.Format", error.to_string()))?;
+    Ok(show(&register(call, Some(text.trim().to_owned())).await?.0))
+}
+
+/// As in EC2, deleting an unknown name succeeds.
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let id = match (
+        call.params.optional_id("KeyPairId", &KEY_PAIR)?,
+        call.params.text("KeyName"),
+    ) {
+        (Some(id), _) => Some(id),
+        (None, Some(name)) => named(call, name).await?.map(|it| it.id),
+        (None, None) => return Err(call.params.missing("KeyName")),
+    };
+    if let Some(ssh_key) = id.clone() {
+        change!(
+            call,
+            SshKeyServiceClient.delete_ssh_key(DeleteSshKeyRequest { ssh_key })
+        )?;
+    }
+    Ok(done().and(xml! { keyPairId: id }))
+}

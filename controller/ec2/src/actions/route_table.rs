@@ -1,0 +1,211 @@
+//! Route tables, their default routes and their associations. An association has the digits of its
+//! subnet, and the main one has a 0 before those of its network.
+
+use nube_proto::v1;
+use nube_proto::v1::route_service_client::RouteServiceClient;
+
+use super::vpc;
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result, shown};
+use crate::id::{GATEWAY, ROUTE_TABLE, SUBNET, VPC, digits};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{EMPTY, Xml, done, list, some};
+
+pub const ROUTE_TABLES: Listing = Listing::new(
+    "routeTableSet",
+    "routeTableId",
+    "route-table-id vpc-id owner-id association.main=associationSet.main \
+     association.route-table-association-id=associationSet.routeTableAssociationId \
+     association.route-table-id=associationSet.routeTableId association.subnet-id=associationSet.subnetId \
+     association.gateway-id=associationSet.gatewayId \
+     route.destination-cidr-block=routeSet.destinationCidrBlock route.gateway-id=routeSet.gatewayId \
+     route.state=routeSet.state route.origin=routeSet.origin",
+)
+.of("RouteTableId", &ROUTE_TABLE);
+
+const EVERYWHERE: &str = "0.0.0.0/0";
+
+async fn tables(call: &Call<'_>) -> Result<Vec<v1::RouteTable>> {
+    Ok(all!(
+        call,
+        RouteServiceClient
+            .list_route_tables(ListRouteTablesRequest {})
+            .route_tables
+    ))
+}
+
+fn association_id(subnet: &str) -> String {
+    format!("rtbassoc-{}", digits(subnet))
+}
+
+fn associated() -> Xml {
+    xml! { associationState: xml! { state: "associated" } }
+}
+
+fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
+    let local = vpc::ranges(network).into_iter().map(|range| {
+        xml! { destinationCidrBlock: range, gatewayId: "local", state: "active", origin: "CreateRouteTable" }
+    });
+    let default = some(&table.gateway_id).map(|gateway| {
+        let state = if table.has_internet { "active" } else { "blackhole" };
+        xml! { destinationCidrBlock: EVERYWHERE, gatewayId: gateway, state: state, origin: "CreateRoute" }
+    });
+    let main = table
+        .is_main
+        .then(|| (format!("rtbassoc-0{}", digits(&table.id)), None));
+    let subnets = table
+        .subnet_ids
+        .iter()
+        .map(|it| (association_id(it), Some(it)));
+    let association = |(id, subnet): (String, Option<&String>)| {
+        let own = xml! {
+            routeTableAssociationId: id, routeTableId: &table.id, subnetId: subnet,
+            main: subnet.is_none(),
+        };
+        own.and(associated())
+    };
+    xml! {
+        routeTableId: &table.id,
+        vpcId: VPC.of(&table.network_id),
+        ownerId: &call.account,
+        routeSet: list(local.chain(default)),
+        associationSet: list(main.into_iter().chain(subnets).map(association)),
+        propagatingVgwSet: EMPTY,
+        tagSet: tags::show(&table.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let (tables, networks) = (tables(call).await?, vpc::networks(call).await?);
+    let show = |table: &v1::RouteTable| {
+        Some(show(
+            call,
+            table,
+            networks.iter().find(|it| it.id == table.network_id)?,
+        ))
+    };
+    Ok(tables.iter().filter_map(show).collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let network = call.params.id("VpcId", &VPC)?;
+    let made = change!(
+        call,
+        RouteServiceClient.create_route_table(CreateRouteTableRequest { network }),
+        tags::of_new(call, &ROUTE_TABLE, &[])?
+    );
+    let made = made.on("LIMIT_REACHED", "RouteTableLimitExceeded")?;
+    let network = vpc::get(call, made.network_id.clone()).await?;
+    Ok(xml! { routeTable: show(call, &made, &network) })
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let route_table = call.params.id("RouteTableId", &ROUTE_TABLE)?;
+    change!(
+        call,
+        RouteServiceClient.delete_route_table(DeleteRouteTableRequest { route_table })
+    )
+    .on("CONFLICT", "DependencyViolation")?;
+    Ok(done())
+}
+
+/// Changes the default route of a table that has one already, or else of one that has none.
+async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Result<Xml> {
+    let (params, route_table) = (&call.params, call.params.id("RouteTableId", &ROUTE_TABLE)?);
+    params.only(&[("DestinationCidrBlock", EVERYWHERE)])?;
+    // Other kinds of destinations and targets are unsupported, not missing.
+    call.check_all_read()?;
+    params.required("DestinationCidrBlock")?;
+    let gateway = gateway.ok_or_else(|| params.missing("GatewayId"))?;
+    let found = tables(call)
+        .await?
+        .into_iter()
+        .find(|it| it.id == route_table);
+    let found = found.ok_or_else(|| ROUTE_TABLE.absent(&route_table))?;
+    if found.gateway_id.is_empty() == exists {
+        let (code, has) = if exists {
+            ("InvalidRoute.NotFound", "no")
+        } else {
+            ("RouteAlreadyExists", "a")
+        };
+        return Err(Fault::new(
+            code,
+            format!("{route_table} has {has} route to {EVERYWHERE}"),
+        ));
+    }
+    change!(
+        call,
+        RouteServiceClient.set_default_route(SetDefaultRouteRequest {
+            route_table,
+            gateway
+        })
+    )?;
+    Ok(done())
+}
+
+pub async fn create_route(call: &Call<'_>) -> Result<Xml> {
+    set_route(call, call.params.optional_id("GatewayId", &GATEWAY)?, false).await
+}
+
+pub async fn replace_route(call: &Call<'_>) -> Result<Xml> {
+    set_route(call, call.params.optional_id("GatewayId", &GATEWAY)?, true).await
+}
+
+pub async fn delete_route(call: &Call<'_>) -> Result<Xml> {
+    set_route(call, Some(String::new()), true).await
+}
+
+async fn set_table(call: &Call<'_>, subnet: &str, route_table: String) -> Result<String> {
+    change!(
+        call,
+        RouteServiceClient.set_subnet_route_table(SetSubnetRouteTableRequest {
+            subnet: subnet.to_owned(),
+            route_table
+        })
+    )?;
+    Ok(association_id(subnet))
+}
+
+pub async fn associate(call: &Call<'_>) -> Result<Xml> {
+    let table = call.params.id("RouteTableId", &ROUTE_TABLE)?;
+    let subnet = call.params.optional_id("SubnetId", &SUBNET)?;
+    call.check_all_read()?;
+    let subnet = subnet.ok_or_else(|| call.params.missing("SubnetId"))?;
+    let tables = tables(call).await?;
+    if let Some(other) = tables
+        .iter()
+        .find(|it| it.id != table && it.subnet_ids.contains(&subnet))
+    {
+        let text = format!("{subnet} is associated with {}", other.id);
+        return Err(Fault::new("Resource.AlreadyAssociated", text));
+    }
+    Ok(xml! { associationId: set_table(call, &subnet, table).await? }.and(associated()))
+}
+
+/// The subnet of the request's association.
+async fn subnet(call: &Call<'_>) -> Result<String> {
+    let (id, tables) = (call.params.required("AssociationId")?, tables(call).await?);
+    if tables
+        .iter()
+        .any(|it| it.is_main && id == format!("rtbassoc-0{}", digits(&it.id)))
+    {
+        let text = "A VPC keeps its main route table; change that table's routes instead";
+        return Err(Fault::unsupported(text));
+    }
+    let mut subnets = tables.into_iter().flat_map(|it| it.subnet_ids);
+    let absent = || format!("The association ID '{}' does not exist", shown(id));
+    let found = subnets.find(|it| association_id(it) == id);
+    found.ok_or_else(|| Fault::new("InvalidAssociationID.NotFound", absent()))
+}
+
+pub async fn replace_association(call: &Call<'_>) -> Result<Xml> {
+    let table = call.params.id("RouteTableId", &ROUTE_TABLE)?;
+    let id = set_table(call, &subnet(call).await?, table).await?;
+    Ok(xml! { newAssociationId: id }.and(associated()))
+}
+
+pub async fn disassociate(call: &Call<'_>) -> Result<Xml> {
+    set_table(call, &subnet(call).await?, String::new()).await?;
+    Ok(done())
+}

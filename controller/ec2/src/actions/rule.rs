@@ -1,0 +1,323 @@
+//! The rules of security groups, alone and as permissions, which join those of equal ports.
+
+use std::collections::BTreeMap;
+
+use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1::{SecurityGroup, SecurityRule, TrafficDirection};
+use nube_types::net::IpPrefix;
+
+use super::group;
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result};
+use crate::id::{GROUP, RULE};
+use crate::listing::Listing;
+use crate::params::Params;
+use crate::tags;
+use crate::xml::{EMPTY, Xml, done, list, some};
+
+pub const RULES: Listing = Listing::new(
+    "securityGroupRuleSet",
+    "securityGroupRuleId",
+    "group-id security-group-rule-id",
+)
+.of("SecurityGroupRuleId", &RULE);
+
+fn is_v6(rule: &SecurityRule) -> bool {
+    rule.cidr.contains(':')
+}
+
+/// EC2's protocol, and its two numbers: ports, or an ICMP type and code.
+fn traffic(rule: &SecurityRule) -> (String, Option<(i64, i64)>) {
+    let icmp = [rule.icmp_type, rule.icmp_code].map(|it| it.map_or(-1, i64::from));
+    let (protocol, numbers) = match rule.protocol.as_str() {
+        "any" => ("-1", None),
+        "icmp" => (
+            if is_v6(rule) { "icmpv6" } else { "icmp" },
+            Some(icmp.into()),
+        ),
+        name @ ("tcp" | "udp") if rule.port_max == 0 => (name, Some((0, 65_535))),
+        name @ ("tcp" | "udp") => (name, Some((rule.port_min.into(), rule.port_max.into()))),
+        number => (number, None),
+    };
+    (protocol.to_owned(), numbers)
+}
+
+fn is_like(a: &SecurityRule, b: &SecurityRule) -> bool {
+    (a.direction, &a.cidr, &a.group) == (b.direction, &b.cidr, &b.group) && traffic(a) == traffic(b)
+}
+
+pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDirection) -> Xml {
+    let mut joined: BTreeMap<_, Vec<&SecurityRule>> = BTreeMap::new();
+    for rule in group.rules.iter().filter(|it| it.direction() == direction) {
+        joined.entry(traffic(rule)).or_default().push(rule);
+    }
+    list(joined.into_iter().map(|((protocol, numbers), rules)| {
+        let (mut v4, mut v6, mut groups) = (Vec::new(), Vec::new(), Vec::new());
+        for rule in rules {
+            let (peers, peer) = match rule.cidr.as_str() {
+                "" => (
+                    &mut groups,
+                    xml! { userId: &call.account, groupId: &rule.group },
+                ),
+                _ if is_v6(rule) => (&mut v6, xml! { cidrIpv6: &rule.cidr }),
+                _ => (&mut v4, xml! { cidrIp: &rule.cidr }),
+            };
+            peers.push(peer.and(xml! { description: some(&rule.description) }));
+        }
+        xml! {
+            ipProtocol: protocol,
+            fromPort: numbers.map(|it| it.0),
+            toPort: numbers.map(|it| it.1),
+            groups: list(groups),
+            ipRanges: list(v4),
+            ipv6Ranges: list(v6),
+            prefixListIds: EMPTY,
+        }
+    }))
+}
+
+fn show(call: &Call<'_>, group: &SecurityGroup, rule: &SecurityRule) -> Xml {
+    let (protocol, numbers) = traffic(rule);
+    let (from, to) = numbers.unwrap_or((-1, -1));
+    let peer = some(&rule.group).map(|id| xml! { groupId: id, userId: &call.account });
+    xml! {
+        securityGroupRuleId: &rule.id,
+        securityGroupRuleArn: call.arn("security-group-rule", &rule.id),
+        groupId: &group.id,
+        groupOwnerId: &call.account,
+        isEgress: rule.direction() == TrafficDirection::Egress,
+        ipProtocol: protocol,
+        fromPort: from,
+        toPort: to,
+        cidrIpv4: some(&rule.cidr).filter(|_| !is_v6(rule)),
+        cidrIpv6: some(&rule.cidr).filter(|_| is_v6(rule)),
+        referencedGroupInfo: peer,
+        description: some(&rule.description),
+        tagSet: tags::show(&rule.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let groups = group::groups(call).await?;
+    Ok(groups
+        .iter()
+        .flat_map(|group| group.rules.iter().map(|it| show(call, group, it)))
+        .collect())
+}
+
+/// Completes a rule that has its peer with `IpProtocol`, `FromPort` and `ToPort`.
+fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityRule> {
+    let (from, to) = (
+        params.number::<i64>("FromPort")?,
+        params.number::<i64>("ToPort")?,
+    );
+    let protocol = params.required("IpProtocol")?.to_ascii_lowercase();
+    rule.protocol = match protocol.as_str() {
+        "-1" | "all" => "any".to_owned(),
+        "6" => "tcp".to_owned(),
+        "17" => "udp".to_owned(),
+        "1" | "icmp" if is_v6(&rule) => {
+            return Err(params.invalid("IpProtocol", "use icmpv6 with an IPv6 range"));
+        }
+        "1" => "icmp".to_owned(),
+        "58" | "icmpv6" if is_v6(&rule) => "icmp".to_owned(),
+        "icmpv6" => "58".to_owned(),
+        _ => protocol,
+    };
+    let number = |name, value: Option<i64>| {
+        let value = value.filter(|it| *it != -1).map(u32::try_from).transpose();
+        value.map_err(|_| params.invalid(name, "-1 or more"))
+    };
+    let numbers = (number("FromPort", from)?, number("ToPort", to)?);
+    match (rule.protocol.as_str(), numbers) {
+        ("icmp", _) => (rule.icmp_type, rule.icmp_code) = numbers,
+        ("tcp" | "udp", (Some(0), Some(65_535))) => {}
+        ("tcp" | "udp", (Some(0), Some(_))) => {
+            return Err(Fault::unsupported(
+                "Nube has port 0 only in the range 0 to 65535; start at 1",
+            ));
+        }
+        ("tcp" | "udp", (Some(from), Some(to))) => (rule.port_min, rule.port_max) = (from, to),
+        ("tcp" | "udp", _) => {
+            return Err(params.invalid("FromPort", "tcp and udp need both ports, 0 to 65535"));
+        }
+        _ => {}
+    }
+    Ok(rule)
+}
+
+/// A rule with its peer and description. `None` if the parameter is absent.
+fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
+    let Some(text) = params.text(name) else {
+        return Ok(None);
+    };
+    let range = text
+        .parse::<IpPrefix>()
+        .map_err(|it| params.invalid(name, &it.to_string()))?;
+    described(
+        params,
+        message!(SecurityRule {
+            cidr: range.to_string()
+        }),
+    )
+    .map(Some)
+}
+
+fn described(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
+    let description = params.line("Description")?.unwrap_or_default().to_owned();
+    Ok(SecurityRule {
+        description,
+        ..rule
+    })
+}
+
+/// The rules of the request's permissions, in the direction of its action.
+fn asked(
+    call: &Call<'_>,
+    groups: &[SecurityGroup],
+    own: &SecurityGroup,
+) -> Result<Vec<SecurityRule>> {
+    let by_name = |name| Ok::<_, Fault>(group::named(groups, &own.network_id, name)?.id.clone());
+    let mut rules = Vec::new();
+    // The oldest form has one permission at the top level.
+    for params in call
+        .params
+        .each("IpPermissions")
+        .into_iter()
+        .chain([call.params.clone()])
+    {
+        let mut peers = Vec::from_iter(range(&params, "CidrIp")?);
+        for (set, name) in [("IpRanges", "CidrIp"), ("Ipv6Ranges", "CidrIpv6")] {
+            for peer in params.each(set) {
+                peers.push(range(&peer, name)?.ok_or_else(|| peer.missing(name))?);
+            }
+        }
+        if let Some(name) = params.text("SourceSecurityGroupName") {
+            peers.push(message!(SecurityRule {
+                group: by_name(name)?
+            }));
+        }
+        for peer in params.each("Groups") {
+            peer.only(&[("UserId", &call.account)])?;
+            let group = match (peer.optional_id("GroupId", &GROUP)?, peer.text("GroupName")) {
+                (Some(id), _) => id,
+                (None, name) => by_name(name.ok_or_else(|| peer.missing("GroupId"))?)?,
+            };
+            peers.push(described(&peer, message!(SecurityRule { group }))?);
+        }
+        for mut rule in peers {
+            rule.set_direction(match call.action.ends_with("Egress") {
+                true => TrafficDirection::Egress,
+                false => TrafficDirection::Ingress,
+            });
+            rules.push(with_traffic(&params, rule)?);
+        }
+    }
+    Ok(rules)
+}
+
+async fn apply(
+    call: &Call<'_>,
+    group: &SecurityGroup,
+    remove: Vec<String>,
+    replace: Vec<SecurityRule>,
+    add: Vec<SecurityRule>,
+) -> Result<SecurityGroup> {
+    call.check_all_read()?;
+    if remove.is_empty() && replace.is_empty() && add.is_empty() {
+        return Err(call.params.missing("IpPermissions"));
+    }
+    let security_group = group.id.clone();
+    change!(
+        call,
+        SecurityGroupServiceClient.change_security_rules(ChangeSecurityRulesRequest {
+            security_group,
+            remove,
+            replace,
+            add
+        })
+    )
+    .on("LIMIT_REACHED", "RulesPerSecurityGroupLimitExceeded")
+}
+
+fn like<'a>(group: &'a SecurityGroup, rule: &SecurityRule) -> Result<&'a SecurityRule> {
+    let found = group.rules.iter().find(|it| is_like(it, rule));
+    let text = "The specified rule does not exist in this security group.";
+    found.ok_or_else(|| Fault::new("InvalidPermission.NotFound", text))
+}
+
+fn with_id<'a>(group: &'a SecurityGroup, params: &Params<'_>) -> Result<&'a SecurityRule> {
+    let id = params.id("SecurityGroupRuleId", &RULE)?;
+    group
+        .rules
+        .iter()
+        .find(|it| it.id == id)
+        .ok_or_else(|| RULE.absent(&id))
+}
+
+pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
+    let groups = group::groups(call).await?;
+    let (own, (_, labels)) = (
+        group::chosen(call, &groups)?,
+        tags::of_new(call, &RULE, &[])?,
+    );
+    let mut add = asked(call, &groups, own)?;
+    add.iter_mut().for_each(|it| it.labels.clone_from(&labels));
+    let group = apply(call, own, Vec::new(), Vec::new(), add.clone()).await?;
+    let added = add.iter().filter_map(|it| like(&group, it).ok());
+    Ok(done().and(xml! { securityGroupRuleSet: list(added.map(|it| show(call, &group, it))) }))
+}
+
+pub async fn revoke(call: &Call<'_>) -> Result<Xml> {
+    let groups = group::groups(call).await?;
+    let own = group::chosen(call, &groups)?;
+    let mut remove = call.params.ids("SecurityGroupRuleId", &RULE)?;
+    for rule in asked(call, &groups, own)? {
+        remove.push(like(own, &rule)?.id.clone());
+    }
+    apply(call, own, remove, Vec::new(), Vec::new()).await?;
+    Ok(done())
+}
+
+pub async fn describe(call: &Call<'_>) -> Result<Xml> {
+    let groups = group::groups(call).await?;
+    let (own, mut replace) = (group::chosen(call, &groups)?, Vec::new());
+    for rule in asked(call, &groups, own)? {
+        let id = like(own, &rule)?.id.clone();
+        replace.push(SecurityRule { id, ..rule });
+    }
+    for params in call.params.each("SecurityGroupRuleDescription") {
+        replace.push(described(&params, with_id(own, &params)?.clone())?);
+    }
+    apply(call, own, Vec::new(), replace, Vec::new()).await?;
+    Ok(done())
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let groups = group::groups(call).await?;
+    let (own, mut replace) = (group::chosen(call, &groups)?, Vec::new());
+    for update in call.params.each("SecurityGroupRule") {
+        let (before, params) = (with_id(own, &update)?, update.below("SecurityGroupRule"));
+        let group = params.optional_id("ReferencedGroupId", &GROUP)?;
+        let rule = match (
+            range(&params, "CidrIpv4")?,
+            range(&params, "CidrIpv6")?,
+            group,
+        ) {
+            (Some(rule), None, None) | (None, Some(rule), None) => rule,
+            (None, None, Some(group)) => described(&params, message!(SecurityRule { group }))?,
+            _ => return Err(params.invalid("CidrIpv4", "a rule has one range or one group")),
+        };
+        let (id, direction) = (before.id.clone(), before.direction);
+        replace.push(with_traffic(
+            &params,
+            SecurityRule {
+                id,
+                direction,
+                ..rule
+            },
+        )?);
+    }
+    apply(call, own, Vec::new(), replace, Vec::new()).await?;
+    Ok(done())
+}

@@ -1,0 +1,121 @@
+//! Subnets.
+
+use nube_proto::v1;
+use nube_proto::v1::subnet_service_client::SubnetServiceClient;
+use nube_types::net::Ipv4Prefix;
+
+use super::{catalog, vpc};
+use crate::call::Call;
+use crate::fault::{Recode, Result};
+use crate::id::{SUBNET, VPC, digits};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{EMPTY, Xml, done, some};
+
+pub const SUBNETS: Listing = Listing::new(
+    "subnetSet",
+    "subnetId",
+    "subnet-id subnet-arn vpc-id state owner-id cidr=cidrBlock cidr-block cidrBlock availability-zone \
+     availabilityZone availability-zone-id default-for-az defaultForAz map-public-ip-on-launch \
+     available-ip-address-count",
+)
+.of("SubnetId", &SUBNET);
+
+fn show(call: &Call<'_>, subnet: &v1::Subnet, first_zone: &str, is_default: bool) -> Xml {
+    let zone = some(&subnet.zone).or_else(|| some(first_zone));
+    xml! {
+        subnetId: &subnet.id,
+        subnetArn: call.arn("subnet", &subnet.id),
+        vpcId: VPC.of(&subnet.network_id),
+        ownerId: &call.account,
+        state: "available",
+        cidrBlock: &subnet.cidr,
+        availableIpAddressCount: subnet.addresses_free,
+        availabilityZone: zone.clone(),
+        availabilityZoneId: zone,
+        defaultForAz: is_default && digits(&subnet.id) == digits(&subnet.network_id),
+        mapPublicIpOnLaunch: subnet.public_addresses,
+        assignIpv6AddressOnCreation: false,
+        ipv6CidrBlockAssociationSet: EMPTY,
+        ipv6Native: false,
+        enableDns64: false,
+        mapCustomerOwnedIpOnLaunch: false,
+        tagSet: tags::show(&subnet.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let (networks, zone) = (vpc::networks(call).await?, catalog::first_zone(call).await?);
+    let subnets = networks
+        .iter()
+        .flat_map(|it| it.subnets.iter().zip(std::iter::repeat(it.is_default)));
+    Ok(subnets
+        .map(|(it, is_default)| show(call, it, &zone, is_default))
+        .collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let params = &call.params;
+    params.only(&[("Ipv6Native", "false")])?;
+    let (network, cidr) = (params.id("VpcId", &VPC)?, params.required("CidrBlock")?);
+    let zone = params
+        .text("AvailabilityZone")
+        .or(params.text("AvailabilityZoneId"));
+    let mut made = change!(
+        call,
+        SubnetServiceClient.create_subnet(CreateSubnetRequest {
+            network: network.clone(),
+            name: call.name("subnet"),
+            cidr: cidr.to_owned(),
+            zone: zone.unwrap_or_default().to_owned(),
+        }),
+        tags::of_new(call, &SUBNET, &[])?
+    );
+    if made.as_ref().is_err_and(|it| it.is("cidr")) {
+        let range = |text: &str| text.parse::<Ipv4Prefix>().ok();
+        let overlaps = |it: &v1::Subnet| {
+            range(cidr)
+                .zip(range(&it.cidr))
+                .is_some_and(|(a, b)| a.overlaps(b))
+        };
+        made = match vpc::get(call, network).await?.subnets.iter().any(overlaps) {
+            true => made.on("cidr", "InvalidSubnet.Conflict"),
+            false => made.on("cidr", "InvalidSubnet.Range"),
+        };
+    }
+    let made = made.on("LIMIT_REACHED", "SubnetLimitExceeded")?;
+    Ok(xml! { subnet: show(call, &made, &catalog::first_zone(call).await?, false) })
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let (params, subnet) = (&call.params, call.params.id("SubnetId", &SUBNET)?);
+    params.only(&[
+        ("AssignIpv6AddressOnCreation.Value", "false"),
+        ("EnableDns64.Value", "false"),
+    ])?;
+    match params.flag("MapPublicIpOnLaunch.Value")? {
+        Some(public_addresses) => change!(
+            call,
+            SubnetServiceClient.set_subnet_public_addresses(SetSubnetPublicAddressesRequest {
+                subnet,
+                public_addresses
+            })
+        ),
+        None => read!(
+            call,
+            SubnetServiceClient.get_subnet(GetSubnetRequest { subnet })
+        ),
+    }?;
+    Ok(done())
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let subnet = call.params.id("SubnetId", &SUBNET)?;
+    change!(
+        call,
+        SubnetServiceClient.delete_subnet(DeleteSubnetRequest { subnet })
+    )
+    .on("subnet", "OperationNotPermitted")
+    .on("CONFLICT", "DependencyViolation")?;
+    Ok(done())
+}

@@ -1,0 +1,363 @@
+//! Volumes. An instance's own disk is shown as a volume with the instance's digits.
+
+use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::volume_service_client::VolumeServiceClient;
+use nube_proto::v1::{self, VolumeState};
+use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
+
+use super::{catalog, instance, tag};
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result, shown};
+use crate::id::{INSTANCE, SNAPSHOT, VOLUME};
+use crate::listing::Listing;
+use crate::params::Params;
+use crate::tags;
+use crate::xml::{Xml, done, list, some, time};
+
+pub const VOLUMES: Listing = Listing::new(
+    "volumeSet",
+    "volumeId",
+    "volume-id volume-type size status snapshot-id availability-zone encrypted create-time \
+     multi-attach-enabled attachment.instance-id=attachmentSet.instanceId attachment.device=attachmentSet.device \
+     attachment.status=attachmentSet.status attachment.delete-on-termination=attachmentSet.deleteOnTermination",
+)
+.of("VolumeId", &VOLUME);
+pub const MODIFICATIONS: Listing = Listing {
+    ids: Some(("VolumeId", &VOLUME)),
+    ..Listing::new(
+        "volumeModificationSet",
+        "volumeId",
+        "volume-id modification-state",
+    )
+};
+
+pub const ROOT_DEVICE: &str = "/dev/xvda";
+pub const ROOT_LIMITS: &[(&str, &str)] = &[("Iops", "3000"), ("Throughput", "125")];
+pub const KIND: &str = "aws:volume-type";
+const DEVICE: &str = "aws:device";
+const ZONE: &str = "aws:zone";
+const SOURCE: &str = "aws:snapshot";
+
+pub enum Disk {
+    Volume(Box<v1::Volume>),
+    Root(Box<v1::Instance>),
+}
+
+pub async fn volumes(call: &Call<'_>) -> Result<Vec<v1::Volume>> {
+    Ok(all!(
+        call,
+        VolumeServiceClient
+            .list_volumes(ListVolumesRequest {})
+            .volumes
+    ))
+}
+
+pub async fn find(call: &Call<'_>, id: &str) -> Result<Disk> {
+    match read!(
+        call,
+        VolumeServiceClient.get_volume(GetVolumeRequest {
+            volume: id.to_owned()
+        })
+    ) {
+        Err(fault) if fault.is("NOT_FOUND") => {
+            let found = instance::including(call, vec![INSTANCE.of(id)])
+                .await?
+                .pop();
+            let found = found.filter(|it| !instance::is_terminated(it));
+            Ok(Disk::Root(Box::new(found.ok_or(fault)?)))
+        }
+        found => Ok(Disk::Volume(Box::new(found?))),
+    }
+}
+
+/// The request's volume, for an action that a root disk does not allow.
+async fn chosen(call: &Call<'_>, code: &'static str) -> Result<v1::Volume> {
+    match find(call, &call.params.id("VolumeId", &VOLUME)?).await? {
+        Disk::Volume(volume) => Ok(*volume),
+        Disk::Root(it) => Err(Fault::new(
+            code,
+            format!("This is the root disk of {}, and stays with it", it.id),
+        )),
+    }
+}
+
+pub fn kind<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
+    params.only(&[("VolumeType", "gp3|gp2|standard")])?;
+    Ok(params.text("VolumeType"))
+}
+
+/// 0 if the parameter is absent.
+pub fn size_mib(params: &Params<'_>, name: &str) -> Result<u64> {
+    let gib = params.number::<std::num::NonZeroU32>(name)?;
+    Ok(gib.map_or(0, |it| u64::from(it.get()) * 1024))
+}
+
+pub fn root_attachment(instance: &v1::Instance) -> Xml {
+    xml! {
+        volumeId: VOLUME.of(&instance.id),
+        instanceId: &instance.id,
+        device: ROOT_DEVICE,
+        status: "attached",
+        attachTime: time(instance.created_at_ms),
+        deleteOnTermination: true,
+    }
+}
+
+pub fn attachment(volume: &v1::Volume) -> Option<Xml> {
+    let status = match volume.state() {
+        VolumeState::Attaching => "attaching",
+        VolumeState::Attached => "attached",
+        VolumeState::Detaching => "detaching",
+        _ => return None,
+    };
+    let device = match volume.is_root {
+        true => ROOT_DEVICE.to_owned(),
+        false => tags::attribute(&volume.labels, DEVICE, &volume.path),
+    };
+    Some(xml! {
+        volumeId: &volume.id,
+        instanceId: &volume.instance_id,
+        device: device,
+        status: status,
+        // The time of an attachment is not recorded.
+        attachTime: time(volume.created_at_ms),
+        deleteOnTermination: false,
+    })
+}
+
+fn show(disk: &Disk, first_zone: &str) -> Xml {
+    let (labels, own) = match disk {
+        Disk::Root(it) => (
+            &it.root_disk_labels,
+            xml! {
+                volumeId: VOLUME.of(&it.id),
+                size: it.disk_mib.div_ceil(1024),
+                availabilityZone: &it.zone,
+                status: "in-use",
+                createTime: time(it.created_at_ms),
+                attachmentSet: list([root_attachment(it)]),
+                iops: VOLUME_IOPS,
+                throughput: VOLUME_MIB_PER_S,
+                _settled: true,
+            },
+        ),
+        Disk::Volume(it) => (
+            &it.labels,
+            xml! {
+                volumeId: &it.id,
+                size: it.size_mib.div_ceil(1024),
+                availabilityZone: tags::attribute(&it.labels, ZONE, some(&it.zone).as_deref().unwrap_or(first_zone)),
+                status: match it.state() {
+                    VolumeState::Available => "available",
+                    VolumeState::Lost => "error",
+                    _ => "in-use",
+                },
+                createTime: time(it.created_at_ms),
+                attachmentSet: list(attachment(it)),
+                iops: it.iops,
+                throughput: it.mib_per_second,
+                _settled: it.settled,
+            },
+        ),
+    };
+    own.and(xml! {
+        volumeType: tags::attribute(labels, KIND, "gp3"),
+        snapshotId: tags::attribute(labels, SOURCE, ""),
+        encrypted: false,
+        multiAttachEnabled: false,
+        tagSet: tags::show(labels),
+    })
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let (volumes, zone) = (volumes(call).await?, catalog::first_zone(call).await?);
+    let ids = call.params.ids("VolumeId", &VOLUME)?;
+    let mut instances =
+        instance::including(call, ids.iter().map(|it| INSTANCE.of(it)).collect()).await?;
+    let booted: Vec<_> = volumes
+        .iter()
+        .filter(|it| it.is_root)
+        .map(|it| &it.instance_id)
+        .collect();
+    instances.retain(|it| !instance::is_terminated(it) && !booted.contains(&&it.id));
+    let roots = instances.into_iter().map(|it| Disk::Root(Box::new(it)));
+    let disks = volumes
+        .into_iter()
+        .map(|it| Disk::Volume(Box::new(it)))
+        .chain(roots);
+    Ok(disks.map(|it| show(&it, &zone)).collect())
+}
+
+fn modification(volume: &Xml) -> Xml {
+    let (field, is_done) = (
+        |name| volume.get(name).clone(),
+        volume.get("_settled").text() == "true",
+    );
+    xml! {
+        volumeId: field("volumeId"),
+        modificationState: if is_done { "completed" } else { "modifying" },
+        progress: if is_done { 100 } else { 0 },
+        targetSize: field("size"),
+        targetIops: field("iops"),
+        targetThroughput: field("throughput"),
+        targetVolumeType: field("volumeType"),
+        targetMultiAttachEnabled: false,
+    }
+}
+
+pub async fn modifications(call: &Call<'_>) -> Result<Vec<Xml>> {
+    Ok(all(call).await?.iter().map(modification).collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    let params = &call.params;
+    params.only(&[("Encrypted", "false"), ("MultiAttachEnabled", "false")])?;
+    let (zone, zones) = (
+        params.required("AvailabilityZone")?,
+        catalog::offered(call).await?.zones,
+    );
+    if !zones.iter().any(|it| it == zone) {
+        let text = format!(
+            "The zone '{}' does not exist; choose from {}",
+            shown(zone),
+            zones.join(", ")
+        );
+        return Err(Fault::new("InvalidZone.NotFound", text));
+    }
+    let backup = params
+        .optional_id("SnapshotId", &SNAPSHOT)?
+        .unwrap_or_default();
+    let attributes = [
+        (KIND, kind(params)?),
+        (ZONE, Some(zone)),
+        (SOURCE, params.text("SnapshotId")),
+    ];
+    let (size_mib, iops, throughput) = (
+        size_mib(params, "Size")?,
+        params.number("Iops")?,
+        params.number("Throughput")?,
+    );
+    if size_mib == 0 && backup.is_empty() {
+        return Err(params.missing("Size"));
+    }
+    let made = change!(
+        call,
+        VolumeServiceClient.create_volume(CreateVolumeRequest {
+            name: call.name("vol"),
+            size_mib,
+            backup,
+            data_only: true,
+            iops: iops.unwrap_or_default(),
+            mib_per_second: throughput.unwrap_or_default(),
+        }),
+        tags::of_new(call, &VOLUME, &attributes)?
+    );
+    let made = made
+        .on("QUOTA_EXCEEDED", "VolumeLimitExceeded")
+        .on("LIMIT_REACHED", "VolumeLimitExceeded")?;
+    Ok(show(&Disk::Volume(Box::new(made)), zone))
+}
+
+pub async fn attach(call: &Call<'_>) -> Result<Xml> {
+    let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
+    let device = params
+        .line("Device")?
+        .ok_or_else(|| params.missing("Device"))?;
+    let volume = chosen(call, "VolumeInUse").await?.id;
+    let mut others = volumes(call)
+        .await?
+        .into_iter()
+        .filter(|it| it.instance_id == instance && it.id != volume);
+    if device == ROOT_DEVICE
+        || others.any(|it| it.labels.get(DEVICE).is_some_and(|it| it == device))
+    {
+        return Err(params.invalid("Device", "the instance has a volume of this name"));
+    }
+    let attached = change!(
+        call,
+        VolumeServiceClient.attach_volume(AttachVolumeRequest { volume, instance }),
+        (VOLUME.native, tags::attributes(&[(DEVICE, Some(device))]))
+    );
+    let attached = attached
+        .on("CONFLICT", "VolumeInUse")
+        .on("LIMIT_REACHED", "AttachmentLimitExceeded")?;
+    Ok(attachment(&attached).into())
+}
+
+pub async fn detach(call: &Call<'_>) -> Result<Xml> {
+    let (params, found) = (&call.params, chosen(call, "OperationNotPermitted").await?);
+    params.flag("Force")?;
+    let Some(known) = attachment(&found) else {
+        return Err(Fault::new(
+            "IncorrectState",
+            format!("Volume '{}' is not attached", found.id),
+        ));
+    };
+    for (name, field) in [("InstanceId", "instanceId"), ("Device", "device")] {
+        if let Some(other) = params
+            .text(name)
+            .filter(|it| *it != known.get(field).text())
+        {
+            let text = format!(
+                "Volume '{}' is not attached to '{}'",
+                found.id,
+                shown(other)
+            );
+            return Err(Fault::new("InvalidAttachment.NotFound", text));
+        }
+    }
+    let detached = change!(
+        call,
+        VolumeServiceClient.detach_volume(DetachVolumeRequest {
+            volume: found.id.clone()
+        })
+    )?;
+    Ok(attachment(&detached).unwrap_or_else(|| xml! { volumeId: found.id, status: "detached" }))
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let (params, id) = (&call.params, call.params.id("VolumeId", &VOLUME)?);
+    params.only(&[("MultiAttachEnabled", "false")])?;
+    let (size_mib, labels) = (
+        size_mib(params, "Size")?,
+        tags::attributes(&[(KIND, kind(params)?)]),
+    );
+    let (iops, throughput) = (params.number("Iops")?, params.number("Throughput")?);
+    match find(call, &id).await? {
+        Disk::Volume(_) => drop(change!(
+            call,
+            VolumeServiceClient.update_volume(UpdateVolumeRequest {
+                volume: id.clone(),
+                size_mib,
+                iops: iops.unwrap_or_default(),
+                mib_per_second: throughput.unwrap_or_default(),
+            }),
+            (VOLUME.native, labels)
+        )?),
+        Disk::Root(instance) => {
+            params.only(ROOT_LIMITS)?;
+            match size_mib {
+                0 => tag::set(call, ("root_disk", &instance.id), labels, Vec::new()).await?,
+                disk_mib => drop(change!(
+                    call,
+                    InstanceServiceClient.resize_instance(ResizeInstanceRequest {
+                        instance: instance.id,
+                        disk_mib
+                    }),
+                    ("root_disk", labels)
+                )?),
+            }
+        }
+    }
+    Ok(xml! { volumeModification: modification(&show(&find(call, &id).await?, "")) })
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let volume = chosen(call, "VolumeInUse").await?.id;
+    change!(
+        call,
+        VolumeServiceClient.delete_volume(DeleteVolumeRequest { volume })
+    )
+    .on("CONFLICT", "VolumeInUse")?;
+    Ok(done())
+}

@@ -1,0 +1,161 @@
+//! VPCs, which are networks.
+
+use nube_proto::v1;
+use nube_proto::v1::network_service_client::NetworkServiceClient;
+
+use super::{gateway, tag};
+use crate::call::Call;
+use crate::fault::{Fault, Recode, Result};
+use crate::id::{VPC, digits};
+use crate::listing::Listing;
+use crate::tags;
+use crate::xml::{Xml, done, list};
+
+pub const VPCS: Listing = Listing::new(
+    "vpcSet",
+    "vpcId",
+    "vpc-id state owner-id is-default isDefault cidr=cidrBlock cidr-block cidrBlock dhcp-options-id \
+     cidr-block-association.cidr-block=cidrBlockAssociationSet.cidrBlock",
+)
+.of("VpcId", &VPC);
+
+const HOSTNAMES: &str = "aws:dns-hostnames";
+
+pub async fn get(call: &Call<'_>, network: String) -> Result<v1::Network> {
+    read!(
+        call,
+        NetworkServiceClient.get_network(GetNetworkRequest { network })
+    )
+}
+
+pub async fn networks(call: &Call<'_>) -> Result<Vec<v1::Network>> {
+    Ok(all!(
+        call,
+        NetworkServiceClient
+            .list_networks(ListNetworksRequest {})
+            .networks
+    ))
+}
+
+/// The API's id of the default network.
+pub async fn default(call: &Call<'_>) -> Result<String> {
+    Ok(get(call, "default".to_owned()).await?.id)
+}
+
+/// A network with a first subnet has no range of its own, so each subnet counts as one.
+pub fn ranges(network: &v1::Network) -> Vec<&String> {
+    match network.cidr.as_str() {
+        "" => network.subnets.iter().map(|it| &it.cidr).collect(),
+        _ => vec![&network.cidr],
+    }
+}
+
+fn show(call: &Call<'_>, network: &v1::Network) -> Xml {
+    let ranges = ranges(network);
+    let association = |(at, range): (usize, &&String)| {
+        xml! {
+            associationId: format!("vpc-cidr-assoc-{at:x}{}", digits(&network.id)),
+            cidrBlock: *range,
+            cidrBlockState: xml! { state: "associated" },
+        }
+    };
+    xml! {
+        vpcId: VPC.of(&network.id),
+        ownerId: &call.account,
+        state: "available",
+        cidrBlock: ranges.first().copied(),
+        cidrBlockAssociationSet: list(ranges.iter().enumerate().map(association)),
+        dhcpOptionsId: "default",
+        instanceTenancy: "default",
+        isDefault: network.is_default,
+        tagSet: tags::show(&network.labels),
+    }
+}
+
+pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    Ok(networks(call)
+        .await?
+        .iter()
+        .map(|it| show(call, it))
+        .collect())
+}
+
+pub async fn create(call: &Call<'_>) -> Result<Xml> {
+    call.params.only(&[
+        ("InstanceTenancy", "default"),
+        ("AmazonProvidedIpv6CidrBlock", "false"),
+    ])?;
+    let (name, cidr) = (
+        call.name("vpc"),
+        call.params.required("CidrBlock")?.to_owned(),
+    );
+    let made = change!(
+        call,
+        NetworkServiceClient.create_network(CreateNetworkRequest {
+            name,
+            cidr,
+            isolated: true,
+            without_subnet: true
+        }),
+        tags::of_new(call, &VPC, &[])?
+    );
+    let made = made
+        .on("cidr", "InvalidVpc.Range")
+        .on("LIMIT_REACHED", "VpcLimitExceeded")?;
+    Ok(xml! { vpc: show(call, &made) })
+}
+
+pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
+    let network = get(call, call.params.id("VpcId", &VPC)?).await?;
+    let names = tags::attribute(
+        &network.labels,
+        HOSTNAMES,
+        &network.cidr.is_empty().to_string(),
+    );
+    let value = match call.params.required("Attribute")? {
+        "enableDnsSupport" => xml! { enableDnsSupport: xml! { value: true } },
+        "enableDnsHostnames" => xml! { enableDnsHostnames: xml! { value: names == "true" } },
+        "enableNetworkAddressUsageMetrics" => {
+            xml! { enableNetworkAddressUsageMetrics: xml! { value: false } }
+        }
+        _ => {
+            return Err(call
+                .params
+                .invalid("Attribute", "not an attribute of a VPC"));
+        }
+    };
+    Ok(xml! { vpcId: VPC.of(&network.id) }.and(value))
+}
+
+pub async fn modify(call: &Call<'_>) -> Result<Xml> {
+    let (params, network) = (&call.params, call.params.id("VpcId", &VPC)?);
+    params.only(&[
+        ("EnableDnsSupport.Value", "true"),
+        ("EnableNetworkAddressUsageMetrics.Value", "false"),
+    ])?;
+    let names = params
+        .flag("EnableDnsHostnames.Value")?
+        .map(|it| it.to_string());
+    let labels = tags::attributes(&[(HOSTNAMES, names.as_deref())]);
+    tag::set(call, (VPC.native, &network), labels, Vec::new()).await?;
+    Ok(done())
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Xml> {
+    let network = call.params.id("VpcId", &VPC)?;
+    let gateways = gateway::gateways(call).await?;
+    // A network's own gateway is deleted with it.
+    let is_attached =
+        |it: &&v1::Gateway| it.network_id == network && digits(&it.id) != digits(&network);
+    if let Some(gateway) = gateways.iter().find(is_attached) {
+        let text = format!("The VPC has the gateway {}; detach it first", gateway.id);
+        return Err(Fault::new("DependencyViolation", text));
+    }
+    change!(
+        call,
+        NetworkServiceClient.delete_network(DeleteNetworkRequest { network })
+    )
+    .on("network", "OperationNotPermitted")
+    .on("CONFLICT", "DependencyViolation")?;
+    Ok(done())
+}

@@ -1,0 +1,70 @@
+//! The EC2 endpoint: AWS's query protocol, translated to calls of the API under the caller's access
+//! key. It has no state and no permissions of its own.
+//!
+//! ```text
+//! request ─► signature ─► params ─► actions/<resource> ─► call ─► API
+//!                                          └─► listing (ids, filters, paging) ─► xml
+//! ```
+
+#![forbid(unsafe_code)]
+// A panic aborts the controller.
+#![cfg_attr(
+    not(test),
+    deny(clippy::indexing_slicing, clippy::string_slice, clippy::expect_used)
+)]
+
+#[macro_use]
+mod xml;
+#[macro_use]
+mod call;
+mod actions;
+mod fault;
+mod id;
+mod listing;
+mod params;
+#[cfg(test)]
+mod reference;
+mod request;
+mod signature;
+mod tags;
+
+use futures::future::BoxFuture;
+use nube_client::InProcess;
+use nube_types::{AccessKeyId, Labels, ProjectId};
+
+pub use axum::body::Body;
+pub use request::{is_for_endpoint, serve};
+
+/// The region that clients are told to use, because some refuse one that AWS lacks. The endpoint
+/// accepts any.
+pub const REGION: &str = "us-east-1";
+
+/// The reason of the error with which a dry run succeeds.
+pub const DRY_RUN: &str = "DRY_RUN";
+
+/// A request extension that the API applies to any mutation.
+#[derive(Debug, Clone, Default)]
+pub struct Extras {
+    /// Check everything, and change nothing.
+    pub dry_run: bool,
+    /// Labels for the result, by kind. They are set in the same log entry.
+    pub labels: Vec<(&'static str, Labels)>,
+}
+
+/// The controller's access keys.
+pub trait Keys: Send + Sync {
+    fn find(&self, id: AccessKeyId) -> BoxFuture<'_, Result<Signer, Refused>>;
+}
+
+pub struct Signer {
+    pub secret: String,
+    pub project: ProjectId,
+    /// The API under this key. Only for a request whose signature is right.
+    pub services: InProcess,
+}
+
+pub enum Refused {
+    Unknown,
+    TooFast,
+    Unavailable,
+}

@@ -1,0 +1,231 @@
+//! A request's parameters. Reading one marks it, so that those that no action read can be refused
+//! instead of being ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use crate::fault::{Fault, Result, shown};
+use crate::id::Kind;
+
+const COUNT_MAX: usize = 4_000;
+const INDEX_MAX: u32 = 1_000;
+
+pub struct Form(BTreeMap<String, (String, AtomicBool)>);
+
+/// The parameters below a prefix such as `Filter.1.`.
+#[derive(Clone)]
+pub struct Params<'a> {
+    form: &'a Form,
+    prefix: String,
+}
+
+/// The decoded pairs of a query string or a form.
+pub fn pairs(encoded: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    let decode = |part: Option<&[u8]>| {
+        let spaced = part
+            .unwrap_or_default()
+            .iter()
+            .map(|b| if *b == b'+' { b' ' } else { *b });
+        percent_encoding::percent_decode(&spaced.collect::<Vec<_>>()).collect()
+    };
+    let pairs = encoded.split(|b| *b == b'&').filter(|it| !it.is_empty());
+    pairs.map(move |pair| {
+        let mut parts = pair.splitn(2, |b| *b == b'=');
+        (decode(parts.next()), decode(parts.next()))
+    })
+}
+
+impl Form {
+    pub fn parse(query: &[u8], body: &[u8]) -> Result<Self> {
+        let mut all = BTreeMap::new();
+        let malformed = |text: String| Fault::new("MalformedQueryString", text);
+        for (name, value) in pairs(query).chain(pairs(body)) {
+            let (Ok(name), Ok(value)) = (String::from_utf8(name), String::from_utf8(value)) else {
+                return Err(malformed("Parameters must be UTF-8 text".to_owned()));
+            };
+            let is_index = |it: &&str| it.starts_with(|first: char| first.is_ascii_digit());
+            let is_small = |it: &str| it.parse::<u32>().is_ok_and(|index| index <= INDEX_MAX);
+            if !name.split('.').filter(is_index).all(is_small) {
+                let rule = format!("a list index is at most {INDEX_MAX}");
+                return Err(Fault::invalid(&name, &value, &rule));
+            }
+            if all.len() == COUNT_MAX {
+                return Err(malformed(format!(
+                    "A request has at most {COUNT_MAX} parameters"
+                )));
+            }
+            if all.contains_key(&name) {
+                return Err(malformed(format!(
+                    "Parameter {} is given twice",
+                    shown(&name)
+                )));
+            }
+            all.insert(name, (value, AtomicBool::new(false)));
+        }
+        Ok(Self(all))
+    }
+
+    pub fn root(&self) -> Params<'_> {
+        let prefix = String::new();
+        Params { form: self, prefix }
+    }
+
+    /// Clients send empty values for what they leave out.
+    pub fn check_all_read(&self) -> Result<()> {
+        let mut all = self.0.iter();
+        let unread =
+            all.find(|(_, (value, read))| !value.is_empty() && !read.load(Ordering::Relaxed));
+        unread.map_or(Ok(()), |(name, _)| {
+            let name = shown(name);
+            let text = format!("Nube does not support the parameter {name} here; leave it out");
+            Err(Fault::unsupported(text))
+        })
+    }
+}
+
+impl<'a> Params<'a> {
+    fn name(&self, name: &str) -> String {
+        [&self.prefix, name].concat()
+    }
+
+    /// The value, even an empty one.
+    pub fn raw(&self, name: &str) -> Option<&'a str> {
+        let (value, read) = self.form.0.get(&self.name(name))?;
+        read.store(true, Ordering::Relaxed);
+        Some(value)
+    }
+
+    pub fn text(&self, name: &str) -> Option<&'a str> {
+        self.raw(name).filter(|it| !it.is_empty())
+    }
+
+    pub fn required(&self, name: &str) -> Result<&'a str> {
+        self.text(name).ok_or_else(|| self.missing(name))
+    }
+
+    pub fn missing(&self, name: &str) -> Fault {
+        Fault::missing(&self.name(name))
+    }
+
+    pub fn invalid(&self, name: &str, rule: &str) -> Fault {
+        Fault::invalid(&self.name(name), self.raw(name).unwrap_or_default(), rule)
+    }
+
+    /// The API's id for a required parameter.
+    pub fn id(&self, name: &str, kind: &Kind) -> Result<String> {
+        kind.parse(self.required(name)?)
+    }
+
+    pub fn optional_id(&self, name: &str, kind: &Kind) -> Result<Option<String>> {
+        self.text(name).map(|it| kind.parse(it)).transpose()
+    }
+
+    pub fn ids(&self, name: &str, kind: &Kind) -> Result<Vec<String>> {
+        self.list(name)
+            .into_iter()
+            .map(|it| kind.parse(it))
+            .collect()
+    }
+
+    pub fn flag(&self, name: &str) -> Result<Option<bool>> {
+        let parse = |it: &str| it.to_ascii_lowercase().parse();
+        let parsed = self.text(name).map(parse).transpose();
+        parsed.map_err(|_| self.invalid(name, "true or false"))
+    }
+
+    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let parsed = self.text(name).map(str::parse).transpose();
+        parsed.map_err(|_| self.invalid(name, "not a whole number in the allowed range"))
+    }
+
+    /// Base64, with or without padding and line breaks.
+    pub fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let decode = |text: &str| {
+            let text: String = text.split_ascii_whitespace().collect();
+            STANDARD_NO_PAD.decode(text.trim_end_matches('='))
+        };
+        let decoded = self.raw(name).map(decode).transpose();
+        decoded.map_err(|_| Fault::invalid(&self.name(name), "…", "not base64"))
+    }
+
+    /// Free text such as a name or a description.
+    pub fn line(&self, name: &str) -> Result<Option<&'a str>> {
+        match self.text(name) {
+            Some(text) if text.chars().count() > 255 || text.contains(char::is_control) => {
+                Err(self.invalid(name, "at most 255 characters, on one line"))
+            }
+            text => Ok(text),
+        }
+    }
+
+    /// Accepts each parameter only with the values, separated by `|`, that describe what Nube does.
+    pub fn only(&self, allowed: &[(&str, &str)]) -> Result<()> {
+        for (name, values) in allowed {
+            let is_known = |value: &str| values.split('|').any(|it| it.eq_ignore_ascii_case(value));
+            if let Some(value) = self.text(name).filter(|it| !is_known(it)) {
+                let (name, value, values) =
+                    (self.name(name), shown(value), values.replace('|', " or "));
+                let text =
+                    format!("Nube cannot honor {name}={value}; use {values}, or leave it out");
+                return Err(Fault::unsupported(text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Indices may start at 0 and have gaps.
+    fn indices(&self, name: &str) -> BTreeSet<u32> {
+        let prefix = format!("{}.", self.name(name));
+        let names = self.form.0.range(prefix.clone()..).map(|(name, _)| name);
+        let rests = names.map_while(|it| it.strip_prefix(&prefix));
+        rests
+            .filter_map(|it| it.split('.').next()?.parse().ok())
+            .collect()
+    }
+
+    /// A list of texts. Some clients send a single one without an index.
+    pub fn list(&self, name: &str) -> Vec<&'a str> {
+        let indexed = self.indices(name).into_iter();
+        let indexed = indexed.filter_map(|index| self.raw(&format!("{name}.{index}")));
+        self.text(name).into_iter().chain(indexed).collect()
+    }
+
+    pub fn below(&self, name: &str) -> Self {
+        let prefix = format!("{}.", self.name(name));
+        Self { prefix, ..*self }
+    }
+
+    /// A list of structures.
+    pub fn each(&self, name: &str) -> Vec<Self> {
+        let indices = self.indices(name).into_iter();
+        indices
+            .map(|index| self.below(&format!("{name}.{index}")))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn lists_are_in_numeric_order_and_unread_parameters_are_refused() {
+        let form = Form::parse(b"A.10=c&A.0=a+%2B", b"A.2=b&B=&C.1.D=1").expect("a form");
+        assert_eq!(form.root().list("A"), ["a +", "b", "c"]);
+        assert!(
+            form.check_all_read()
+                .expect_err("C")
+                .message
+                .contains("C.1.D")
+        );
+        assert_eq!(form.root().each("C")[0].text("D"), Some("1"));
+        assert!(form.check_all_read().is_ok());
+        for bad in ["A.1001=x", "A.99999999999999999999=x", "A=1&A=2", "A=%ff"] {
+            assert!(Form::parse(bad.as_bytes(), b"").is_err(), "{bad}");
+        }
+    }
+}

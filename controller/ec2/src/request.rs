@@ -1,0 +1,173 @@
+//! Serves one HTTP request: limits, authentication, the action, and the response's envelope.
+
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use tokio::sync::Semaphore;
+use uuid::Uuid;
+
+use crate::call::Call;
+use crate::fault::{Fault, Result, shown};
+use crate::params::Form;
+use crate::signature::Signature;
+use crate::xml::Xml;
+use crate::{Keys, Refused, actions};
+
+/// Enough for the largest user-data and tags, percent-encoded.
+const BODY_BYTES_MAX: usize = 256 << 10;
+const SMALL_BODY_BYTES: u64 = 16 << 10;
+const BODY_WAIT: Duration = Duration::from_secs(10);
+/// Bounds the memory of bodies whose signature is not verified yet.
+static LARGE_BODIES: Semaphore = Semaphore::const_new(64);
+
+/// The console has no form at `/`, and no parameter `Action`.
+pub fn is_for_endpoint<B>(request: &Request<B>) -> bool {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    request.uri().path() == "/"
+        && (request.method() == Method::POST || query.any(|it| it.starts_with("Action=")))
+}
+
+/// What the response needs to know of the request, as far as that was read.
+struct Envelope {
+    /// It is also the request id in the audit log.
+    id: Uuid,
+    is_sts: bool,
+    action: String,
+}
+
+pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
+    let mut envelope = Envelope {
+        id: Uuid::new_v4(),
+        is_sts: false,
+        action: String::new(),
+    };
+    let (request, body) = request.into_parts();
+    let (status, document) = match answer(keys, &request, body, &mut envelope).await {
+        Ok(result) => (200, envelope.success(result)),
+        Err(fault) => {
+            let (action, code) = (&envelope.action, fault.code);
+            tracing::debug!(action, code, text = ?fault.message, "an EC2 request failed");
+            (fault.status(), envelope.failure(fault))
+        }
+    };
+    let mut response = Response::new(Body::from(document));
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST);
+    let headers = response.headers_mut();
+    for (name, value) in [
+        (header::CONTENT_TYPE, "text/xml;charset=UTF-8"),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    if let Ok(id) = envelope.id.to_string().try_into() {
+        headers.insert("x-amzn-requestid", id);
+    }
+    response
+}
+
+async fn read(body: Body) -> Result<axum::body::Bytes> {
+    let is_small = body
+        .size_hint()
+        .upper()
+        .is_some_and(|it| it <= SMALL_BODY_BYTES);
+    let reading = async {
+        let _turn = match is_small {
+            true => None,
+            false => LARGE_BODIES.acquire().await.ok(),
+        };
+        axum::body::to_bytes(body, BODY_BYTES_MAX).await
+    };
+    let late = |_| {
+        Fault::new(
+            "RequestTimeout",
+            "The request's body did not arrive in time",
+        )
+    };
+    let read = tokio::time::timeout(BODY_WAIT, reading)
+        .await
+        .map_err(late)?;
+    // The other cause is a broken connection, which no response reaches.
+    read.map_err(|_| {
+        let text = format!("A request has at most {BODY_BYTES_MAX} bytes");
+        Fault::new("RequestEntityTooLarge", text)
+    })
+}
+
+fn refused(why: &Refused) -> Fault {
+    match why {
+        Refused::Unknown => {
+            let text =
+                "The access key is unknown or deleted; `cloudctl aws env` prints a valid one";
+            Fault::new("AuthFailure", text)
+        }
+        Refused::TooFast => Fault::new("RequestLimitExceeded", "Request limit exceeded."),
+        Refused::Unavailable => Fault::new("Unavailable", "The controllers have no quorum"),
+    }
+}
+
+async fn answer(
+    keys: &dyn Keys,
+    request: &Parts,
+    body: Body,
+    envelope: &mut Envelope,
+) -> Result<Xml> {
+    // Read first: a response before the end of the body can reach the client as a reset.
+    let body = read(body).await?;
+    let signature = Signature::read(request, jiff::Timestamp::now())?;
+    envelope.is_sts = signature.service != "ec2";
+    let key = signature
+        .key
+        .parse()
+        .map_err(|_| refused(&Refused::Unknown))?;
+    let signer = keys.find(key).await.map_err(|why| refused(&why))?;
+    signature.verify(&signer.secret, request, &body)?;
+    let form = Form::parse(request.uri.query().unwrap_or_default().as_bytes(), &body)?;
+    let params = form.root();
+    let action = params.text("Action");
+    let action = action.ok_or_else(|| Fault::new("MissingAction", "The request has no Action"))?;
+    // Every version gets the answers of 2016-11-15.
+    params.text("Version");
+    envelope.action = shown(action);
+    let token = params.text("ClientToken");
+    if token.is_some_and(|it| it.len() > 64 || !it.is_ascii()) {
+        return Err(params.invalid("ClientToken", "at most 64 ASCII characters"));
+    }
+    // The SDKs send the same invocation id with each retry.
+    let invocation = request
+        .headers
+        .get("amz-sdk-invocation-id")
+        .map(HeaderValue::as_bytes);
+    if let Some(token) = token.map(str::as_bytes).or(invocation) {
+        envelope.id = crate::call::derive_id(action.as_bytes(), token);
+    }
+    let call = Call::new(&form, signer, signature.region, envelope.id)?;
+    actions::run(&call, signature.service).await
+}
+
+impl Envelope {
+    fn success(&self, result: Xml) -> String {
+        let (root, id) = (format!("{}Response", self.action), self.id.to_string());
+        if self.is_sts {
+            let tree = result.and(xml! { ResponseMetadata: xml! { RequestId: id } });
+            return tree.document(&root, Some("https://sts.amazonaws.com/doc/2011-06-15/"));
+        }
+        let tree = xml! { requestId: id }.and(result);
+        tree.document(&root, Some("http://ec2.amazonaws.com/doc/2016-11-15/"))
+    }
+
+    fn failure(&self, fault: Fault) -> String {
+        let (error, id) = (
+            xml! { Code: fault.code, Message: fault.message },
+            self.id.to_string(),
+        );
+        match self.is_sts {
+            true => xml! { Error: error, RequestId: id }.document("ErrorResponse", None),
+            false => {
+                xml! { Errors: xml! { Error: error }, RequestID: id }.document("Response", None)
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The network, subnet, address and security groups of a launch.
+
+use nube_proto::v1;
+use nube_state::network::SubnetView;
+use nube_state::{State, network};
+use nube_types::{Name, NetworkId, ProjectId, SecurityGroupId, SubnetId};
+use tonic::Status;
+
+use crate::api::{resolve, security_group};
+use crate::wire::{field, status};
+
+pub struct Port {
+    pub network: Option<NetworkId>,
+    pub subnet: Option<SubnetId>,
+    /// The zone of the subnet.
+    pub zone: Option<Name>,
+    pub address: Option<u32>,
+    pub security_groups: Vec<SecurityGroupId>,
+}
+
+/// Where subnets have zones, the subnet must be known before the host is chosen. Elsewhere `apply`
+/// takes any free address.
+fn choose(
+    state: &State,
+    network: NetworkId,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<Option<SubnetView>, Status> {
+    let mut subnets = network::subnets(state, network);
+    if subnets.is_empty() {
+        let text = "the network has no subnet; create one first".to_owned();
+        return Err(status::precondition("NO_SUBNET", text));
+    }
+    if subnets.iter().all(|it| it.zone.is_none()) {
+        return Ok(None);
+    }
+    let suits = |it: &SubnetView| match request.ip.parse() {
+        Ok(address) => it.range.has(address),
+        Err(_) => {
+            let is_near = |zone: &Name| request.zone.is_empty() || zone.as_str() == request.zone;
+            it.free >= request.count.max(1) && it.zone.as_ref().is_none_or(is_near)
+        }
+    };
+    let at = subnets.iter().position(suits).unwrap_or(0);
+    Ok(Some(subnets.swap_remove(at)))
+}
+
+pub fn check(
+    state: &State,
+    project: ProjectId,
+    request: &v1::LaunchInstancesRequest,
+) -> Result<Port, Status> {
+    let named = match request.network.as_str() {
+        "" => None,
+        named => Some(resolve::network(state, project, named)?.id),
+    };
+    let (network, subnet) = match request.subnet.as_str() {
+        "" => {
+            let network = named.or(network::default_of(state, project).map(|it| it.id));
+            let chosen = network.map(|id| choose(state, id, request)).transpose()?;
+            (named, chosen.flatten())
+        }
+        subnet => {
+            let (network, found) = resolve::subnet(state, project, &request.network, subnet)?;
+            (Some(network), Some(found))
+        }
+    };
+    let zone = subnet.as_ref().and_then(|it| it.zone.clone());
+    if let Some(zone) = &zone
+        && !["", zone.as_str()].contains(&request.zone.as_str())
+    {
+        let rule =
+            format!("the subnet is in zone `{zone}`; leave the zone out, or choose another subnet");
+        return Err(status::invalid("zone", rule));
+    }
+    let address = match request.ip.as_str() {
+        "" => None,
+        _ if request.count > 1 => {
+            let rule = format!("one address for {} instances", request.count);
+            return Err(status::invalid("ip", rule));
+        }
+        text => Some(field::ipv4("ip", text)?.to_bits()),
+    };
+    Ok(Port {
+        network,
+        subnet: subnet.map(|it| it.id),
+        zone,
+        address,
+        security_groups: security_group::groups(state, project, &request.security_groups)?,
+    })
+}

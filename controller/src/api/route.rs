@@ -1,0 +1,173 @@
+//! The service for internet gateways and route tables.
+
+use nube_proto::v1;
+use nube_proto::v1::route_service_server::RouteService;
+use nube_state::{Command, Kind, State, gateway, route_table};
+use nube_types::{GatewayId, ProjectId, RouteTableId};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, Done, mutate};
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::{convert, page, status};
+
+pub struct Service(pub SharedContext);
+
+fn made_gateway(project: ProjectId, done: &Done) -> Result<Response<v1::Gateway>, Status> {
+    let found = gateway::find(&done.state, project, GatewayId(done.digits()?));
+    let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
+    Ok(Response::new(convert::gateway(&done.state, &found)))
+}
+
+fn made_table(project: ProjectId, done: &Done) -> Result<Response<v1::RouteTable>, Status> {
+    let found = route_table::find(&done.state, project, RouteTableId(done.digits()?));
+    let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
+    Ok(Response::new(convert::route_table(&done.state, &found)))
+}
+
+/// `None` for an empty reference.
+fn optional<I: std::str::FromStr>(kind: Kind, reference: &str) -> Result<Option<I>, Status> {
+    (!reference.is_empty())
+        .then(|| resolve::id(kind, reference))
+        .transpose()
+}
+
+#[tonic::async_trait]
+impl RouteService for Service {
+    async fn create_gateway(
+        &self,
+        request: Request<v1::CreateGatewayRequest>,
+    ) -> Result<Response<v1::Gateway>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let project = permit.project;
+        let create = |_: &State| Ok(Command::CreateGateway(project, GatewayId(rand::random())));
+        made_gateway(project, &mutate(&self.0, &change, &permit, create).await?)
+    }
+
+    async fn list_gateways(
+        &self,
+        request: Request<v1::ListGatewaysRequest>,
+    ) -> Result<Response<v1::ListGatewaysResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = gateway::of_project(&state, caller.project);
+        let show = |it: &_| convert::gateway(&state, it);
+        let (gateways, next_page_token) = page::messages(
+            all.iter(),
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListGatewaysResponse {
+            gateways,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn attach_gateway(
+        &self,
+        request: Request<v1::AttachGatewayRequest>,
+    ) -> Result<Response<v1::Gateway>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let (project, id) = (permit.project, resolve::id(Kind::Gateway, &change.gateway)?);
+        let attach = |state: &State| {
+            let network = match change.network.as_str() {
+                "" => None,
+                named => Some(resolve::network(state, project, named)?.id),
+            };
+            Ok(Command::AttachGateway(project, id, network))
+        };
+        made_gateway(project, &mutate(&self.0, &change, &permit, attach).await?)
+    }
+
+    async fn delete_gateway(
+        &self,
+        request: Request<v1::DeleteGatewayRequest>,
+    ) -> Result<Response<v1::DeleteGatewayResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let id = resolve::id(Kind::Gateway, &change.gateway)?;
+        let delete = |_: &State| Ok(Command::DeleteGateway(permit.project, id));
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteGatewayResponse {}))
+    }
+
+    async fn create_route_table(
+        &self,
+        request: Request<v1::CreateRouteTableRequest>,
+    ) -> Result<Response<v1::RouteTable>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let project = permit.project;
+        let create = |state: &State| {
+            let network = resolve::network(state, project, &change.network)?.id;
+            Ok(Command::CreateRouteTable(
+                project,
+                RouteTableId(rand::random()),
+                network,
+            ))
+        };
+        made_table(project, &mutate(&self.0, &change, &permit, create).await?)
+    }
+
+    async fn list_route_tables(
+        &self,
+        request: Request<v1::ListRouteTablesRequest>,
+    ) -> Result<Response<v1::ListRouteTablesResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = route_table::of_project(&state, caller.project);
+        let show = |it: &_| convert::route_table(&state, it);
+        let (route_tables, next_page_token) = page::messages(
+            all.iter(),
+            |it| it.id,
+            show,
+            message.page_size,
+            &message.page_token,
+        )?;
+        Ok(Response::new(v1::ListRouteTablesResponse {
+            route_tables,
+            next_page_token,
+            revision: state.index,
+        }))
+    }
+
+    async fn set_default_route(
+        &self,
+        request: Request<v1::SetDefaultRouteRequest>,
+    ) -> Result<Response<v1::RouteTable>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let id = resolve::id(Kind::RouteTable, &change.route_table)?;
+        let (project, via) = (permit.project, optional(Kind::Gateway, &change.gateway)?);
+        let set = |_: &State| Ok(Command::SetDefaultRoute(project, id, via));
+        made_table(project, &mutate(&self.0, &change, &permit, set).await?)
+    }
+
+    async fn set_subnet_route_table(
+        &self,
+        request: Request<v1::SetSubnetRouteTableRequest>,
+    ) -> Result<Response<v1::RouteTable>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let (project, table) = (
+            permit.project,
+            optional(Kind::RouteTable, &change.route_table)?,
+        );
+        let set = |state: &State| {
+            let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
+            Ok(Command::SetSubnetRouteTable(project, subnet.id, table))
+        };
+        made_table(project, &mutate(&self.0, &change, &permit, set).await?)
+    }
+
+    async fn delete_route_table(
+        &self,
+        request: Request<v1::DeleteRouteTableRequest>,
+    ) -> Result<Response<v1::DeleteRouteTableResponse>, Status> {
+        let (permit, change) = mutate::take(request)?;
+        let id = resolve::id(Kind::RouteTable, &change.route_table)?;
+        let delete = |_: &State| Ok(Command::DeleteRouteTable(permit.project, id));
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteRouteTableResponse {}))
+    }
+}

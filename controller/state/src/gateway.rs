@@ -1,0 +1,200 @@
+//! Internet gateways. A network is isolated unless one is attached to it.
+//!
+//! The gateway that a network gets by itself has the network's digits. It has no record until it is
+//! changed, so that old logs replay to the same states.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::GATEWAYS_PER_PROJECT_MAX;
+use nube_types::{GatewayId, NetworkId, ProjectId};
+
+use crate::event::Note;
+use crate::table::Record;
+use crate::{Kind, Network, Outcome, Refusal, State, label, network, project, resource};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Gateway {
+    #[n(0)]
+    pub id: GatewayId,
+    #[n(1)]
+    pub project: ProjectId,
+    #[n(2)]
+    pub network: Option<NetworkId>,
+    /// Log index of the last change.
+    #[n(3)]
+    pub revision: u64,
+}
+
+impl Record for Gateway {
+    type Key = (ProjectId, GatewayId);
+    fn key(&self) -> Self::Key {
+        (self.project, self.id)
+    }
+}
+
+fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = Gateway> {
+    let all = state.gateways.range_from((project, GatewayId(0)));
+    all.take_while(move |it| it.project == project).copied()
+}
+
+/// The gateway that is attached to a network.
+#[must_use]
+pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
+    let own = Gateway {
+        id: GatewayId(network.id.0),
+        project: network.project,
+        network: Some(network.id),
+        revision: 0,
+    };
+    let attached = || recorded(state, network.project).find(|it| it.network == own.network);
+    (!network.isolated).then(|| attached().unwrap_or(own))
+}
+
+/// In id order.
+#[must_use]
+pub fn of_project(state: &State, project: ProjectId) -> Vec<Gateway> {
+    let attached = network::of_project(state, project).filter_map(|it| of_network(state, it));
+    let detached = recorded(state, project).filter(|it| it.network.is_none());
+    let mut all: Vec<_> = attached.chain(detached).collect();
+    all.sort_by_key(|it| it.id);
+    all
+}
+
+pub fn find(state: &State, project: ProjectId, id: GatewayId) -> Result<Gateway, Refusal> {
+    let own = || of_network(state, network::find(state, project, NetworkId(id.0)).ok()?);
+    let found = state.gateways.get(&(project, id)).copied();
+    let found = found.or_else(|| own().filter(|it| it.id == id));
+    found.ok_or_else(|| Refusal::not_found(Kind::Gateway, id))
+}
+
+pub(crate) fn store(state: &mut State, mut gateway: Gateway) {
+    gateway.revision = state.index;
+    state.gateways.put(gateway);
+}
+
+fn forget(state: &mut State, project: ProjectId, id: GatewayId) {
+    state.gateways.remove(&(project, id));
+    label::forget(state, Kind::Gateway, id.0);
+}
+
+/// Brings the records in line before a network's switch is turned, or the network is deleted.
+pub(crate) fn follow(state: &mut State, network: &Network, attached: bool) {
+    let own = GatewayId(network.id.0);
+    match of_network(state, network) {
+        Some(gateway) if gateway.id != own => {
+            let network = None;
+            store(state, Gateway { network, ..gateway });
+        }
+        None if attached && let Some(&gateway) = state.gateways.get(&(network.project, own)) => {
+            let network = Some(network.id);
+            store(state, Gateway { network, ..gateway });
+        }
+        _ => forget(state, network.project, own),
+    }
+}
+
+pub(crate) fn forget_network(state: &mut State, network: &Network) {
+    follow(state, network, false);
+    forget(state, network.project, GatewayId(network.id.0));
+}
+
+pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
+    for gateway in recorded(state, project).collect::<Vec<_>>() {
+        forget(state, project, gateway.id);
+    }
+}
+
+/// Whether a gateway with a record has these digits. Its labels are stored by them.
+pub(crate) fn has_digits(state: &State, digits: u64) -> bool {
+    state.gateways.iter().any(|it| it.id.0 == digits)
+}
+
+pub(crate) fn create(
+    state: &mut State,
+    project: ProjectId,
+    id: GatewayId,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    if !network::id_is_free(state, id.0) {
+        return Err(Refusal::IdTaken(id.to_string()));
+    }
+    let is_made = |it: &Gateway| state.networks.get(&NetworkId(it.id.0)).is_none();
+    let count = recorded(state, project).filter(is_made).count();
+    resource::check_room("gateways", count, GATEWAYS_PER_PROJECT_MAX)?;
+    let gateway = Gateway {
+        id,
+        project,
+        network: None,
+        revision: 0,
+    };
+    store(state, gateway);
+    Ok(Outcome::Made(id.0))
+}
+
+fn attached_to(state: &State, id: GatewayId, network: NetworkId) -> Refusal {
+    let name = resource::name_of::<Network>(state, &network);
+    let why = format!("is attached to network `{name}`; detach it first");
+    Refusal::blocked(Kind::Gateway, id, why)
+}
+
+pub(crate) fn attach(
+    state: &mut State,
+    project: ProjectId,
+    id: GatewayId,
+    to: Option<NetworkId>,
+) -> Result<Outcome, Refusal> {
+    let mut gateway = find(state, project, id)?;
+    let changed = match (gateway.network, to) {
+        (None, None) => return Ok(Outcome::Made(id.0)),
+        (Some(now), Some(to)) if now == to => return Ok(Outcome::Made(id.0)),
+        (Some(now), Some(_)) => return Err(attached_to(state, id, now)),
+        (Some(changed), None) | (None, Some(changed)) => changed,
+    };
+    let network = network::find(state, project, changed)?.clone();
+    if to.is_some() {
+        if let Some(other) = of_network(state, &network) {
+            return Err(attached_to(state, other.id, changed));
+        }
+        if let Some(home) = state.networks.get(&NetworkId(id.0))
+            && home.id != changed
+        {
+            let why = format!("belongs to network `{}`; create another", home.name());
+            return Err(Refusal::blocked(Kind::Gateway, id, why));
+        }
+    }
+    gateway.network = to;
+    store(state, gateway);
+    network::set_isolated(state, network, to.is_none());
+    Ok(Outcome::Made(id.0))
+}
+
+pub(crate) fn delete(
+    state: &mut State,
+    project: ProjectId,
+    id: GatewayId,
+) -> Result<Outcome, Refusal> {
+    if let Some(network) = find(state, project, id)?.network {
+        return Err(attached_to(state, id, network));
+    }
+    forget(state, project, id);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_create(_: &State, project: ProjectId, id: GatewayId) -> Note {
+    Note::new("gateway.create", Kind::Gateway, id, "").of(project)
+}
+
+pub(crate) fn note_attach(
+    state: &State,
+    project: ProjectId,
+    id: GatewayId,
+    to: Option<NetworkId>,
+) -> Note {
+    let action = to.map_or("gateway.detach", |_| "gateway.attach");
+    let name = to.map_or("", |to| resource::name_of::<Network>(state, &to));
+    let note = Note::new(action, Kind::Gateway, id, "");
+    note.of(project).detail(name)
+}
+
+pub(crate) fn note_delete(_: &State, project: ProjectId, id: GatewayId) -> Note {
+    Note::new("gateway.delete", Kind::Gateway, id, "").of(project)
+}

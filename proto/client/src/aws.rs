@@ -1,0 +1,138 @@
+//! Gets the credentials with which AWS clients use the EC2 endpoint.
+
+use std::time::Duration;
+
+use nube_proto::v1::access_key_service_client::AccessKeyServiceClient as Keys;
+use nube_proto::v1::principal_service_client::PrincipalServiceClient as Principals;
+use nube_proto::v1::{
+    AccessKey, AccessRole, AwsCredentials, CreateAccessKeyRequest, CreatePrincipalRequest,
+    GetAwsCredentialsRequest, GetPrincipalRequest, ListAccessKeysRequest, Principal, PrincipalKind,
+    SetRoleRequest, WhoAmIRequest, WhoAmIResponse,
+};
+use nube_types::limits::NAME_BYTES_MAX;
+
+use crate::Client;
+use crate::error::{Error, Exit, Result};
+
+/// For one controller's answer, before the next is asked.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The key that AWS clients act as; `None` for the caller's own. AWS clients cannot name a project,
+/// so a cluster admin gets a key of the current project's service principal.
+pub async fn key(
+    client: &Client,
+    role: Option<AccessRole>,
+    now_ms: u64,
+) -> Result<Option<AccessKey>> {
+    let me = crate::call!(client, "whoami", Keys.who_am_i(WhoAmIRequest {}))?;
+    match me.cell_role() {
+        AccessRole::Admin => {
+            let role = role.unwrap_or(AccessRole::Member);
+            service_key(client, &me, role, now_ms).await.map(Some)
+        }
+        AccessRole::Unspecified if role.is_none_or(|it| it == me.project_role()) => Ok(None),
+        AccessRole::Unspecified => {
+            let text = "AWS clients act as your access key, which has another role";
+            Err(Error::failed(text).hint("leave out --role, or use a key with that role"))
+        }
+        _ => {
+            let text = "AWS clients need an access key of a project, and yours is the cluster's";
+            Err(Error::failed(text).hint("use a project's key, or ask a cluster admin"))
+        }
+    }
+}
+
+/// The oldest valid key with this role, or else a new one.
+async fn service_key(
+    client: &Client,
+    me: &WhoAmIResponse,
+    role: AccessRole,
+    now_ms: u64,
+) -> Result<AccessKey> {
+    client.allow_mutations(3)?;
+    let principal = service_principal(client, me).await?;
+    // Never lower the role, because that would restrict the principal's other keys.
+    let mut roles = principal.roles.iter();
+    if !roles.any(|it| it.project_id == me.project_id && it.role() >= role) {
+        let request = SetRoleRequest {
+            request_id: client.request_id(),
+            principal: principal.id.clone(),
+            project: me.project_id.clone(),
+            role: role.into(),
+        };
+        crate::call!(client, "set role", Principals.set_role(request))?;
+    }
+    let request = ListAccessKeysRequest::default();
+    let all =
+        crate::pages!(client, "list access keys", Keys.list_access_keys(request) -> access_keys);
+    let fits = |it: &AccessKey| {
+        let is_valid = !it.asleep && (it.expires_at_ms == 0 || it.expires_at_ms > now_ms);
+        is_valid
+            && it.principal_id == principal.id
+            && it.project_id == me.project_id
+            && it.role() == role
+    };
+    let fitting = all.access_keys.into_iter().filter(fits);
+    if let Some(key) = fitting.min_by_key(|it| it.created_at_ms) {
+        return Ok(key);
+    }
+    let request = CreateAccessKeyRequest {
+        request_id: client.request_id(),
+        principal: principal.id,
+        project: me.project_id.clone(),
+        role: role.into(),
+        ttl_seconds: 0,
+    };
+    let made = crate::call!(client, "create access key", Keys.create_access_key(request))?;
+    made.access_key
+        .ok_or_else(|| Error::failed("create access key: the answer has no key"))
+}
+
+async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Principal> {
+    let name = Some(format!("aws-{}", me.project_name)).filter(|it| it.len() <= NAME_BYTES_MAX);
+    let name = name.unwrap_or_else(|| format!("aws-{}", me.project_id));
+    let request = GetPrincipalRequest {
+        principal: name.clone(),
+    };
+    match crate::call!(client, "show principal", Principals.get_principal(request)) {
+        Ok(found) if found.kind() == PrincipalKind::Service => Ok(found),
+        Ok(_) => Err(
+            Error::failed(format!("principal `{name}` is a user, not a service"))
+                .hint("run this command with an access key of the project"),
+        ),
+        Err(error) if error.exit() == Exit::NotFound => {
+            let request = CreatePrincipalRequest {
+                request_id: client.request_id(),
+                name,
+                kind: PrincipalKind::Service.into(),
+            };
+            crate::call!(
+                client,
+                "create principal",
+                Principals.create_principal(request)
+            )
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// `access_key` is empty for the caller's. Each controller answers with its own endpoint, so they
+/// are asked in a fixed order.
+pub async fn credentials(client: &Client, access_key: String) -> Result<AwsCredentials> {
+    let request = GetAwsCredentialsRequest { access_key };
+    let mut controllers: Vec<_> = client.each().collect();
+    controllers.sort_by_key(|(address, _)| *address);
+    for (_, link) in controllers {
+        let mut keys = Keys::new(link);
+        let answer =
+            tokio::time::timeout(PATIENCE, keys.get_aws_credentials(request.clone())).await;
+        if let Ok(Ok(answer)) = answer {
+            return Ok(answer.into_inner());
+        }
+    }
+    crate::call!(
+        client,
+        "get AWS credentials",
+        Keys.get_aws_credentials(request)
+    )
+}

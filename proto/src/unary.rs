@@ -1,0 +1,92 @@
+//! Unary calls as bytes. `build.rs` routes the generated clients and servers through here, so that
+//! tonic's framing is compiled once instead of once per method and program.
+
+use prost::Message;
+use prost::bytes::{Buf, BufMut, Bytes};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::{Body as HttpBody, BoxFuture, StdError, http};
+use tonic::server::UnaryService;
+use tonic::{Request, Response, Status, client};
+
+pub struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, item: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        into.put(item);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(from.copy_to_bytes(from.remaining())))
+    }
+}
+
+/// gRPC specifies `INTERNAL` for a message that cannot be parsed.
+fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+}
+
+pub async fn call<T, Asked: Message, Answer: Message + Default>(
+    grpc: &mut client::Grpc<T>,
+    request: Request<Asked>,
+    path: http::uri::PathAndQuery,
+    codec: Raw,
+) -> Result<Response<Answer>, Status>
+where
+    T: GrpcService<Body>,
+    T::ResponseBody: HttpBody<Error: Into<StdError>> + Send + 'static,
+{
+    let request = request.map(|message| Bytes::from(message.encode_to_vec()));
+    let (metadata, bytes, extensions) = grpc.unary(request, path, codec).await?.into_parts();
+    Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+}
+
+type Reply = BoxFuture<Response<Bytes>, Status>;
+
+pub struct Method(Box<dyn FnMut(Request<Bytes>) -> Reply + Send>);
+
+impl UnaryService<Bytes> for Method {
+    type Response = Bytes;
+    type Future = Reply;
+
+    fn call(&mut self, request: Request<Bytes>) -> Reply {
+        (self.0)(request)
+    }
+}
+
+pub fn method<Asked: Message + Default, S>(mut typed: S) -> Method
+where
+    S: UnaryService<Asked, Response: Message, Future: Send + 'static> + Send + 'static,
+{
+    Method(Box::new(move |request| {
+        let (metadata, extensions, bytes) = request.into_parts();
+        let answer =
+            decode(bytes).map(|it| typed.call(Request::from_parts(metadata, extensions, it)));
+        Box::pin(async move { Ok(answer?.await?.map(|it| Bytes::from(it.encode_to_vec()))) })
+    }))
+}

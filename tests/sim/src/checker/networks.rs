@@ -1,0 +1,66 @@
+//! Counts the network commands that took effect, and checks that launches get the public addresses
+//! and labels that they ask for. The state's own invariants C3, C9, C13 and D2 check the rest.
+
+use nube_state::{Command, Outcome, State, address, label};
+
+use super::hold;
+use crate::marks::Marks;
+
+/// The command without the labels for its result.
+#[must_use]
+pub fn unlabeled(command: &Command) -> &Command {
+    match command {
+        Command::Labeled(labeled) => &labeled.command,
+        command => command,
+    }
+}
+
+/// Call after every entry that is not a repeated request.
+pub fn applied(state: &State, command: &Command, outcome: &Outcome, marks: &mut Marks) {
+    if matches!(outcome, Outcome::Refused(_)) {
+        return;
+    }
+    if let Command::Labeled(_) = command {
+        marks.hit("a resource was created with labels");
+    }
+    marks.hit(match unlabeled(command) {
+        Command::LaunchInstances(_) => return check_launch(state, command, marks),
+        Command::SetSubnetPublicAddresses(..) => "a subnet's public addresses were switched",
+        Command::ChangeSecurityRules(_) => "rules were changed in one step",
+        Command::CreateGateway(..) => "a gateway was created",
+        Command::AttachGateway(_, _, Some(_)) => "a gateway was attached",
+        Command::DeleteGateway(..) => "a gateway was deleted",
+        Command::SetDefaultRoute(_, _, Some(_)) => "a default route was set",
+        Command::SetSubnetRouteTable(_, _, Some(_)) => "a subnet got a route table",
+        Command::DeleteRouteTable(..) => "a route table was deleted",
+        Command::SetInstanceTypeAlias(..) => "a type alias was changed",
+        _ => return,
+    });
+}
+
+fn check_launch(state: &State, command: &Command, marks: &mut Marks) {
+    let Command::LaunchInstances(launch) = unlabeled(command) else {
+        return;
+    };
+    let network = launch.network.and_then(|id| state.networks.get(&id));
+    if network.is_some_and(|it| it.without_subnet) {
+        marks.hit("an instance was launched in a network without a first subnet");
+    }
+    let asked = launch.options.and_then(|it| it.public_address);
+    for id in launch.instances.iter().map(|it| it.id) {
+        let has = address::of_instance(state, id).is_some();
+        hold("C3", asked.is_none_or(|asked| asked == has), || {
+            format!("{id} asked for a public address: {asked:?}; it has one: {has}")
+        });
+        if has {
+            marks.hit("an instance got a public address at launch");
+        }
+        if let Command::Labeled(labeled) = command {
+            let mut all = labeled.labels.iter();
+            let has_all = all.all(|(kind, labels)| label::selects(state, *kind, id.0, labels));
+            hold("C13", has_all, || {
+                format!("{id} lacks labels of its launch")
+            });
+        }
+    }
+}
