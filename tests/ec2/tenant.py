@@ -158,7 +158,10 @@ class Case(unittest.TestCase):
 
     def subnet(self, vpc: str, number: int = 1, **more: Any) -> str:
         answer = self.ec2.create_subnet(
-            VpcId=vpc, CidrBlock=f"10.9.{number}.0/24", AvailabilityZone=SIMULATED, **more
+            VpcId=vpc,
+            CidrBlock=f"10.9.{number}.0/24",
+            AvailabilityZone=SIMULATED,
+            **more,
         )
         return str(answer["Subnet"]["SubnetId"])
 

@@ -22,14 +22,22 @@ class BadInput(Case):
         self.addCleanup(lambda: self.assertEqual(self.tenant.changes(), before))
 
     def answers(
-        self, status: int, code: str | None, body: bytes, headers: dict[str, str] | None = None, path: str = "/"
+        self,
+        status: int,
+        code: str | None,
+        body: bytes,
+        headers: dict[str, str] | None = None,
+        path: str = "/",
     ) -> None:
         """The request is signed correctly unless `headers` are given."""
         headers = sign(self.settings, body) if headers is None else headers
         address = urlsplit(self.settings["AWS_ENDPOINT_URL"]).netloc
         tls = ssl.create_default_context(cafile=self.settings["AWS_CA_BUNDLE"])
         connection = HTTPSConnection(address, context=tls, timeout=60)
-        with self.subTest(body=body[:150], headers=headers), contextlib.closing(connection):
+        with (
+            self.subTest(body=body[:150], headers=headers),
+            contextlib.closing(connection),
+        ):
             connection.connect()
             # The server may answer and close before it has read the whole body.
             with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
@@ -50,9 +58,13 @@ class BadInput(Case):
 
     def test_expired_signatures(self) -> None:
         for minutes in (-14, 14):
-            self.answers(200, None, DESCRIBE, sign(self.settings, DESCRIBE, minutes * 60))
+            self.answers(
+                200, None, DESCRIBE, sign(self.settings, DESCRIBE, minutes * 60)
+            )
         for minutes in (-17, 17):
-            self.answers(400, "RequestExpired", CREATE, sign(self.settings, CREATE, minutes * 60))
+            self.answers(
+                400, "RequestExpired", CREATE, sign(self.settings, CREATE, minutes * 60)
+            )
 
     def test_tampered_requests(self) -> None:
         mismatch, headers = (403, "SignatureDoesNotMatch"), sign(self.settings, CREATE)
@@ -70,14 +82,22 @@ class BadInput(Case):
 
     def test_indices(self) -> None:
         for index in ("1001", "999999999", "9" * 40):
-            for more in (f"&Filter.{index}.Name=vpc-id", f"&Filter.1.Name=vpc-id&Filter.1.Value.{index}=x"):
+            for more in (
+                f"&Filter.{index}.Name=vpc-id",
+                f"&Filter.1.Name=vpc-id&Filter.1.Value.{index}=x",
+            ):
                 self.answers(400, "InvalidParameterValue", DESCRIBE + more.encode())
-        self.answers(200, None, DESCRIBE + b"&Filter.1000.Name=vpc-id&Filter.1000.Value.0=x")
+        self.answers(
+            200, None, DESCRIBE + b"&Filter.1000.Name=vpc-id&Filter.1000.Value.0=x"
+        )
 
     def test_oversized_bodies(self) -> None:
         # Empty pairs are no parameters.
         self.answers(200, None, DESCRIBE.ljust(BODY_BYTES_MAX, b"&"))
-        too_large, body = (413, "RequestEntityTooLarge"), CREATE.ljust(BODY_BYTES_MAX + 1, b"&")
+        too_large, body = (
+            (413, "RequestEntityTooLarge"),
+            CREATE.ljust(BODY_BYTES_MAX + 1, b"&"),
+        )
         self.answers(*too_large, body)
         # Neither of these bodies ends, so a server that waited for its end would not answer.
         headers = sign(self.settings, body)
@@ -93,6 +113,9 @@ class BadInput(Case):
             ("InvalidParameterValue", "&Action=CreateVpc&CidrBlock=%3Cb%3E%26%01"),
             ("InvalidParameterValue", "&Action=DescribeVpcs&MaxResults=many"),
             ("InvalidInstanceID.Malformed", "&Action=StopInstances&InstanceId.1=web"),
-            ("InvalidAMIID.NotFound", "&Action=RunInstances&InstanceType=t3.micro&MinCount=1&MaxCount=1&ImageId=ami-0123456789abcdef"),
+            (
+                "InvalidAMIID.NotFound",
+                "&Action=RunInstances&InstanceType=t3.micro&MinCount=1&MaxCount=1&ImageId=ami-0123456789abcdef",
+            ),
         ]:
             self.answers(400, code, f"Version=2016-11-15{body}".encode())

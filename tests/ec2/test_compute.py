@@ -21,8 +21,14 @@ class Compute(Case):
         native = self.one("instance_types", InstanceTypes=["n1.micro"])
         self.has(alias, InstanceType="t3.micro", MemoryInfo=native["MemoryInfo"])
         offered = where({"instance-type": "t3.small"})
-        self.has(self.one("instance_type_offerings", Filters=offered), Location="us-east-1")
-        self.refused("InvalidInstanceType", self.ec2.describe_instance_types, InstanceTypes=["x9.huge"])
+        self.has(
+            self.one("instance_type_offerings", Filters=offered), Location="us-east-1"
+        )
+        self.refused(
+            "InvalidInstanceType",
+            self.ec2.describe_instance_types,
+            InstanceTypes=["x9.huge"],
+        )
 
     def test_instance_lifecycle(self) -> None:
         ec2, script = self.ec2, "#!/bin/sh\necho 'a & b'\n"
@@ -71,36 +77,62 @@ class Compute(Case):
         self.assertIn("BEGIN RSA PRIVATE KEY", rsa["KeyMaterial"])
         self.wait("key_pair_exists", KeyNames=["packer_1"])
         shown = self.one("key_pairs", KeyNames=["packer_1"], IncludePublicKey=True)
-        self.has(shown, KeyType="rsa", KeyPairId=rsa["KeyPairId"], KeyFingerprint=rsa["KeyFingerprint"])
+        self.has(
+            shown,
+            KeyType="rsa",
+            KeyPairId=rsa["KeyPairId"],
+            KeyFingerprint=rsa["KeyFingerprint"],
+        )
         # Unlike a native launch, this one does not get the project's only key.
         self.has(self.instance(self.launch()[0]), KeyName=None)
         public = shown["PublicKey"].encode()
         ec2.import_key_pair(KeyName="Same key", PublicKeyMaterial=public)
-        self.refused("InvalidKeyPair.Duplicate", ec2.create_key_pair, KeyName="Same key")
-        self.refused("InvalidKey.Format", ec2.import_key_pair, KeyName="bad", PublicKeyMaterial=b"no key")
+        self.refused(
+            "InvalidKeyPair.Duplicate", ec2.create_key_pair, KeyName="Same key"
+        )
+        self.refused(
+            "InvalidKey.Format",
+            ec2.import_key_pair,
+            KeyName="bad",
+            PublicKeyMaterial=b"no key",
+        )
         ec2.delete_key_pair(KeyPairId=rsa["KeyPairId"])
         self.has(self.one("key_pairs"), KeyName="Same key")
-        self.refused("InvalidKeyPair.NotFound", ec2.run_instances, **self.launch_params(KeyName="packer_1"))
+        self.refused(
+            "InvalidKeyPair.NotFound",
+            ec2.run_instances,
+            **self.launch_params(KeyName="packer_1"),
+        )
         # As in EC2, deleting a missing key succeeds.
         ec2.delete_key_pair(KeyName="packer_1")
 
     def test_volumes(self) -> None:
         ec2, (instance,), volume = self.ec2, self.launch(), self.volume()
         (root,) = self.instance(instance)["BlockDeviceMappings"]
-        self.has(self.one("volumes", VolumeIds=[root["Ebs"]["VolumeId"]]), Size=1, State="in-use")
+        self.has(
+            self.one("volumes", VolumeIds=[root["Ebs"]["VolumeId"]]),
+            Size=1,
+            State="in-use",
+        )
         self.wait("volume_available", VolumeIds=[volume])
         attachment = {"VolumeId": volume, "InstanceId": instance, "Device": "/dev/sdf"}
         ec2.attach_volume(**attachment)
         self.wait("volume_in_use", VolumeIds=[volume])
-        filters = where({"attachment.instance-id": instance, "attachment.device": "/dev/sdf"})
+        filters = where(
+            {"attachment.instance-id": instance, "attachment.device": "/dev/sdf"}
+        )
         shown = self.one("volumes", Filters=filters)
-        self.has(shown, AvailabilityZone=SIMULATED, Encrypted=False, MultiAttachEnabled=False)
+        self.has(
+            shown, AvailabilityZone=SIMULATED, Encrypted=False, MultiAttachEnabled=False
+        )
         self.has(shown["Attachments"][0], **attachment)
         self.assertEqual(len(self.instance(instance)["BlockDeviceMappings"]), 2)
         self.refused("VolumeInUse", ec2.delete_volume, VolumeId=volume)
         ec2.modify_volume(VolumeId=volume, Size=2)
         self.has(self.one("volumes_modifications", VolumeIds=[volume]), TargetSize=2)
-        self.refused("InvalidParameterValue", ec2.modify_volume, VolumeId=volume, Size=1)
+        self.refused(
+            "InvalidParameterValue", ec2.modify_volume, VolumeId=volume, Size=1
+        )
         ec2.detach_volume(VolumeId=volume)
         self.wait("volume_available", VolumeIds=[volume])
         self.has(self.one("volumes", VolumeIds=[volume]), Size=2, Attachments=[])
@@ -114,23 +146,39 @@ class Compute(Case):
         ec2.stop_instances(InstanceIds=ids, Force=True)
         self.wait("instance_stopped", InstanceIds=ids)
         source = {"InstanceId": ids[0], "Name": "Base image (1)"}
-        image = ec2.create_image(**source, **tagged("image", {"os": "micro"}))["ImageId"]
+        image = ec2.create_image(**source, **tagged("image", {"os": "micro"}))[
+            "ImageId"
+        ]
         self.wait("image_available", ImageIds=[image])
         ec2.modify_image_attribute(ImageId=image, Description={"Value": "Changed"})
         shown = self.one("images", Owners=["self"], Filters=where({"tag:os": "micro"}))
-        self.has(shown, ImageId=image, Name=source["Name"], Description="Changed", Public=False)
+        self.has(
+            shown,
+            ImageId=image,
+            Name=source["Name"],
+            Description="Changed",
+            Public=False,
+        )
         self.refused("InvalidAMIName.Duplicate", ec2.create_image, **source)
 
         root = self.instance(ids[0])["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]
-        snapshot = ec2.create_snapshot(VolumeId=root, Description="Nightly")["SnapshotId"]
+        snapshot = ec2.create_snapshot(VolumeId=root, Description="Nightly")[
+            "SnapshotId"
+        ]
         self.wait("snapshot_completed", SnapshotIds=[snapshot])
-        shown = self.one("snapshots", OwnerIds=["self"], Filters=where({"volume-id": root}))
+        shown = self.one(
+            "snapshots", OwnerIds=["self"], Filters=where({"volume-id": root})
+        )
         self.has(shown, SnapshotId=snapshot, Description="Nightly", VolumeSize=1)
-        volume = ec2.create_volume(AvailabilityZone=REAL, SnapshotId=snapshot)["VolumeId"]
+        volume = ec2.create_volume(AvailabilityZone=REAL, SnapshotId=snapshot)[
+            "VolumeId"
+        ]
         self.has(self.one("volumes", VolumeIds=[volume]), SnapshotId=snapshot, Size=1)
         ec2.delete_volume(VolumeId=volume)
         self.wait("volume_deleted", VolumeIds=[volume])
         ec2.delete_snapshot(SnapshotId=snapshot)
-        self.refused("InvalidSnapshot.NotFound", ec2.describe_snapshots, SnapshotIds=[snapshot])
+        self.refused(
+            "InvalidSnapshot.NotFound", ec2.describe_snapshots, SnapshotIds=[snapshot]
+        )
         ec2.deregister_image(ImageId=image)
         self.assertEqual(ec2.describe_images(Owners=["self"])["Images"], [])

@@ -9,20 +9,28 @@ class Network(Case):
         self.wait("vpc_exists", VpcIds=[vpc])
         self.wait("vpc_available", VpcIds=[vpc])
         inside = where({"vpc-id": vpc})
-        self.has(self.one("vpcs", Filters=inside), CidrBlock="10.9.0.0/16", IsDefault=False)
+        self.has(
+            self.one("vpcs", Filters=inside), CidrBlock="10.9.0.0/16", IsDefault=False
+        )
         self.assertEqual(ec2.describe_subnets(Filters=inside)["Subnets"], [])
         self.has(self.one("security_groups", Filters=inside), GroupName="default")
         self.has(self.one("route_tables", Filters=inside)["Associations"][0], Main=True)
         ec2.modify_vpc_attribute(VpcId=vpc, EnableDnsHostnames={"Value": True})
-        attribute = ec2.describe_vpc_attribute(VpcId=vpc, Attribute="enableDnsHostnames")
+        attribute = ec2.describe_vpc_attribute(
+            VpcId=vpc, Attribute="enableDnsHostnames"
+        )
         self.has(attribute, EnableDnsHostnames={"Value": True})
 
         subnet = self.subnet(vpc)
         self.wait("subnet_available", SubnetIds=[subnet])
         for code, cidr in [("Conflict", "10.9.1.128/25"), ("Range", "10.8.0.0/24")]:
-            self.refused(f"InvalidSubnet.{code}", ec2.create_subnet, VpcId=vpc, CidrBlock=cidr)
+            self.refused(
+                f"InvalidSubnet.{code}", ec2.create_subnet, VpcId=vpc, CidrBlock=cidr
+            )
         self.refused("InvalidVpc.Range", ec2.create_vpc, CidrBlock="10.0.0.0/8")
-        ec2.modify_subnet_attribute(SubnetId=subnet, MapPublicIpOnLaunch={"Value": True})
+        ec2.modify_subnet_attribute(
+            SubnetId=subnet, MapPublicIpOnLaunch={"Value": True}
+        )
         shown = self.one("subnets", Filters=inside)
         self.has(shown, AvailabilityZone=SIMULATED, MapPublicIpOnLaunch=True)
         gateway = {"InternetGatewayId": self.gateway(), "VpcId": vpc}
@@ -51,62 +59,132 @@ class Network(Case):
         pair = {"InternetGatewayId": gateway, "VpcId": vpc}
         self.refused("Gateway.NotAttached", ec2.detach_internet_gateway, **pair)
         ec2.attach_internet_gateway(**pair)
-        self.refused("Resource.AlreadyAssociated", ec2.attach_internet_gateway, InternetGatewayId=self.gateway(), VpcId=vpc)
+        self.refused(
+            "Resource.AlreadyAssociated",
+            ec2.attach_internet_gateway,
+            InternetGatewayId=self.gateway(),
+            VpcId=vpc,
+        )
         shown = self.one("internet_gateways", Filters=where({"attachment.vpc-id": vpc}))
-        self.has(shown, InternetGatewayId=gateway, Attachments=[{"State": "available", "VpcId": vpc}])
+        self.has(
+            shown,
+            InternetGatewayId=gateway,
+            Attachments=[{"State": "available", "VpcId": vpc}],
+        )
 
         route = {"RouteTableId": table, "DestinationCidrBlock": "0.0.0.0/0"}
         ec2.create_route(GatewayId=gateway, **route)
         answer = ec2.associate_route_table(RouteTableId=table, SubnetId=subnet)
-        shown = self.one("route_tables", Filters=where({"association.subnet-id": subnet}))
+        shown = self.one(
+            "route_tables", Filters=where({"association.subnet-id": subnet})
+        )
         routes = {it["DestinationCidrBlock"]: it["GatewayId"] for it in shown["Routes"]}
         self.assertEqual(routes, {"10.9.0.0/16": "local", "0.0.0.0/0": gateway})
         self.refused("DependencyViolation", ec2.delete_route_table, RouteTableId=table)
-        self.refused("DependencyViolation", ec2.delete_internet_gateway, InternetGatewayId=gateway)
+        self.refused(
+            "DependencyViolation",
+            ec2.delete_internet_gateway,
+            InternetGatewayId=gateway,
+        )
         ec2.delete_route(**route)
         self.refused("InvalidRoute.NotFound", ec2.delete_route, **route)
-        self.refused("UnsupportedOperation", ec2.create_route, RouteTableId=table, DestinationCidrBlock="192.0.2.0/24", GatewayId=gateway)
+        self.refused(
+            "UnsupportedOperation",
+            ec2.create_route,
+            RouteTableId=table,
+            DestinationCidrBlock="192.0.2.0/24",
+            GatewayId=gateway,
+        )
         ec2.disassociate_route_table(AssociationId=answer["AssociationId"])
-        self.refused("InvalidAssociationID.NotFound", ec2.disassociate_route_table, AssociationId=answer["AssociationId"])
+        self.refused(
+            "InvalidAssociationID.NotFound",
+            ec2.disassociate_route_table,
+            AssociationId=answer["AssociationId"],
+        )
         ec2.delete_route_table(RouteTableId=table)
         ec2.detach_internet_gateway(**pair)
         ec2.delete_internet_gateway(InternetGatewayId=gateway)
-        self.refused("InvalidInternetGatewayID.NotFound", ec2.describe_internet_gateways, InternetGatewayIds=[gateway])
+        self.refused(
+            "InvalidInternetGatewayID.NotFound",
+            ec2.describe_internet_gateways,
+            InternetGatewayIds=[gateway],
+        )
 
     def test_security_group_rules(self) -> None:
         ec2, vpc = self.ec2, self.vpc()
         web, db = self.group("Web servers", VpcId=vpc), self.group("db", VpcId=vpc)
         self.wait("security_group_exists", GroupIds=[web])
-        self.refused("InvalidGroup.Duplicate", ec2.create_security_group, GroupName="db", Description="Again", VpcId=vpc)
+        self.refused(
+            "InvalidGroup.Duplicate",
+            ec2.create_security_group,
+            GroupName="db",
+            Description="Again",
+            VpcId=vpc,
+        )
         # Names are unique only within a VPC.
         self.group("db")
         allow = ec2.authorize_security_group_ingress
         https = tcp(443, Description="From everywhere")
         ping = {**tcp(8, "10.0.0.0/8"), "IpProtocol": "icmp", "ToPort": -1}
         added = allow(GroupId=web, IpPermissions=[https, ping])["SecurityGroupRules"]
-        self.refused("InvalidPermission.Duplicate", allow, GroupId=web, IpPermissions=[tcp(80), tcp(443)])
+        self.refused(
+            "InvalidPermission.Duplicate",
+            allow,
+            GroupId=web,
+            IpPermissions=[tcp(80), tcp(443)],
+        )
         shown = self.one("security_groups", GroupIds=[web])
         self.has(shown, GroupName="Web servers", Description="A group", VpcId=vpc)
         found = [{key: it[key] for key in https} for it in shown["IpPermissions"]]
         self.assertCountEqual(found, [https, ping])
 
         (rule,) = (it["SecurityGroupRuleId"] for it in added if it["FromPort"] == 443)
-        changed = {"IpProtocol": "udp", "FromPort": 53, "ToPort": 54, "CidrIpv4": "10.1.0.0/16"}
-        ec2.modify_security_group_rules(GroupId=web, SecurityGroupRules=[{"SecurityGroupRuleId": rule, "SecurityGroupRule": changed}])
-        self.has(self.one("security_group_rules", SecurityGroupRuleIds=[rule]), IsEgress=False, **changed)
+        changed = {
+            "IpProtocol": "udp",
+            "FromPort": 53,
+            "ToPort": 54,
+            "CidrIpv4": "10.1.0.0/16",
+        }
+        ec2.modify_security_group_rules(
+            GroupId=web,
+            SecurityGroupRules=[
+                {"SecurityGroupRuleId": rule, "SecurityGroupRule": changed}
+            ],
+        )
+        self.has(
+            self.one("security_group_rules", SecurityGroupRuleIds=[rule]),
+            IsEgress=False,
+            **changed,
+        )
         ec2.revoke_security_group_ingress(GroupId=web, SecurityGroupRuleIds=[rule])
         ec2.revoke_security_group_ingress(GroupId=web, IpPermissions=[ping])
         everything = {"IpProtocol": "-1", "IpRanges": [{"CidrIp": "0.0.0.0/0"}]}
         ec2.revoke_security_group_egress(GroupId=web, IpPermissions=[everything])
-        self.has(self.one("security_groups", GroupIds=[web]), IpPermissions=[], IpPermissionsEgress=[])
-        self.refused("InvalidPermission.NotFound", ec2.revoke_security_group_ingress, GroupId=web, IpPermissions=[ping])
+        self.has(
+            self.one("security_groups", GroupIds=[web]),
+            IpPermissions=[],
+            IpPermissionsEgress=[],
+        )
+        self.refused(
+            "InvalidPermission.NotFound",
+            ec2.revoke_security_group_ingress,
+            GroupId=web,
+            IpPermissions=[ping],
+        )
 
-        allow(GroupId=db, IpPermissions=[{"IpProtocol": "-1", "UserIdGroupPairs": [{"GroupId": web}]}])
+        allow(
+            GroupId=db,
+            IpPermissions=[
+                {"IpProtocol": "-1", "UserIdGroupPairs": [{"GroupId": web}]}
+            ],
+        )
         self.refused("DependencyViolation", ec2.delete_security_group, GroupId=web)
         ec2.delete_security_group(GroupId=db)
         ec2.delete_security_group(GroupId=web)
         default = self.one("security_groups", Filters=where({"vpc-id": vpc}))
-        self.refused("CannotDelete", ec2.delete_security_group, GroupId=default["GroupId"])
+        self.refused(
+            "CannotDelete", ec2.delete_security_group, GroupId=default["GroupId"]
+        )
 
     def test_interfaces_and_addresses(self) -> None:
         ec2, (first, second), group = self.ec2, self.launch(2), self.group("web")
@@ -114,14 +192,23 @@ class Network(Case):
         port = self.one("network_interfaces", Filters=attached)["NetworkInterfaceId"]
         self.has(self.instance(first)["NetworkInterfaces"][0], NetworkInterfaceId=port)
         ec2.modify_network_interface_attribute(NetworkInterfaceId=port, Groups=[group])
-        self.has(self.instance(first), SecurityGroups=[{"GroupId": group, "GroupName": "web"}])
+        self.has(
+            self.instance(first),
+            SecurityGroups=[{"GroupId": group, "GroupName": "web"}],
+        )
         self.refused("DependencyViolation", ec2.delete_security_group, GroupId=group)
 
         address = ec2.allocate_address(Domain="vpc")
         own = {"AllocationId": address["AllocationId"]}
         ec2.associate_address(InstanceId=first, **own)
         self.has(self.instance(first), PublicIpAddress=address["PublicIp"])
-        self.refused("Resource.AlreadyAssociated", ec2.associate_address, InstanceId=second, AllowReassociation=False, **own)
+        self.refused(
+            "Resource.AlreadyAssociated",
+            ec2.associate_address,
+            InstanceId=second,
+            AllowReassociation=False,
+            **own,
+        )
         moved = ec2.associate_address(InstanceId=second, AllowReassociation=True, **own)
         shown = self.one("addresses", PublicIps=[address["PublicIp"]])
         self.has(shown, InstanceId=second, AssociationId=moved["AssociationId"], **own)

@@ -2,18 +2,41 @@
 
 from typing import Any
 
-from tenant import SIMULATED, Case, Tenant, client, operator, tagged, tags, tags_of, tcp, where
+from tenant import (
+    SIMULATED,
+    Case,
+    Tenant,
+    client,
+    operator,
+    tagged,
+    tags,
+    tags_of,
+    tcp,
+    where,
+)
 
 # The suffix of `describe_`, the name of the id, and the code for a missing resource.
 KINDS = {
     "instance": ("instances", "InstanceId", "InvalidInstanceID"),
     "vpc": ("vpcs", "VpcId", "InvalidVpcID"),
     "subnet": ("subnets", "SubnetId", "InvalidSubnetID"),
-    "internet-gateway": ("internet_gateways", "InternetGatewayId", "InvalidInternetGatewayID"),
+    "internet-gateway": (
+        "internet_gateways",
+        "InternetGatewayId",
+        "InvalidInternetGatewayID",
+    ),
     "route-table": ("route_tables", "RouteTableId", "InvalidRouteTableID"),
     "security-group": ("security_groups", "GroupId", "InvalidGroup"),
-    "security-group-rule": ("security_group_rules", "SecurityGroupRuleId", "InvalidSecurityGroupRuleId"),
-    "network-interface": ("network_interfaces", "NetworkInterfaceId", "InvalidNetworkInterfaceID"),
+    "security-group-rule": (
+        "security_group_rules",
+        "SecurityGroupRuleId",
+        "InvalidSecurityGroupRuleId",
+    ),
+    "network-interface": (
+        "network_interfaces",
+        "NetworkInterfaceId",
+        "InvalidNetworkInterfaceID",
+    ),
     "elastic-ip": ("addresses", "AllocationId", "InvalidAllocationID"),
     "volume": ("volumes", "VolumeId", "InvalidVolume"),
     "key-pair": ("key_pairs", "KeyPairId", "InvalidKeyPair"),
@@ -25,8 +48,12 @@ class Protocol(Case):
         ec2, new = self.ec2, {kind: tagged(kind, pairs) for kind in KINDS}
         vpc = self.vpc(**new["vpc"])
         group = self.group("web", **new["security-group"])
-        rule = ec2.authorize_security_group_ingress(GroupId=group, IpPermissions=[tcp(22)], **new["security-group-rule"])
-        both = [new[it]["TagSpecifications"][0] for it in ("instance", "network-interface")]
+        rule = ec2.authorize_security_group_ingress(
+            GroupId=group, IpPermissions=[tcp(22)], **new["security-group-rule"]
+        )
+        both = [
+            new[it]["TagSpecifications"][0] for it in ("instance", "network-interface")
+        ]
         (instance,) = self.launch(TagSpecifications=both)
         key = ec2.create_key_pair(KeyName="key", KeyType="ed25519", **new["key-pair"])
         return {
@@ -37,7 +64,9 @@ class Protocol(Case):
             "route-table": self.table(vpc, **new["route-table"]),
             "security-group": group,
             "security-group-rule": rule["SecurityGroupRules"][0]["SecurityGroupRuleId"],
-            "network-interface": self.instance(instance)["NetworkInterfaces"][0]["NetworkInterfaceId"],
+            "network-interface": self.instance(instance)["NetworkInterfaces"][0][
+                "NetworkInterfaceId"
+            ],
             "elastic-ip": ec2.allocate_address(**new["elastic-ip"])["AllocationId"],
             "volume": self.volume(**new["volume"]),
             "key-pair": key["KeyPairId"],
@@ -51,30 +80,55 @@ class Protocol(Case):
             ("instance", "stop_instances", instances),
             ("instance", "reboot_instances", instances),
             ("instance", "terminate_instances", instances),
-            ("instance", "create_tags", {"Resources": [ids["instance"]], "Tags": tags({"a": "b"})}),
-            ("instance", "create_image", {"InstanceId": ids["instance"], "Name": "copy"}),
+            (
+                "instance",
+                "create_tags",
+                {"Resources": [ids["instance"]], "Tags": tags({"a": "b"})},
+            ),
+            (
+                "instance",
+                "create_image",
+                {"InstanceId": ids["instance"], "Name": "copy"},
+            ),
             ("vpc", "create_subnet", {"CidrBlock": "10.9.2.0/24", **vpc}),
             ("vpc", "create_route_table", vpc),
-            ("vpc", "create_security_group", {"GroupName": "g", "Description": "g", **vpc}),
+            (
+                "vpc",
+                "create_security_group",
+                {"GroupName": "g", "Description": "g", **vpc},
+            ),
             ("subnet", "delete_subnet", {"SubnetId": ids["subnet"]}),
             ("subnet", "run_instances", self.launch_params(SubnetId=ids["subnet"])),
-            ("internet-gateway", "delete_internet_gateway", {"InternetGatewayId": ids["internet-gateway"]}),
+            (
+                "internet-gateway",
+                "delete_internet_gateway",
+                {"InternetGatewayId": ids["internet-gateway"]},
+            ),
             ("route-table", "delete_route_table", {"RouteTableId": ids["route-table"]}),
-            ("security-group", "authorize_security_group_ingress", {"IpPermissions": [tcp(80)], **group}),
+            (
+                "security-group",
+                "authorize_security_group_ingress",
+                {"IpPermissions": [tcp(80)], **group},
+            ),
             ("security-group", "delete_security_group", group),
             ("elastic-ip", "release_address", {"AllocationId": ids["elastic-ip"]}),
             ("volume", "delete_volume", {"VolumeId": ids["volume"]}),
         ]
 
     def test_tags_keep_markup_on_every_resource(self) -> None:
-        markup = {"<b>a & \"b\"</b>": "</value></item>]]><!-- &amp; 'é' 100%+1", "old": ""}
+        markup = {
+            '<b>a & "b"</b>': "</value></item>]]><!-- &amp; 'é' 100%+1",
+            "old": "",
+        }
         ids = self.one_of_each(markup)
         expected = {**markup, "team": "blue"}
         del expected["old"]
         resources = list(ids.values())
         self.ec2.create_tags(Resources=resources, Tags=tags({"team": "blue"}))
         # A tag is deleted only if its value matches, or if no value is given.
-        self.ec2.delete_tags(Resources=resources, Tags=[{"Key": "old"}, *tags({"team": "red"})])
+        self.ec2.delete_tags(
+            Resources=resources, Tags=[{"Key": "old"}, *tags({"team": "red"})]
+        )
         for kind, (plural, key, _) in KINDS.items():
             with self.subTest(kind):
                 found = self.one(plural, Filters=where({"tag:team": "b*"}))
@@ -88,7 +142,9 @@ class Protocol(Case):
             ("InvalidParameterValue", {"k": "v" * 257}),
             ("TagLimitExceeded", {f"k{number}": "" for number in range(49)}),
         ]:
-            self.refused(code, self.ec2.create_tags, Resources=[ids["vpc"]], Tags=tags(pairs))
+            self.refused(
+                code, self.ec2.create_tags, Resources=[ids["vpc"]], Tags=tags(pairs)
+            )
         self.assertEqual(tags_of(self.one("vpcs", VpcIds=[ids["vpc"]])), expected)
 
     def test_other_projects_dry_runs_and_viewers_change_nothing(self) -> None:
@@ -98,7 +154,9 @@ class Protocol(Case):
         for kind, (plural, key, code) in KINDS.items():
             describe, own = f"describe_{plural}", {f"{key}s": [ids[kind]]}
             self.refused(f"{code}.NotFound", getattr(other.ec2, describe), **own)
-            self.refused("DryRunOperation", getattr(self.ec2, describe), 412, DryRun=True)
+            self.refused(
+                "DryRunOperation", getattr(self.ec2, describe), 412, DryRun=True
+            )
             with self.subTest(kind):
                 self.assertNotIn(ids[kind], str(getattr(other.ec2, describe)()))
                 self.assertIn(ids[kind], str(getattr(viewer, describe)(**own)))
@@ -106,13 +164,32 @@ class Protocol(Case):
         one = {"InstanceId": ids["instance"]}
         self.refused("InvalidInstanceID.NotFound", other.ec2.get_console_output, **one)
         user_data = {"Attribute": "userData", **one}
-        self.refused("InvalidInstanceID.NotFound", other.ec2.describe_instance_attribute, **user_data)
-        self.refused("UnauthorizedOperation", viewer.describe_instance_attribute, 403, **user_data)
+        self.refused(
+            "InvalidInstanceID.NotFound",
+            other.ec2.describe_instance_attribute,
+            **user_data,
+        )
+        self.refused(
+            "UnauthorizedOperation",
+            viewer.describe_instance_attribute,
+            403,
+            **user_data,
+        )
         for kind, call, params in self.changes_to(ids):
-            self.refused(f"{KINDS[kind][2]}.NotFound", getattr(other.ec2, call), **params)
-            self.refused("DryRunOperation", getattr(self.ec2, call), 412, DryRun=True, **params)
+            self.refused(
+                f"{KINDS[kind][2]}.NotFound", getattr(other.ec2, call), **params
+            )
+            self.refused(
+                "DryRunOperation", getattr(self.ec2, call), 412, DryRun=True, **params
+            )
             for is_dry in (False, True):
-                self.refused("UnauthorizedOperation", getattr(viewer, call), 403, DryRun=is_dry, **params)
+                self.refused(
+                    "UnauthorizedOperation",
+                    getattr(viewer, call),
+                    403,
+                    DryRun=is_dry,
+                    **params,
+                )
         self.assertEqual((self.tenant.changes(), other.changes()), before)
 
     def test_filters(self) -> None:
@@ -138,14 +215,20 @@ class Protocol(Case):
                 self.assertCountEqual([it["SubnetId"] for it in found], expected)
         for plural, _, _ in KINDS.values():
             describe = getattr(self.ec2, f"describe_{plural}")
-            self.refused("InvalidParameterValue", describe, Filters=where({"color": "red"}))
+            self.refused(
+                "InvalidParameterValue", describe, Filters=where({"color": "red"})
+            )
 
     def test_paginators(self) -> None:
         ec2, ids = self.ec2, self.launch(6, **tagged("instance", {"a": "b"}))
         for number in range(6):
             self.subnet(self.vpc(), number)
             self.gateway()
-        queries = {plural: f"*[].{key}" for plural, key, _ in KINDS.values() if ec2.can_paginate(f"describe_{plural}")}
+        queries = {
+            plural: f"*[].{key}"
+            for plural, key, _ in KINDS.values()
+            if ec2.can_paginate(f"describe_{plural}")
+        }
         queries |= {
             "instances": "Reservations[].Instances[].InstanceId",
             "instance_status": "InstanceStatuses[].InstanceId",
@@ -161,19 +244,36 @@ class Protocol(Case):
                 self.assertEqual(list(pages.search(query)), whole)
                 self.assertEqual(len(set(whole)), len(whole))
         for size in (4, 1001):
-            self.refused("InvalidParameterValue", ec2.describe_instances, MaxResults=size)
-        self.refused("InvalidParameterCombination", ec2.describe_instances, MaxResults=5, InstanceIds=ids)
+            self.refused(
+                "InvalidParameterValue", ec2.describe_instances, MaxResults=size
+            )
+        self.refused(
+            "InvalidParameterCombination",
+            ec2.describe_instances,
+            MaxResults=5,
+            InstanceIds=ids,
+        )
 
     def test_client_tokens(self) -> None:
         ec2, token = self.ec2, {"ClientToken": "any text: 1"}
         ids = self.launch(2, **token)
         self.assertEqual(self.launch(2, **token), ids)
         self.has(self.instance(ids[0]), **token)
-        self.refused("IdempotentParameterMismatch", ec2.run_instances, **self.launch_params(1, **token))
+        self.refused(
+            "IdempotentParameterMismatch",
+            ec2.run_instances,
+            **self.launch_params(1, **token),
+        )
         self.assertEqual(len(self.tenant.json("list")["instances"]), 2)
         volume = self.volume(ClientToken="volume")
         self.assertEqual(self.volume(ClientToken="volume"), volume)
-        self.refused("IdempotentParameterMismatch", ec2.create_volume, AvailabilityZone=SIMULATED, Size=2, ClientToken="volume")
+        self.refused(
+            "IdempotentParameterMismatch",
+            ec2.create_volume,
+            AvailabilityZone=SIMULATED,
+            Size=2,
+            ClientToken="volume",
+        )
         # A token belongs to its project.
         other = Tenant().ec2.run_instances(**self.launch_params(2, **token))
         self.assertNotIn(other["Instances"][0]["InstanceId"], ids)
@@ -208,10 +308,22 @@ class Protocol(Case):
         for call, params in [
             (ec2.create_nat_gateway, {"SubnetId": "subnet-0123456789abcdef"}),
             (ec2.request_spot_instances, {}),
-            (ec2.create_vpc, {"CidrBlock": "10.9.0.0/16", "AmazonProvidedIpv6CidrBlock": True}),
-            (ec2.create_volume, {"AvailabilityZone": SIMULATED, "Size": 1, "Encrypted": True}),
-            (ec2.run_instances, self.launch_params(IamInstanceProfile={"Name": "role"})),
-            (ec2.run_instances, self.launch_params(InstanceMarketOptions={"MarketType": "spot"})),
+            (
+                ec2.create_vpc,
+                {"CidrBlock": "10.9.0.0/16", "AmazonProvidedIpv6CidrBlock": True},
+            ),
+            (
+                ec2.create_volume,
+                {"AvailabilityZone": SIMULATED, "Size": 1, "Encrypted": True},
+            ),
+            (
+                ec2.run_instances,
+                self.launch_params(IamInstanceProfile={"Name": "role"}),
+            ),
+            (
+                ec2.run_instances,
+                self.launch_params(InstanceMarketOptions={"MarketType": "spot"}),
+            ),
             (ec2.run_instances, self.launch_params(BlockDeviceMappings=[disk])),
         ]:
             self.refused("UnsupportedOperation", call, **params)
