@@ -14,7 +14,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 # The zone whose host starts no guests, and the one with a real host.
-SIMULATED, REAL = "simulated", "default"
+SIMULATED, REAL = "simulated", "zone-1"
 # One session, because loading EC2's model takes longer than most cases.
 SESSION = boto3.Session()
 NUMBERS = itertools.count(1)

@@ -1,5 +1,6 @@
 """What all resources share: tags, filters, pages, tokens, permissions and quotas."""
 
+import json
 from typing import Any
 
 from tenant import (
@@ -149,7 +150,18 @@ class Protocol(Case):
 
     def test_other_projects_dry_runs_and_viewers_change_nothing(self) -> None:
         ids, other = self.one_of_each({"secret": "yes"}), Tenant()
-        viewer = client(self.tenant.json("aws", "env", "--role", "viewer"))
+        viewer = client(
+            json.loads(
+                operator(
+                    "--project",
+                    self.tenant.name,
+                    "aws",
+                    "env",
+                    "--role=viewer",
+                    "-ojson",
+                )
+            )
+        )
         before = (self.tenant.changes(), other.changes())
         for kind, (plural, key, code) in KINDS.items():
             describe, own = f"describe_{plural}", {f"{key}s": [ids[kind]]}
@@ -238,10 +250,10 @@ class Protocol(Case):
             with self.subTest(plural):
                 paginator = ec2.get_paginator(f"describe_{plural}")
                 whole = list(paginator.paginate().search(query))
-                pages = paginator.paginate(PaginationConfig={"PageSize": 5})
+                small = {"PaginationConfig": {"PageSize": 5}}
                 self.assertGreater(len(whole), 5)
-                self.assertGreater(len(list(pages)), 1)
-                self.assertEqual(list(pages.search(query)), whole)
+                self.assertGreater(len(list(paginator.paginate(**small))), 1)
+                self.assertEqual(list(paginator.paginate(**small).search(query)), whole)
                 self.assertEqual(len(set(whole)), len(whole))
         for size in (4, 1001):
             self.refused(

@@ -58,7 +58,8 @@ macro_rules! actions {
 
 actions! {
     RunInstances launch::run "One interface and no block device but the root disk, which is at \
-        least as large as the type's. `HttpTokens=optional` is accepted, but tokens stay required.";
+        least as large as the type's. `HttpTokens=optional` is accepted, but tokens stay required. \
+        There are no CPU credits.";
     DescribeInstances instance::all [INSTANCES] "A failed instance is `stopped`, with a \
         `stateReason`. There are no public DNS names.";
     DescribeInstanceStatus instance::statuses [STATUSES] "`ok` means that the instance runs and \
@@ -116,9 +117,9 @@ actions! {
     AssociateRouteTable route_table::associate "Only with subnets.";
     ReplaceRouteTableAssociation route_table::replace_association "The main table cannot change.";
     DisassociateRouteTable route_table::disassociate;
-    CreateSecurityGroup group::create "A new group also allows egress to `::/0`.";
+    CreateSecurityGroup group::create;
     DescribeSecurityGroups group::all [GROUPS] "Groups that belong to no network are shown in the \
-        default VPC, and work in all.";
+        default VPC, and work in all. Default groups also allow egress to `::/0`.";
     DeleteSecurityGroup group::delete;
     AuthorizeSecurityGroupIngress rule::authorize "No prefix lists. Port 0 only in 0 to 65535.";
     AuthorizeSecurityGroupEgress rule::authorize;

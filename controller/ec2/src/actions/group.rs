@@ -134,6 +134,10 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let made = made
         .on("NAME_TAKEN", "InvalidGroup.Duplicate")
         .on("LIMIT_REACHED", "SecurityGroupLimitExceeded")?;
+    // In EC2, revoking the egress rule for 0.0.0.0/0 leaves none.
+    if let Some(rule) = made.rules.iter().find(|it| it.cidr == "::/0") {
+        rule::apply(call, &made, vec![rule.id.clone()], Vec::new(), Vec::new()).await?;
+    }
     let arn = call.arn("security-group", &made.id);
     Ok(done()
         .and(xml! { groupId: made.id, securityGroupArn: arn, tagSet: tags::show(&made.labels) }))

@@ -22,7 +22,8 @@ const FIXED: &[(&str, &str)] = &[
     ("Ipv6AddressCount", "0"),
     ("InstanceInitiatedShutdownBehavior", "stop"),
     ("Placement.Tenancy", "default"),
-    ("CreditSpecification.CpuCredits", "unlimited"),
+    // No instance is throttled, and none pays for bursts.
+    ("CreditSpecification.CpuCredits", "standard|unlimited"),
     ("HibernationOptions.Configured", "false"),
     ("EnclaveOptions.Enabled", "false"),
     (

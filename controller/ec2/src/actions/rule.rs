@@ -216,7 +216,7 @@ fn asked(
     Ok(rules)
 }
 
-async fn apply(
+pub async fn apply(
     call: &Call<'_>,
     group: &SecurityGroup,
     remove: Vec<String>,

@@ -89,6 +89,9 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         call.name("vpc"),
         call.params.required("CidrBlock")?.to_owned(),
     );
+    if let Err(error) = cidr.parse::<nube_types::net::Ipv4Prefix>() {
+        return Err(call.params.invalid("CidrBlock", &error.to_string()));
+    }
     let made = change!(
         call,
         NetworkServiceClient.create_network(CreateNetworkRequest {
