@@ -14,6 +14,11 @@ source "amazon-ebs" "micro" {
   ami_description             = "micro with one more file"
   tags                        = { builder = "packer" }
 
+  # Without a subnet, Packer does not ask for the public address.
+  subnet_filter {
+    filters = { default-for-az = "true" }
+  }
+
   source_ami_filter {
     owners  = ["self"]
     filters = { name = "micro" }

@@ -96,8 +96,8 @@ mod test {
 
     #[test]
     fn a_shell_reads_a_value_as_one_word() {
-        let line = exports(&[("A", "/home/o'neil/$(x) y")]);
+        let line = exports(&[("A", "/srv/o'neil/$(x) y")]);
         let words = shlex::split(&line).expect("words");
-        assert_eq!(words, ["export", "A=/home/o'neil/$(x) y"]);
+        assert_eq!(words, ["export", "A=/srv/o'neil/$(x) y"]);
     }
 }

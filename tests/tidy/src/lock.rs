@@ -68,6 +68,7 @@ const BANNED: &[(&str, &str)] = &[
     ("fxhash", "`BTreeMap`, or foldhash (RUSTSEC-2025-0057)"),
     ("instant", "`std::time` (RUSTSEC-2024-0384)"),
     ("paste", "pastey, or a plain macro (RUSTSEC-2024-0436)"),
+    ("rsa", "ring (RUSTSEC-2023-0071)"),
 ];
 
 /// Banned crates that stay for now: name, version, what brings them and why that
@@ -92,6 +93,11 @@ pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "paste",
         "1.0.15",
         "rtnetlink through netlink-packet-core 0.8: a macro at build time",
+    ),
+    (
+        "rsa",
+        "0.9.10",
+        "the EC2 endpoint: it only generates keys, and the timing leak is in decryption",
     ),
 ];
 
