@@ -104,7 +104,7 @@ class Case(unittest.TestCase):
         self.ec2 = self.tenant.ec2
 
     def refused(
-        self, code: str, call: Callable[..., Any], status: int = 400, **params: Any
+        self, code: str, call: Callable[..., Any], status: int = 400, /, **params: Any
     ) -> None:
         """A wrong code fails the case without ending it."""
         with self.subTest(call=call.__name__, params=str(params)[:200]):

@@ -317,7 +317,7 @@ class Protocol(Case):
     def test_unsupported_requests_change_nothing(self) -> None:
         ec2, before = self.ec2, self.tenant.changes()
         disk = {"DeviceName": "/dev/sdf", "Ebs": {"VolumeSize": 1}}
-        for call, params in [
+        cases: list[tuple[Any, dict[str, Any]]] = [
             (ec2.create_nat_gateway, {"SubnetId": "subnet-0123456789abcdef"}),
             (ec2.request_spot_instances, {}),
             (
@@ -337,6 +337,7 @@ class Protocol(Case):
                 self.launch_params(InstanceMarketOptions={"MarketType": "spot"}),
             ),
             (ec2.run_instances, self.launch_params(BlockDeviceMappings=[disk])),
-        ]:
+        ]
+        for call, params in cases:
             self.refused("UnsupportedOperation", call, **params)
         self.assertEqual(self.tenant.changes(), before)
