@@ -75,7 +75,7 @@ pub struct Call<'a> {
     form: &'a Form,
     pub params: Params<'a>,
     pub action: &'a str,
-    /// For reads.
+    /// For reads. Each mutation gets a client from [`Self::prepare`].
     pub client: Client,
     /// The project's twelve digits.
     pub account: String,

@@ -1,4 +1,4 @@
-//! Images.
+//! AMIs, which are the images that the project may launch.
 
 use std::time::Duration;
 

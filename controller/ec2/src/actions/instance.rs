@@ -117,7 +117,7 @@ pub fn type_name(instance: &v1::Instance) -> String {
 /// What instances refer to.
 #[derive(Default)]
 pub struct Related {
-    /// Names by id.
+    /// The groups' names in EC2, by their ids.
     pub groups: BTreeMap<String, String>,
     keys: BTreeMap<String, String>,
     volumes: BTreeMap<String, v1::Volume>,

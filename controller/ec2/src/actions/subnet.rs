@@ -1,4 +1,4 @@
-//! Subnets.
+//! Subnets, which are listed with their networks.
 
 use nube_proto::v1;
 use nube_proto::v1::subnet_service_client::SubnetServiceClient;
