@@ -290,10 +290,18 @@ impl Core {
     }
 
     fn persisted(&mut self, number: u64) {
-        self.durable_batch = self.durable_batch.max(number);
-        self.raw.on_persist_ready(number);
+        self.note_durable(number);
         if let Some((_, meta)) = self.installing.take_if(|(batch, _)| *batch <= number) {
             self.restore(meta);
+        }
+    }
+
+    fn note_durable(&mut self, number: u64) {
+        self.durable_batch = self.durable_batch.max(number);
+        // raft would panic on the missing progress of this member. The first batch after it steps
+        // down acknowledges the earlier ones too.
+        if !self.is_removed_leader() {
+            self.raw.on_persist_ready(number);
         }
     }
 
@@ -328,6 +336,7 @@ impl Core {
         if unsent.is_empty() {
             return;
         }
+        let is_removed = self.is_removed_leader();
         let raft = &mut self.raw.raft;
         let refusal = if raft.state != StateRole::Leader {
             Some(ProposeError::NotLeader {
@@ -335,8 +344,7 @@ impl Core {
             })
         } else {
             // raft drops proposals on a leader that has removed itself. A new leader will follow.
-            let outside = raft.prs().get(self.config.id).is_none();
-            let leaves = raft.lead_transferee.is_some() || outside;
+            let leaves = raft.lead_transferee.is_some() || is_removed;
             leaves.then_some(ProposeError::NotLeader {
                 leader: raft.lead_transferee,
             })
@@ -378,6 +386,10 @@ impl Core {
         let leads = raft.state == StateRole::Leader;
         // raft would silently drop a read now. It waits here instead, so that no retry is needed.
         if raft.leader_id == raft::INVALID_ID || (leads && !raft.commit_to_current_term()) {
+            return;
+        }
+        // If one voter remains, raft takes this member for it and confirms reads without asking.
+        if self.is_removed_leader() {
             return;
         }
         if let Some(context) = self.reads.begin_round(self.now) {

@@ -52,7 +52,7 @@ struct Args {
     /// Print only the fingerprint of --seed
     #[arg(long, hide = true)]
     fingerprint: bool,
-    /// Print every event
+    /// Print every event, and the source location of a panic
     #[arg(long)]
     tell: bool,
 }
@@ -62,7 +62,9 @@ type Seeds = Box<dyn Iterator<Item = u64> + Send>;
 fn main() -> ExitCode {
     let args = Args::parse();
     // A violation causes a panic, which is caught and reported at the end.
-    std::panic::set_hook(Box::new(|_| {}));
+    if !args.tell {
+        std::panic::set_hook(Box::new(|_| {}));
+    }
     if args.fingerprint {
         let simulated = run(Scenario::draw(args.seed.unwrap_or(1), &args.cut), false);
         println!(

@@ -215,6 +215,13 @@ impl Core {
         outside && self.told_commit >= self.membership_index
     }
 
+    /// Whether this member has applied its own removal as leader. It keeps leading, so that its
+    /// heartbeats tell the others of the commit.
+    pub(super) fn is_removed_leader(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state == StateRole::Leader && raft.prs().get(self.config.id).is_none()
+    }
+
     /// Everything up to `index` is committed. A change that is still pending at or below it was
     /// overwritten by another leader.
     pub(super) fn settle_change(&mut self, index: u64) {
@@ -327,12 +334,16 @@ mod test {
         settle(core)
     }
 
-    fn message(core: &mut Core, from: u64, term: u64, kind: MessageType, index: u64) {
+    fn encoded(from: u64, term: u64, kind: MessageType, index: u64) -> bytes::Bytes {
         let mut message = Message::default();
         message.set_msg_type(kind);
         (message.from, message.to) = (from, 1);
         (message.term, message.index, message.commit) = (term, index, index);
-        let bytes = wire::encode(&message);
+        wire::encode(&message)
+    }
+
+    fn message(core: &mut Core, from: u64, term: u64, kind: MessageType, index: u64) {
+        let bytes = encoded(from, term, kind, index);
         core.step(Input::Message { from, bytes });
         settle(core);
     }
@@ -357,8 +368,7 @@ mod test {
         assert_eq!(core.membership.voters, [1, 4]);
     }
 
-    #[test]
-    fn a10_a_leader_that_commits_its_own_removal_stays_until_another_one_knows() {
+    fn leaving_leader() -> Core {
         let mut core = leaving();
         while core.raw.raft.state != StateRole::PreCandidate {
             core.step(Input::Tick);
@@ -367,6 +377,28 @@ mod test {
         message(&mut core, 2, 2, MessageType::MsgRequestPreVoteResponse, 0);
         message(&mut core, 2, 2, MessageType::MsgRequestVoteResponse, 0);
         assert_eq!(core.raw.raft.state, StateRole::Leader);
+        core
+    }
+
+    #[test]
+    fn a_removed_leader_survives_a_late_write_and_confirms_no_read() {
+        let mut core = leaving_leader();
+        core.step(Input::Propose(vec![(Ticket(2), "slow".into())]));
+        let late = core.drain().persist.pop().expect("a write").batch.number;
+        let bytes = encoded(2, 2, MessageType::MsgAppendResponse, 3);
+        core.step(Input::Message { from: 2, bytes });
+        core.drain();
+        assert_eq!(core.membership.voters, [2]);
+        core.step(Input::Persisted(late));
+        core.step(Input::Read(vec![Ticket(3)]));
+        assert_eq!(core.drain().reads, []);
+        message(&mut core, 2, 3, MessageType::MsgHeartbeat, 3);
+        assert_eq!(core.raw.raft.raft_log.persisted, 4);
+    }
+
+    #[test]
+    fn a10_a_leader_that_commits_its_own_removal_stays_until_another_one_knows() {
+        let mut core = leaving_leader();
         answer(&mut core, 2, MessageType::MsgAppendResponse, 3);
         assert_eq!(core.membership.voters, [2]);
         assert!(!core.status().let_go, "member 2 may not know");

@@ -126,8 +126,7 @@ impl Core {
         let all_durable = self.durable_batch >= self.written_batch;
         if all_durable && self.out.persist.last().is_some_and(nothing) {
             self.out.persist.pop();
-            self.durable_batch = number;
-            self.raw.on_persist_ready(number);
+            self.note_durable(number);
         }
         self.written_batch = number;
     }
