@@ -10,6 +10,7 @@
 //! Each instance has a lock that orders its operations. Instances wait for each other only
 //! where they change the host's network. Dropping the driver leaves them running.
 
+mod boost;
 mod copy;
 mod keys;
 mod measure;
@@ -78,6 +79,8 @@ pub struct LocalDriver {
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
     paused: pause::Paused,
     starts: Starts,
+    /// Dropping it ends the current boost for a first login.
+    login_boost: Mutex<Option<DropGuard>>,
     listener: Listener,
     ended: mpsc::Sender<GuestEnded>,
     ended_taken: Mutex<Option<mpsc::Receiver<GuestEnded>>>,
@@ -91,6 +94,8 @@ struct Slot {
     live: Option<Live>,
     /// The record for which this agent process has created or checked the cgroup and the port.
     standing: Option<Record>,
+    /// The VM has resumed from a boot snapshot, and no tunnel has reached it since.
+    awaits_first_login: bool,
 }
 
 impl Slot {
@@ -156,6 +161,7 @@ impl LocalDriver {
             ports: Mutex::default(),
             paused: pause::Paused::default(),
             starts: Starts::default(),
+            login_boost: Mutex::default(),
             listener: Listener::default(),
             ended,
             ended_taken: Mutex::new(Some(ended_taken)),
@@ -305,12 +311,10 @@ impl Driver for LocalDriver {
         self.remove_guest(instance)
     }
 
-    fn connect(
-        &self,
-        instance: InstanceId,
-        port: u16,
-    ) -> impl Future<Output = Result<TcpStream, DriverError>> + Send {
-        self.dial(instance, port, TcpSocket::connect)
+    async fn connect(&self, instance: InstanceId, port: u16) -> Result<TcpStream, DriverError> {
+        let stream = self.dial(instance, port, TcpSocket::connect).await?;
+        self.boost_first_login(instance);
+        Ok(stream)
     }
 
     async fn probe(&self, instance: InstanceId, port: u16) -> Result<(), DriverError> {

@@ -417,6 +417,18 @@ fn parse_layout(mountinfo: &str) -> Layout {
 mod test {
     use super::*;
 
+    impl Cgroups {
+        pub fn is_boosted(&self, instance: &str) -> bool {
+            let files = [("cpu.shares", CPU_SHARES), ("cpu.weight", CPU_WEIGHT)];
+            self.trees().iter().any(|(_, tree)| {
+                files.iter().any(|(file, share)| {
+                    std::fs::read_to_string(self.directory(tree, instance).join(file))
+                        .is_ok_and(|text| text.trim() == (share * BOOST).to_string())
+                })
+            })
+        }
+    }
+
     #[test]
     fn hybrid_trees_are_taken_per_controller() {
         let mounts = "\
@@ -501,6 +513,7 @@ mod test {
             cgroups
                 .boost("00000000000000aa", is_boosted)
                 .expect("weight set");
+            assert_eq!(cgroups.is_boosted("00000000000000aa"), is_boosted);
         }
         let own = cgroups.version_2("00000000000000aa");
         let own = own.expect("this host has version 2");

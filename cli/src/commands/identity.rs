@@ -10,11 +10,16 @@ use crate::commands::instance::args::Identity;
 use crate::output::table::Fields;
 
 /// Prints the guest's identity as `name=value` lines. Containers skip the SMBIOS UUID, because they
-/// see the host's.
-const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
-    echo host name=$(cat /proc/sys/kernel/hostname); \
-    echo MAC address=$(cat /sys/class/net/*/address); \
-    [ -n \"$container\" ] || echo SMBIOS UUID=$(cat /sys/class/dmi/id/product_uuid)";
+/// see the host's. Uses only shell builtins: each process is expensive in an emulated guest.
+const WHO: &str = r#"show() {
+    name=$1 all=; shift
+    for file; do value=; read -r value <"$file"; all="$all $value"; done
+    echo "$name=${all# }"
+}
+show machine-id /etc/machine-id
+show 'host name' /proc/sys/kernel/hostname
+show 'MAC address' /sys/class/net/*/address
+[ -n "$container" ] || show 'SMBIOS UUID' /sys/class/dmi/id/product_uuid"#;
 
 pub async fn run(app: &App, args: Identity) -> Result<()> {
     app.output.refuse_csv()?;

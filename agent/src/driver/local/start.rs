@@ -54,6 +54,7 @@ impl LocalDriver {
             .await?;
         let mut slot = Arc::into_inner(lock).expect("a runtime keeps no lock after its start");
         self.host.guests.started(instance, &live.run);
+        slot.awaits_first_login = live.run.resumed;
         let live = slot.live.insert(live);
         for disk in &disks {
             // The guest has the volume already and may have run, so the start must not be repeated.

@@ -267,8 +267,8 @@ struct Shared {
     failures: BTreeMap<Key, u32>,
     /// Could not be built, or failed too often. Tried again after the agent restarts.
     given_up: BTreeSet<Key>,
-    /// Guests that boot because there is no snapshot yet.
-    booting: BTreeMap<Key, BTreeSet<InstanceId>>,
+    /// Guests that were launched while there was no snapshot.
+    arrived: BTreeMap<Key, BTreeSet<InstanceId>>,
 }
 
 impl BootSnapshots {
@@ -372,7 +372,7 @@ impl BootSnapshots {
     fn end(&self, key: &Key) {
         let mut shared = lock(&self.shared);
         shared.under_way.remove(key);
-        shared.booting.remove(key);
+        shared.arrived.remove(key);
         drop(shared);
         self.ends.send_replace(());
     }

@@ -146,6 +146,8 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     let yielding = "for file in $(grep -rl 1 /sys/fs/cgroup --include cpu.idle); do \
         grep -l 'populated 1' ${file%/*}/cgroup.events; done; true";
     assert_eq!(inside(yielding)?, "");
+    let weight = "cat /sys/fs/cgroup/system.slice/ssh.service/cpu.weight";
+    assert_eq!(inside(weight)?, "100");
     assert!(inside("ip -o link show up")?.contains("MULTICAST"));
     let gib = inside("df --output=size -BG / | tail -n 1")?;
     let gib: u64 = gib.trim().trim_end_matches('G').parse()?;

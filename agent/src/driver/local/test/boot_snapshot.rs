@@ -37,6 +37,23 @@ async fn a_guest_resumes_from_a_boot_snapshot_or_boots() {
     assert!(!start(&specs[2]).await, "it boots when it cannot resume");
     made().await;
     assert!(start(&specs[3]).await, "a new snapshot was built");
+
+    let boosted = || {
+        specs
+            .each_ref()
+            .map(|it| driver.host.cgroups.is_boosted(&it.instance.hex()))
+    };
+    banner(&driver, specs[1].instance).await;
+    assert_eq!(
+        boosted(),
+        [false, false, false, true],
+        "the latest first login"
+    );
+    let began = Instant::now();
+    while boosted() != [false; 4] {
+        assert!(began.elapsed() < LIMIT, "the boost did not end");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     for spec in &specs {
         driver.remove(spec.instance).await.expect("removed");
     }

@@ -1,12 +1,13 @@
-//! Queues launches of an image that has no boot snapshot on this host yet: a few guests boot, and
-//! the others wait to resume. Twenty concurrent boots all finish after the time of twenty. With a
-//! snapshot after the first boot, they take the time of two.
+//! Queues launches of an image that has no boot snapshot on this host yet. Guests boot if the host
+//! has a CPU for each, and otherwise all wait to resume. A guest that booted beside them would be
+//! the last one ready, because it has the most work left and gets only an equal share of CPU time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nube_types::InstanceId;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{BootSnapshots, Key, is_disk_untouched, key};
 use crate::guest::{GuestSpec, ImageFiles};
@@ -16,6 +17,8 @@ use crate::sandbox::record::Record;
 
 /// An emulated system boots in a minute or two. A guest that has waited this long boots too.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// Guests of one launch arrive within this time.
+const GATHER: Duration = Duration::from_millis(50);
 
 impl Qemu {
     /// Builds a snapshot that no guest needs yet, and returns when that has ended.
@@ -52,7 +55,7 @@ impl Qemu {
         }
         let (snapshots, of) = (Arc::clone(&self.snapshots), key.clone());
         let found = tokio::task::spawn_blocking(move || snapshots.find(&of)).await;
-        if matches!(found, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance) {
+        if matches!(found, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance).await {
             return;
         }
         self.builder
@@ -63,16 +66,25 @@ impl Qemu {
 }
 
 impl BootSnapshots {
-    /// Takes one of the boot slots, if any is free. One CPU is left for the snapshot builder.
-    pub(super) fn may_boot(&self, key: &Key, instance: InstanceId) -> bool {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let places = processors.saturating_sub(1).max(1);
-        let mut shared = super::lock(&self.shared);
-        if shared.given_up.contains(key) {
-            return true;
+    /// Whether the guests that lack this snapshot are few enough to boot. One CPU is left for the
+    /// snapshot builder.
+    pub(super) async fn may_boot(&self, key: &Key, instance: InstanceId) -> bool {
+        {
+            let mut shared = super::lock(&self.shared);
+            if shared.given_up.contains(key) {
+                return true;
+            }
+            shared
+                .arrived
+                .entry(key.clone())
+                .or_default()
+                .insert(instance);
         }
-        let booting = shared.booting.entry(key.clone()).or_default();
-        booting.contains(&instance) || booting.len() < places && booting.insert(instance)
+        sleep(GATHER).await;
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let shared = super::lock(&self.shared);
+        let arrived = shared.arrived.get(key).map_or(0, BTreeSet::len);
+        arrived <= processors.saturating_sub(1).max(1)
     }
 
     /// Returns when the snapshot is no longer being built.

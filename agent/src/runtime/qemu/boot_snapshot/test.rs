@@ -141,16 +141,16 @@ fn only_what_a_guest_on_kvm_sees_counts_of_the_processor() {
     assert_eq!(processor(cpuinfo), "model\t\t: 85;flags\t\t: fpu sse");
 }
 
-#[tokio::test]
-async fn of_many_first_guests_few_boot_and_the_others_wait() {
+#[tokio::test(start_paused = true)]
+async fn first_guests_boot_only_if_each_has_a_cpu() {
     let directory = tempfile::tempdir().expect("directory");
     let snapshots = BootSnapshots::open(directory.path().join("moments"));
-    let key = "image".to_owned();
-    let booting = (1..=1000).filter(|id| snapshots.may_boot(&key, InstanceId(*id)));
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    assert_eq!(booting.count(), processors.saturating_sub(1).clamp(1, 1000));
-    let again = snapshots.may_boot(&key, InstanceId(1));
-    assert!(again, "a guest keeps its boot slot");
+    let (key, single) = ("image".to_owned(), "other".to_owned());
+    for _ in 0..2 {
+        assert!(snapshots.may_boot(&single, InstanceId(1)).await);
+    }
+    let batch = (1..=1000).map(|id| snapshots.may_boot(&key, InstanceId(id)));
+    assert_eq!(futures::future::join_all(batch).await, [false; 1000]);
 
     assert!(snapshots.begin(&key), "the first caller builds it");
     let mut waiting = std::pin::pin!(snapshots.done(&key));
@@ -159,7 +159,7 @@ async fn of_many_first_guests_few_boot_and_the_others_wait() {
     waiting.await;
     snapshots.give_up(&key);
     assert!(
-        snapshots.may_boot(&key, InstanceId(1001)),
+        snapshots.may_boot(&key, InstanceId(1001)).await,
         "there will be none"
     );
 }
