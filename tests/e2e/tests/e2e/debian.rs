@@ -146,7 +146,9 @@ fn is_whole(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     let yielding = "for file in $(grep -rl 1 /sys/fs/cgroup --include cpu.idle); do \
         grep -l 'populated 1' ${file%/*}/cgroup.events; done; true";
     assert_eq!(inside(yielding)?, "");
-    let weight = "cat /sys/fs/cgroup/system.slice/ssh.service/cpu.weight";
+    // systemd enables the CPU controller only while a unit needs it; without it, all weigh 100.
+    let weight = "cd /sys/fs/cgroup/system.slice/ssh.service && \
+        if [ -e cpu.weight ]; then cat cpu.weight; else echo 100; fi";
     assert_eq!(inside(weight)?, "100");
     assert!(inside("ip -o link show up")?.contains("MULTICAST"));
     let gib = inside("df --output=size -BG / | tail -n 1")?;
