@@ -32,10 +32,11 @@ fn start_ticks(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command name may hold spaces and brackets: count from its end.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    if fields.next()? == "Z" {
+    // The other threads of a zombie may still hold its files and locks.
+    if (fields.next()?, fields.nth(16)?) == ("Z", "1") {
         return None;
     }
-    fields.nth(18)?.parse().ok()
+    fields.nth(1)?.parse().ok()
 }
 
 fn parse(text: &str) -> Option<Identity> {
