@@ -30,7 +30,10 @@ suite_clients() {
 suite_debian() { own_tests debian-12; }
 suite_debian_clones() { own_tests debian-12; }
 suite_debian_keys() { own_tests debian-12; }
-suite_faults() { own_tests; }
+suite_faults() {
+    kinds+=(unit)
+    own_tests
+}
 suite_foreign() { own_tests; }
 suite_foreign_buses() { own_tests; }
 suite_images() {

@@ -278,6 +278,11 @@ pub trait Driver: Send + Sync + 'static {
         watch::channel(BTreeSet::new()).1
     }
 
+    /// The guests that execute from a boot snapshot, and are slow to finish their start.
+    fn resuming(&self) -> watch::Receiver<BTreeSet<InstanceId>> {
+        watch::channel(BTreeSet::new()).1
+    }
+
     /// Reports the end of each run, in order. Only the first caller gets the reports.
     fn ended(&self) -> mpsc::Receiver<GuestEnded>;
 }

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use nube_types::hardware::Hardware;
-use nube_types::{InstanceId, NetworkId, PlacementEpoch, VolumeId};
+use nube_types::{InstanceId, NetworkId, PlacementEpoch, ProjectId, VolumeId};
 
 /// The validated specification of an instance. User-supplied text is only ever written into files
 /// for the guest.
@@ -62,6 +62,12 @@ pub struct GuestSpec {
     /// The seed is an OpenStack config drive instead of a NoCloud volume.
     #[serde(default)]
     pub config_drive: bool,
+    /// Whose turn its work takes. `None` in older records, and for the host's own work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ProjectId>,
+    /// Operations and MiB per second of a VM's own disk, where 0 is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_limits: Option<(u32, u32)>,
 }
 
 /// Files of an image, by SHA-256 in lower-case hexadecimal.

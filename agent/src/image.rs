@@ -3,7 +3,8 @@
 //!
 //! A file is fetched once however many instances wait for it, and an interrupted download resumes.
 //! The file gets its final name only after its size, digest and header are verified. When the cache
-//! is full, the least recently used unpinned files are evicted.
+//! is full, the least recently used unpinned files are evicted. Pinned files always fit, because
+//! placement reserves their space.
 
 mod copies;
 mod fetch;
@@ -63,7 +64,7 @@ pub enum Error {
         sha256: String,
         cause: nube_disk::Refused,
     },
-    /// The cache is full and all its files are in use.
+    /// An unpinned file does not fit beside the others that are in use.
     #[error("image cache: {wanted_mib} MiB more do not fit into {limit_mib} MiB")]
     Full { wanted_mib: u64, limit_mib: u64 },
 }
@@ -194,7 +195,12 @@ impl<S: BlobSource> Cache<S> {
                 used = used.saturating_sub(*size);
             }
         }
-        if used.saturating_add(wanted_bytes) > self.limit_bytes {
+        let is_pinned = |name: &str| pinned.contains(name.split('.').next().unwrap_or_default());
+        let reserved = files
+            .iter()
+            .filter(|(.., name)| others(name) && is_pinned(name));
+        let used = used.saturating_sub(reserved.map(|(_, size, _)| size).sum());
+        if !is_pinned(sha256) && used.saturating_add(wanted_bytes) > self.limit_bytes {
             let (wanted_mib, limit_mib) = (wanted_bytes.div_ceil(1 << 20), self.limit_bytes >> 20);
             return Err(Error::Full {
                 wanted_mib,

@@ -41,9 +41,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
+use tokio_util::sync::CancellationToken;
 
 use self::core::{Core, Input, Output};
-use self::instance::{DesiredInstance, Done, Verb};
+use self::instance::{Desire, DesiredInstance, Done, Verb, Version};
 use self::journal::Journal;
 use self::lease::Held;
 use self::report::View;
@@ -100,6 +101,8 @@ pub struct Reconciler<D, I> {
     verbs: JoinSet<(InstanceId, u64, Done)>,
     /// Kept so that a fetch can be aborted.
     fetches: BTreeMap<InstanceId, AbortHandle>,
+    /// The prepares and starts in progress, with the desired state that each serves.
+    starts: BTreeMap<InstanceId, (Version, CancellationToken)>,
     /// From the core's last `WakeAt`.
     wake_at_ms: Option<u64>,
     clock: Clock,
@@ -142,6 +145,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
             lanes: verb::Lanes::new(),
             verbs: JoinSet::new(),
             fetches: BTreeMap::new(),
+            starts: BTreeMap::new(),
             wake_at_ms: None,
             clock,
             deadline,
@@ -157,6 +161,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
     pub async fn run(mut self, mut events: mpsc::Receiver<Event>) {
         self.feed(Input::Started);
         let mut paused = WatchStream::new(self.driver.paused());
+        let mut resuming = WatchStream::new(self.driver.resuming());
         loop {
             let sleep = self.sleep();
             tokio::select! {
@@ -166,11 +171,13 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                     self.feed(Input::GuestEnded(ended));
                 }
                 Some(paused) = paused.next() => self.feed(Input::Paused(paused)),
+                Some(resuming) = resuming.next() => self.feed(Input::Resuming(resuming)),
                 // Match every result, including an aborted fetch. A pattern that failed to match
                 // would disable this branch until the next event.
                 joined = self.verbs.join_next(), if !self.verbs.is_empty() => self.joined(joined),
                 event = events.recv() => match event {
                     Some(Event::Desired { desired_list, fence_epoch }) => {
+                        self.cancel_starts(&desired_list);
                         self.feed(Input::Desired { desired_list, fence_epoch });
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
@@ -191,6 +198,17 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
         }
     }
 
+    fn cancel_starts(&self, desired_list: &[DesiredInstance]) {
+        let is_off = |it: &&DesiredInstance| matches!(it.desire, Desire::Stopped | Desire::Deleted);
+        for desired in desired_list.iter().filter(is_off) {
+            if let Some((version, unwanted)) = self.starts.get(&desired.instance)
+                && *version < desired.version
+            {
+                unwanted.cancel();
+            }
+        }
+    }
+
     fn sleep(&self) -> Duration {
         let wait_ms = self.wake_at_ms.map_or(IDLE_MS, |at_ms| {
             at_ms.saturating_sub(self.clock.now_ms()).min(IDLE_MS)
@@ -201,6 +219,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
     fn joined(&mut self, joined: Option<Result<(InstanceId, u64, Done), JoinError>>) {
         match joined {
             Some(Ok((instance, token, done))) => {
+                self.starts.remove(&instance);
                 if let Done::Failed(reason) = &done {
                     tracing::warn!(%instance, reason = %reason.escape_debug(), "step failed");
                 }
@@ -259,12 +278,18 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
 
     fn begin(&mut self, instance: InstanceId, token: u64, verb: Verb, desired: DesiredInstance) {
         tracing::info!(%instance, ?verb, version = ?desired.version, "step begins");
+        let unwanted = CancellationToken::new();
+        if matches!(verb, Verb::Prepare | Verb::Start) {
+            self.starts
+                .insert(instance, (desired.version, unwanted.clone()));
+        }
         let work = verb::run(
             self.driver.clone(),
             self.images.clone(),
             self.lanes.clone(),
             verb,
             desired,
+            unwanted,
         );
         let handle = self
             .verbs

@@ -101,6 +101,8 @@ impl<D: Driver> Streams<D> {
         mut client: AgentServiceClient<Channel>,
         open: OpenStream,
     ) -> Result<(), String> {
+        // A controller of 0.2.0 names none.
+        let project = open.project_id.parse().ok();
         let place = self.places.take(open.instance_id.clone());
         let target = match &place {
             Some(_) => self.target(&open).await,
@@ -132,9 +134,13 @@ impl<D: Driver> Streams<D> {
             Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
             Ok(Target::Console(console)) => serial::console(console, up, down).await,
             Ok(Target::Exec(id, _place)) => exec::exec(&*self.driver, id, up, down).await,
-            Ok(Target::Backup(disks)) => self.disks.back_up(&*self.driver, &disks, up, down).await,
+            Ok(Target::Backup(disks)) => {
+                self.disks
+                    .back_up(&*self.driver, (project, &disks), up, down)
+                    .await
+            }
             Ok(Target::Disk(id, asked)) => {
-                let disk = (id, asked);
+                let disk = (id, asked, project);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
             Ok(Target::Files(image)) => disk::answer(self.disks.fetch(*image), up, down).await,

@@ -299,6 +299,15 @@ impl Volumes {
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 
+    /// The same for copies of these sparse files.
+    pub fn check_space_for(&self, files: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+        use std::os::unix::fs::MetadataExt;
+        let sizes = files
+            .into_iter()
+            .map(|it| Ok(it.metadata()?.blocks() * 512));
+        self.check_space(sizes.sum::<io::Result<u64>>()?)
+    }
+
     /// The guest that may have the volume open.
     pub fn holder(&self, id: VolumeId) -> io::Result<Option<User>> {
         read_json(&self.path(id, "user"))

@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, ValueEnum};
-pub use nube_present::budget::{parse_percent, parse_positive_amount};
+use nube_present::budget;
+pub use nube_present::budget::parse_percent;
 pub use nube_present::expiry::parse_span;
 use nube_types::{Labels, Mib, Nanos, label};
 
 use crate::commands::Command;
 use crate::complete;
+use crate::output::progress::warn;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -148,6 +150,18 @@ pub fn size(unit: Mib, range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u6
 /// An amount of money, in nano-units.
 pub fn parse_amount(text: &str) -> Result<i64, String> {
     Nanos::parse(text).map(|Nanos(nanos)| nanos)
+}
+
+/// An amount above zero. Warns if it may have been meant otherwise.
+pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
+    budget::doubt_about_amount(text).inspect(|it| warn(it));
+    budget::parse_positive_amount(text)
+}
+
+/// A VAT rate in basis points. Warns if it may have been meant otherwise.
+pub fn parse_vat_rate(text: &str) -> Result<u32, String> {
+    budget::doubt_about_rate(text).inspect(|it| warn(it));
+    nube_types::amount::parse_basis_points(text)
 }
 
 /// A port as the API's fields hold it.

@@ -13,9 +13,33 @@ pub fn ask(confirm: Confirm, loss: &str, name: &str) -> Result<()> {
     if confirm.yes {
         return Ok(());
     }
-    let terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
     let mut stdin = std::io::stdin().lock();
-    answer(&mut stdin, &mut std::io::stderr(), terminal, loss, name)
+    answer(
+        &mut stdin,
+        &mut std::io::stderr(),
+        has_terminal(),
+        loss,
+        name,
+    )
+}
+
+fn has_terminal() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Like [`ask`], for a command that scripts of earlier releases run without --yes. `effect` is a
+/// whole sentence.
+pub fn ask_at_terminal(confirm: Confirm, effect: &str, name: &str) -> Result<()> {
+    if confirm.yes || !has_terminal() {
+        return Ok(());
+    }
+    let (effect, name) = (escape(effect), escape(name));
+    expect_name(
+        &mut std::io::stdin().lock(),
+        &mut std::io::stderr(),
+        &effect,
+        &name,
+    )
 }
 
 fn answer(
@@ -32,12 +56,23 @@ fn answer(
         ))
         .hint("--yes does it without asking"));
     }
-    write!(
+    expect_name(
+        input,
         prompt,
-        "This deletes {loss} for good.\nType `{name}` to go on: "
+        &format!("This deletes {loss} for good."),
+        &name,
     )
-    .and_then(|()| prompt.flush())
-    .context("standard error")?;
+}
+
+fn expect_name(
+    input: &mut impl BufRead,
+    prompt: &mut impl Write,
+    effect: &str,
+    name: &str,
+) -> Result<()> {
+    write!(prompt, "{effect}\nType `{name}` to go on: ")
+        .and_then(|()| prompt.flush())
+        .context("standard error")?;
     let mut line = String::new();
     let mut limited = std::io::Read::take(input, 1024);
     limited.read_line(&mut line).context("standard input")?;

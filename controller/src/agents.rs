@@ -235,6 +235,7 @@ impl Agents {
             stream_id: ticket.id().to_owned(),
             instance_id: instance.to_string(),
             kind: Some(kind),
+            project_id: project.to_string(),
         });
         let message = ControllerMessage {
             message: Some(message),

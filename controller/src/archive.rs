@@ -1,4 +1,4 @@
-//! Writes and reads the files of archived usage and events. They are blobs, so they are replicated,
+//! Writes and reads the files of archived usage, invoices and events. They are blobs, so they are replicated,
 //! collected and copied to new controllers like image files.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use nube_billing::UtcMonth;
 use nube_state::archive::{self, Archive, Contents};
+use nube_state::invoice::{self, Invoice};
 use nube_state::ledger::{self, Ledger};
 use nube_state::{Blob, State, codec};
 use nube_types::{ProjectId, TimestampMs};
@@ -125,6 +127,39 @@ impl Reader<'_> {
     pub fn contents(&self, archive: &Archive) -> Result<Contents, Status> {
         let bytes = self.runtime.block_on(read(self.context, &archive.file))?;
         codec::decode_archive(&bytes).map_err(|error| status::fault("reading the archive", &error))
+    }
+
+    /// Invoices in the order of their numbers, from `first` on. Files are read as they are needed.
+    pub fn invoices(
+        &self,
+        only: Option<ProjectId>,
+        month: Option<UtcMonth>,
+        first: u64,
+    ) -> impl Iterator<Item = Result<Invoice, Status>> {
+        let files = archive::invoices(self.state).filter(move |(file, (_, last))| {
+            *last >= first
+                && only.is_none_or(|project| file.has(project))
+                && month.is_none_or(|month| month.start() < file.until)
+        });
+        let is_wanted = move |Invoice { document, .. }: &Invoice| {
+            document.number.0 >= first
+                && only.is_none_or(|project| project == document.project)
+                && month.is_none_or(|month| month == document.month)
+        };
+        let archived = files.flat_map(move |(file, _)| match self.contents(file) {
+            Ok(contents) => {
+                let all = contents.usage.into_values().flat_map(|rows| rows.invoices);
+                let mut all: Vec<_> = all.filter(is_wanted).collect();
+                all.sort_by_key(|it| it.document.number);
+                all.into_iter().map(Ok).collect()
+            }
+            Err(status) => vec![Err(status)],
+        });
+        let live: Box<dyn Iterator<Item = &Invoice>> = match only {
+            Some(project) => Box::new(invoice::of_project(self.state, project)),
+            None => Box::new(self.state.invoices.range_from(first)),
+        };
+        archived.chain(live.filter(move |it| is_wanted(it)).cloned().map(Ok))
     }
 
     /// `only`, or else every project that may have usage from `since` on.

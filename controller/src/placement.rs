@@ -102,8 +102,15 @@ pub fn needs(request: &Request) -> HostNeeds {
 
 /// Reconstructs an instance's scheduling request.
 pub fn asked(state: &State, instance: &Instance) -> Request {
-    let kept = instance.reserved();
-    of_instance(state, instance, (kept.vcpus, kept.memory, kept.disk))
+    let (kept, image) = (instance.reserved(), instance.pinned.unwrap_or_default());
+    let disk = Mib(kept.disk.0.saturating_add(image.0));
+    of_instance(state, instance, (kept.vcpus, kept.memory, disk))
+}
+
+/// The disk space of a new instance with its image, which the chosen host may not have yet.
+pub fn with_image(state: &State, image: ImageId, disk: Mib) -> Mib {
+    let image = nube_state::instance::pinned::size(state, image).unwrap_or_default();
+    Mib(disk.0.saturating_add(image.0))
 }
 
 /// `size` is vCPUs, memory and disk.

@@ -146,6 +146,10 @@ def differences(export: Json) -> Iterator[str]:
     if not 0 <= prepaid <= gross:
         yield f"prepaid_nanos is {prepaid}, expected 0 to {gross}"
     totals = {"net": net, "vat": vat, "gross": gross, "due": gross - prepaid}
+    # Exports of 0.2.0 lack the field.
+    if invoice.get("tax_currency"):
+        converted = vat * int(invoice["exchange_rate_nanos"])
+        totals["national_vat"] = half_up(converted, 10**16) // 10**9
     for name, total in totals.items():
         if int(invoice[f"{name}_nanos"]) != total:
             yield f"{name}_nanos is {invoice[f'{name}_nanos']}, expected {total}"

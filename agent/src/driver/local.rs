@@ -82,6 +82,7 @@ pub struct LocalDriver {
     /// Ports outlive runs, so that following a log works across a stop and a start.
     ports: Mutex<HashMap<InstanceId, Arc<Port>>>,
     paused: pause::Paused,
+    resuming: tokio::sync::watch::Sender<BTreeSet<InstanceId>>,
     starts: Starts,
     /// Dropping it ends the current boost for a first login.
     login_boost: Mutex<Option<DropGuard>>,
@@ -164,6 +165,7 @@ impl LocalDriver {
             slots: Mutex::default(),
             ports: Mutex::default(),
             paused: pause::Paused::default(),
+            resuming: tokio::sync::watch::Sender::default(),
             starts: Starts::default(),
             login_boost: Mutex::default(),
             listener: Listener::default(),
@@ -237,6 +239,7 @@ impl LocalDriver {
             port: self.port(instance),
             cgroups: self.host.cgroups.clone(),
             paused: self.paused.clone(),
+            resuming: self.resuming.clone(),
             ended: self.ended.clone(),
             stop: self.stop.clone(),
         }
@@ -454,6 +457,10 @@ impl Driver for LocalDriver {
 
     fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
         self.paused.subscribe()
+    }
+
+    fn resuming(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
+        self.resuming.subscribe()
     }
 
     fn ended(&self) -> mpsc::Receiver<GuestEnded> {

@@ -289,6 +289,8 @@ pub(super) mod test {
             cold: false,
             without_token: false,
             requires_kvm: false,
+            project: None,
+            disk_limits: None,
             login: crate::guest::keys::Login::default(),
             config_drive: false,
             hardware: nube_types::hardware::Hardware::default(),

@@ -319,7 +319,19 @@ mod test {
         cache.ensure(&raw(b"hello world")).await.expect("files");
         assert!(cache.path(&pinned).exists() && !cache.path(&unused).exists());
         cache.pin(BTreeSet::from([pinned, raw(b"hello world").disk_sha256]));
-        let more = raw(b"twelve bytes");
-        assert!(matches!(cache.ensure(&more).await, Err(Error::Full { .. })));
+        let (large, name) = (31, "3".repeat(64));
+        assert!(
+            cache.allocate(&name, 30).is_ok(),
+            "G6: pinned files block nothing"
+        );
+        assert!(matches!(
+            cache.allocate(&name, large),
+            Err(Error::Full { .. })
+        ));
+        cache.pin(BTreeSet::from([name.clone()]));
+        assert!(
+            cache.allocate(&name, large).is_ok(),
+            "its space is reserved"
+        );
     }
 }

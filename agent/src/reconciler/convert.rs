@@ -149,6 +149,8 @@ fn guest(
         hardware: hardware(spec.hardware.unwrap_or_default())?,
         uefi_variables: spec.uefi_variables.to_vec(),
         config_drive,
+        project: spec.project_id.parse().ok(),
+        disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second)).filter(|it| *it != (0, 0)),
     })
 }
 

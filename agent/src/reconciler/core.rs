@@ -143,6 +143,7 @@ impl Core {
                 self.paused = paused;
                 changed.into_iter().for_each(|id| self.show(id));
             }
+            Input::Resuming(ids) => ids.into_iter().for_each(|id| self.show_resuming(id)),
             Input::GuestEnded(ended) => self.guest_ended(ended),
             Input::VerbFinished {
                 instance,
@@ -425,6 +426,7 @@ impl Core {
             self.outputs.push(Output::AbortFetch(id));
         }
         slot.fetch = (verb == Verb::Fetch).then_some(token);
+        slot.is_resuming = false;
         if let Desire::Running(spec) = &desired.desire {
             slot.image = Some(spec.image.clone());
             if verb == Verb::Start {

@@ -249,7 +249,8 @@ fn go_on_stopping(
     now_ms: u64,
 ) -> Plan {
     // Before the first failed cut, force means now; afterwards the pause counts.
-    let is_immediate = desired.force && machine.failures == 0;
+    let outdated = machine.epoch < desired.version.epoch;
+    let is_immediate = (desired.force || outdated) && machine.failures == 0;
     let at_ms = if is_immediate { now_ms } else { cut_at_ms };
     Plan::verb_at(Verb::PowerCut, at_ms, now_ms)
 }

@@ -198,6 +198,7 @@ pub fn observe(machine: &LocalInstance) -> ObservedInstance {
 fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
     use InstanceStage as Stage;
     use InstanceState as State;
+    let is_being_cut = machine.busy.is_some_and(|it| it.verb == Verb::PowerCut);
     let pair = match &machine.phase {
         Phase::Absent => (State::Pending, Stage::Unspecified),
         Phase::Fetching | Phase::Fetched => (State::Starting, Stage::Image),
@@ -207,6 +208,10 @@ fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
             (State::Running, Stage::Continued)
         }
         Phase::Running => (State::Running, Stage::Running),
+        // The guest is shutting down by itself, which is billed.
+        Phase::Stopping { .. } if machine.failures == 0 && !is_being_cut => {
+            (State::Stopping, Stage::Running)
+        }
         Phase::Stopping { .. } | Phase::Fencing { .. } => (State::Stopping, Stage::Unspecified),
         Phase::Stopped(_) => (State::Stopped, Stage::Unspecified),
         Phase::Removing { .. } => (State::Deleting, Stage::Unspecified),

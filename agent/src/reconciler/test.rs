@@ -47,6 +47,8 @@ struct Inside {
     faults: Vec<&'static str>,
     /// The guest ignores its power button.
     deaf: bool,
+    /// Their starts never finish.
+    hanging: Vec<InstanceId>,
     /// Freezes the agent after this many verbs: killed in the middle.
     verbs_left: Option<usize>,
     ended: Option<mpsc::Sender<GuestEnded>>,
@@ -129,6 +131,9 @@ impl Driver for Host {
     }
 
     async fn start(&self, instance: InstanceId) -> Result<Run, DriverError> {
+        if self.inside().hanging.contains(&instance) {
+            std::future::pending::<()>().await;
+        }
         let fails = self.verb("start").await;
         let mut inside = self.inside();
         assert!(inside.disks.contains_key(&instance));
@@ -345,6 +350,11 @@ async fn a_deaf_guest_is_cut_after_the_grace() {
     let begun = tokio::time::Instant::now();
     agent.desired(&desired(Desire::Stopped, 2)).await;
     agent.reports(State::Stopping, 1).await;
+    assert_eq!(
+        agent.sees().stage(),
+        nube_proto::v1::InstanceStage::Running,
+        "it is billed"
+    );
     agent.reports(State::Stopped, 2).await;
     assert!(begun.elapsed() >= Duration::from_secs(30));
     assert_eq!((host.count("button"), host.count("cut")), (1, 1));
@@ -362,6 +372,48 @@ async fn a_deaf_guest_is_cut_after_the_grace() {
         (1, 2),
         "force skips the button"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn g2_hanging_starts_of_one_project_delay_no_other_and_end_after_a_stop() {
+    let dir = tempfile::tempdir().expect("dir");
+    let host = Host::default();
+    let mut agent = Agent::start(&host, dir.path()).await;
+    let of = |project, instance, desire: Option<Desire>| {
+        let project = Some(nube_types::ProjectId(project));
+        let spec = Arc::new(GuestSpec {
+            project,
+            ..spec(instance, 1)
+        });
+        let generation = 1 + u64::from(desire.is_some());
+        DesiredInstance {
+            instance,
+            ..desired(desire.unwrap_or(Desire::Running(spec)), generation)
+        }
+    };
+    let greedy: Vec<_> = (10..40).map(InstanceId).collect();
+    host.inside().hanging.clone_from(&greedy);
+    let mut list: Vec<_> = greedy.iter().map(|it| of(2, *it, None)).collect();
+    agent.list(list.clone()).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let begun = tokio::time::Instant::now();
+    list.push(of(1, ID, None));
+    agent.list(list).await;
+    agent.reports(State::Running, 1).await;
+    assert!(begun.elapsed() < Duration::from_secs(1));
+
+    agent
+        .list(
+            greedy
+                .iter()
+                .map(|it| of(2, *it, Some(Desire::Stopped)))
+                .collect(),
+        )
+        .await;
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    let view = agent.view.borrow();
+    let states: Vec<_> = greedy.iter().map(|it| view.instances[it].state()).collect();
+    assert_eq!(states, [State::Stopped; 30]);
 }
 
 #[tokio::test(start_paused = true)]

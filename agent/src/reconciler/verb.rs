@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use nube_types::{ProjectId, Queue};
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::driver::Driver;
@@ -19,38 +21,44 @@ use crate::reconciler::instance::{Desire, DesiredInstance, Done, Verb};
 /// Concurrent prepares and starts. Each needs a core for a while, so more delay all of them, and
 /// fewer leave cores idle.
 const STARTS_MAX: usize = 8;
+/// Further ones for projects without any, because a start that hangs keeps its slot for a while.
+const STARTS_SPARE: usize = 4;
+/// How long a start may go on after a stop. A resumed guest executes during its start.
+const UNWANTED_MAX: Duration = Duration::from_secs(10);
+const UNWANTED: &str = "it was stopped before it had started";
 /// Concurrent stops and removals. They are cheap, and never queue behind starts.
 const ENDS_MAX: usize = 32;
 
 /// Concurrency limits. Fetches are bound by the network and have none.
 #[derive(Clone)]
 pub struct Lanes {
-    starts: Arc<Semaphore>,
+    starts: Queue<Option<ProjectId>>,
     ends: Arc<Semaphore>,
 }
 
 impl Lanes {
     pub fn new() -> Self {
         Self {
-            starts: Arc::new(Semaphore::new(STARTS_MAX)),
+            starts: Queue::new(STARTS_MAX, STARTS_SPARE),
             ends: Arc::new(Semaphore::new(ENDS_MAX)),
         }
     }
 }
 
-/// Runs a verb, with metrics and a tracing span.
+/// Runs a verb, with metrics and a tracing span. `unwanted` fires if a start is no longer needed.
 pub async fn run<D: Driver, I: Images>(
     driver: Arc<D>,
     images: Arc<I>,
     lanes: Lanes,
     verb: Verb,
     desired: DesiredInstance,
+    unwanted: CancellationToken,
 ) -> Done {
     let (word, instance) = (label(verb), desired.instance);
     let span = tracing::info_span!("verb", verb = word, %instance, result = tracing::field::Empty);
     let begun = Instant::now();
     nube_failpoint::reach("verb-begin");
-    let done = perform_in_lane(driver, images, lanes, verb, desired);
+    let done = perform_in_lane(driver, images, lanes, verb, desired, unwanted);
     let done = done.instrument(span.clone()).await;
     nube_failpoint::reach("verb-end");
     let result = match &done {
@@ -69,18 +77,39 @@ async fn perform_in_lane<D: Driver, I: Images>(
     lanes: Lanes,
     verb: Verb,
     desired: DesiredInstance,
+    unwanted: CancellationToken,
 ) -> Done {
-    let lane = match verb {
-        Verb::Fetch => None,
-        Verb::Prepare | Verb::Start => Some(lanes.starts),
-        Verb::PowerButton | Verb::PowerCut | Verb::Remove => Some(lanes.ends),
+    let project = match &desired.desire {
+        Desire::Running(spec) => spec.project,
+        _ => None,
     };
-    let _place = match lane {
-        // The semaphores are never closed.
-        Some(lane) => lane.acquire_owned().await.ok(),
-        None => None,
+    let _place = match verb {
+        Verb::Fetch => (None, None),
+        Verb::Prepare | Verb::Start => {
+            match unwanted
+                .run_until_cancelled(lanes.starts.take(project))
+                .await
+            {
+                None => return Done::Failed(UNWANTED.to_owned()),
+                turn => (turn, None),
+            }
+        }
+        // The semaphore is never closed.
+        Verb::PowerButton | Verb::PowerCut | Verb::Remove => {
+            (None, lanes.ends.acquire().await.ok())
+        }
     };
-    let work = AssertUnwindSafe(perform(&*driver, &*images, verb, &desired)).catch_unwind();
+    let work = async {
+        let given_up = async {
+            unwanted.cancelled().await;
+            tokio::time::sleep(UNWANTED_MAX).await;
+        };
+        tokio::select! {
+            done = perform(&*driver, &*images, verb, &desired) => done,
+            () = given_up, if verb == Verb::Start => Err(UNWANTED.to_owned()),
+        }
+    };
+    let work = AssertUnwindSafe(work).catch_unwind();
     let done = match tokio::time::timeout(deadline(verb), work).await {
         Ok(Ok(Ok(done))) => return done,
         Ok(Ok(Err(reason))) => reason,

@@ -239,6 +239,14 @@ impl Runtime for Containers {
         disks: &[Option<Disk>],
     ) -> Result<(Vec<std::fs::File>, DiskUse), DriverError> {
         drop(locked);
+        let local = disks.iter().filter_map(|disk| match disk {
+            Some(disk) => (!disk.spec.is_ceph).then(|| disk.file.clone()),
+            None => Some(self.disk_file(&record.spec)),
+        });
+        self.host
+            .volumes
+            .check_space_for(local)
+            .map_err(fault("copy disk"))?;
         let mut copies = Vec::new();
         for disk in disks {
             let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;

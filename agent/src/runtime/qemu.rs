@@ -87,6 +87,11 @@ impl Qemu {
         agent
     }
 
+    /// For a VM that moves here.
+    pub(crate) async fn limit_disk(spec: &GuestSpec, live: &Live) {
+        volume::limit_own_disk(spec, live).await;
+    }
+
     pub(crate) async fn mount_point(
         &self,
         instance: InstanceId,
@@ -205,6 +210,7 @@ impl Runtime for Qemu {
         lock: Lock,
     ) -> Result<Live, DriverError> {
         let live = self.resume_or_boot(record, context, lock).await?;
+        volume::limit_own_disk(&record.spec, &live).await;
         self.attach_guest_agent(record.spec.instance, &live);
         if live.run.resumed && self.host.config.accelerator() == Accelerator::Kvm {
             live.resumed.notify_one();

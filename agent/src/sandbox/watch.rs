@@ -60,6 +60,8 @@ pub struct Context {
     /// To distinguish an OOM kill from other exits.
     pub cgroups: Cgroups,
     pub paused: pause::Paused,
+    /// See `Driver::resuming`.
+    pub resuming: tokio::sync::watch::Sender<std::collections::BTreeSet<InstanceId>>,
     /// Receives the end of each run.
     pub ended: mpsc::Sender<GuestEnded>,
     /// Cancelled when the driver is dropped. Instances keep running.

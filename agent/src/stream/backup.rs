@@ -9,6 +9,7 @@ use bytes::Bytes;
 use nube_proto::agent::v1::{
     BackupMade, BackupPack, BackupTarget, StreamDown, StreamUp, stream_up,
 };
+use nube_types::ProjectId;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -30,12 +31,12 @@ impl Copies {
     pub async fn back_up<D: Driver>(
         &self,
         driver: &D,
-        disks: &[(DiskId, BackupTarget)],
+        (project, disks): (Option<ProjectId>, &[(DiskId, BackupTarget)]),
         up: mpsc::Sender<StreamUp>,
         mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
     ) -> Result<(), String> {
         let sent = tokio::select! {
-            sent = self.send_backup(driver, disks, &up) => sent,
+            sent = self.send_backup(driver, (project, disks), &up) => sent,
             () = left(&mut down) => return Err("the controller left".to_owned()),
         };
         if let Err(error) = sent {
@@ -62,7 +63,7 @@ impl Copies {
     async fn send_backup<D: Driver>(
         &self,
         driver: &D,
-        disks: &[(DiskId, BackupTarget)],
+        (project, disks): (Option<ProjectId>, &[(DiskId, BackupTarget)]),
         up: &mpsc::Sender<StreamUp>,
     ) -> Result<(), String> {
         let mut reusable = Vec::new();
@@ -70,11 +71,12 @@ impl Copies {
             reusable.push(self.reusable(asked).await.map_err(text)?);
         }
         let ids: Vec<DiskId> = disks.iter().map(|(disk, _)| *disk).collect();
-        let turn = self.turns.acquire().await.map_err(text)?;
-        let variables = ids.iter().map(|disk| driver.uefi_variables(*disk));
-        let variables: Vec<_> = variables.collect::<Result<_, _>>().map_err(text)?;
-        let (files, disk_use) = driver.copy_raw(&ids).await.map_err(text)?;
-        drop(turn);
+        let copying = async {
+            let variables = ids.iter().map(|disk| driver.uefi_variables(*disk));
+            let variables: Vec<_> = variables.collect::<Result<_, _>>()?;
+            Ok((variables, driver.copy_raw(&ids).await?))
+        };
+        let (variables, (files, disk_use)) = self.in_turn(project, copying).await?;
         let mut planned = Vec::new();
         for ((file, reusable), variables) in files.into_iter().zip(reusable).zip(variables) {
             let file: Arc<File> = Arc::new(file);

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nube_proto::agent::v1::{DiskCopied, DiskTarget, StreamDone, StreamDown, StreamUp, stream_up};
-use nube_types::{InstanceId, PlacementEpoch};
+use nube_types::{InstanceId, PlacementEpoch, ProjectId, Queue};
 use sha2::{Digest, Sha256};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::Stream;
 use tonic::Status;
@@ -18,6 +18,7 @@ use tonic::Status;
 use super::serial::{last, left};
 use super::{CHUNK_BYTES, send};
 use crate::driver::{DiskId, Driver};
+use crate::error::DriverError;
 use crate::guest::ImageSpec;
 use crate::image::CopyStore;
 use crate::reconciler::report::shorten;
@@ -30,28 +31,38 @@ const COPYING_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Copies {
     pub(super) copies: Arc<dyn CopyStore>,
-    pub(super) turns: Semaphore,
+    turns: Queue<Option<ProjectId>>,
 }
 
 impl Copies {
     pub fn new(copies: Arc<dyn CopyStore>) -> Self {
-        let turns = Semaphore::new(COPIES_MAX);
+        let turns = Queue::new(COPIES_MAX, 0);
         Self { copies, turns }
+    }
+
+    /// Runs a copy when it is the project's turn.
+    pub(super) async fn in_turn<T>(
+        &self,
+        project: Option<ProjectId>,
+        copy: impl Future<Output = Result<T, DriverError>>,
+    ) -> Result<T, String> {
+        let _turn = self.turns.take(project).await;
+        let copied = timeout(COPYING_MAX, copy).await;
+        let copied = copied.map_err(|_| "the copying took too long".to_owned())?;
+        copied.map_err(|error| error.to_string())
     }
 
     /// Copies the disk and sends the copy, or why there is none.
     pub async fn send<D: Driver>(
         &self,
         driver: &D,
-        disk: (InstanceId, DiskTarget),
+        disk: (InstanceId, DiskTarget, Option<ProjectId>),
         up: mpsc::Sender<StreamUp>,
         mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
     ) -> Result<(), String> {
         let id = disk.0;
         let sending = async {
-            let made = timeout(COPYING_MAX, self.make(driver, disk)).await;
-            let made = made.unwrap_or_else(|_| Err("the copying took too long".to_owned()));
-            let (file, copied, mut kept) = match made {
+            let (file, copied, mut kept) = match self.make(driver, disk).await {
                 Ok(made) => made,
                 Err(error) => {
                     tracing::warn!(instance = %id, error = %error.escape_debug(), "no copy of its disk");
@@ -78,20 +89,21 @@ impl Copies {
     async fn make<D: Driver>(
         &self,
         driver: &D,
-        (id, asked): (InstanceId, DiskTarget),
+        (id, asked, project): (InstanceId, DiskTarget, Option<ProjectId>),
     ) -> Result<(File, DiskCopied, Stored), String> {
-        let turn = self.turns.acquire().await.map_err(|e| e.to_string())?;
         let space = |bytes| self.copies.scratch(bytes).map_err(|e| e.to_string());
         let epoch = PlacementEpoch(asked.placement_epoch);
-        let variables = driver.uefi_variables(DiskId::Own(id, epoch));
-        let variables = variables.map_err(|e| e.to_string())?;
-        let copy = match asked.layer {
-            true => driver.copy_layer(id, epoch, &space).await,
-            false => driver.copy_disk(id, epoch, &space).await,
+        let copying = async {
+            let variables = driver.uefi_variables(DiskId::Own(id, epoch))?;
+            let copy = match asked.layer {
+                true => driver.copy_layer(id, epoch, &space).await?,
+                false => driver.copy_disk(id, epoch, &space).await?,
+            };
+            Ok((copy, variables))
         };
-        drop(turn);
+        let (copy, variables) = self.in_turn(project, copying).await?;
         let copies = Arc::clone(&self.copies);
-        let finish = move || finish(copy.map_err(|e| e.to_string())?, variables, copies);
+        let finish = move || finish(copy, variables, copies);
         let finished = tokio::task::spawn_blocking(finish).await;
         finished.map_err(|e| e.to_string())?
     }

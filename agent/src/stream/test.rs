@@ -150,6 +150,7 @@ async fn rig(refusals: u32) -> (TcpListener, Streams<Loopback>) {
 fn tunnel(port: u32, wait_ms: u32) -> OpenStream {
     OpenStream {
         stream_id: "s".to_owned(),
+        project_id: String::new(),
         instance_id: "i-0000000000000001".to_owned(),
         kind: Some(open_stream::Kind::Tunnel(TunnelTarget {
             port,
@@ -314,7 +315,7 @@ async fn disk_of(id: u64) -> Vec<stream_up::Message> {
     };
     let sending = streams.disks.send(
         &*streams.driver,
-        (InstanceId(id), whole),
+        (InstanceId(id), whole, None),
         up,
         ReceiverStream::new(down),
     );

@@ -4,59 +4,87 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::budget::{in_force, runway, threshold};
+use nube_present::budget::{in_force, or_warnings, runway, threshold};
 use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
 use nube_proto::v1::{
-    AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest,
-    SetPrepaidRequest,
+    AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest,
+    ListAccountsResponse, SetBudgetRequest, SetPrepaidRequest,
 };
 
-use self::args::{Budget as Verb, Credit};
+use self::args::{Amount, Budget as Verb, Credit, Set};
 use super::App;
-use crate::output::table::{Fields, Style};
+use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let budget = match verb {
         Verb::Show => get(&client).await?,
-        Verb::Delete => set(&client, 0, Vec::new()).await?,
+        Verb::Delete => set(&client, SetBudgetRequest::default()).await?,
         Verb::Set(args) => {
-            let warn = args.warn.into_iter().map(|it| (it, BudgetAction::Warn));
-            let refuse = args.refuse.map(|it| (it, BudgetAction::Refuse));
-            let stop = args.stop.map(|it| (it, BudgetAction::Stop));
-            let threshold = |(percent, action): (u32, BudgetAction)| BudgetThreshold {
-                percent,
-                action: action.into(),
-                reached: false,
+            let current = get(&client).await?;
+            let request = SetBudgetRequest {
+                monthly_nanos: args.monthly,
+                thresholds: merged(current.thresholds, &args),
+                // A repeated request must be the same as the first.
+                if_etag: if app.global.request_id.is_some() {
+                    String::new()
+                } else {
+                    current.etag
+                },
+                ..SetBudgetRequest::default()
             };
-            let thresholds = warn.chain(refuse).chain(stop).map(threshold);
-            set(&client, args.monthly, thresholds.collect()).await?
+            set(&client, request).await?
         }
     };
     app.output.message(&budget, |style| view(style, &budget))
+}
+
+/// The thresholds of each action are replaced only if that action is named.
+fn merged(mut all: Vec<BudgetThreshold>, args: &Set) -> Vec<BudgetThreshold> {
+    for (action, percents, is_removed) in [
+        (BudgetAction::Warn, args.warn.as_slice(), false),
+        (BudgetAction::Refuse, args.refuse.as_slice(), args.no_refuse),
+        (BudgetAction::Stop, args.stop.as_slice(), args.no_stop),
+    ] {
+        all.retain(|it| it.action() != action || percents.is_empty() && !is_removed);
+        all.extend(percents.iter().map(|percent| BudgetThreshold {
+            percent: *percent,
+            action: action.into(),
+            reached: false,
+        }));
+    }
+    all.iter_mut().for_each(|it| it.reached = false);
+    all.sort_by_key(|it| (it.percent, it.action));
+    or_warnings(&mut all);
+    all
 }
 
 pub async fn credit(app: &App, verb: Credit) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
-    let sign = if matches!(verb, Credit::Remove(_)) {
-        -1
-    } else {
-        1
+    let add = async |args: Amount, sign: i64, deleted: Option<String>| {
+        let request = AddCreditRequest {
+            request_id: request_id.clone(),
+            amount_nanos: sign * args.amount,
+            granted: args.granted,
+            note: args.note.unwrap_or_default(),
+            deleted_project_id: deleted.unwrap_or_default(),
+        };
+        call!(client, "credit", Service.add_credit(request))
     };
     let budget = match verb {
         Credit::Show => get(&client).await?,
-        Credit::Add(args) | Credit::Remove(args) => {
-            let request = AddCreditRequest {
-                request_id,
-                amount_nanos: sign * args.amount,
-                granted: args.granted,
-                note: args.note.unwrap_or_default(),
-            };
-            call!(client, "credit", Service.add_credit(request))?
+        Credit::List => {
+            let all = nube_client::bill::accounts(&client, "").await?;
+            return app.output.message(&all, |style| table(style, &all));
         }
+        Credit::Add(amount) => add(amount, 1, None).await?,
+        Credit::Remove {
+            amount,
+            deleted_project,
+        } => add(amount, -1, deleted_project).await?,
         Credit::Prepaid { mode } => {
             let prepaid = mode == "on";
             let request = SetPrepaidRequest {
@@ -73,17 +101,35 @@ async fn get(client: &Client) -> Result<Budget> {
     call!(client, "budget", Service.get_budget(GetBudgetRequest {}))
 }
 
-async fn set(
-    client: &Client,
-    monthly_nanos: i64,
-    thresholds: Vec<BudgetThreshold>,
-) -> Result<Budget> {
-    let request = SetBudgetRequest {
-        request_id: client.request_id(),
-        monthly_nanos,
-        thresholds,
-    };
+async fn set(client: &Client, mut request: SetBudgetRequest) -> Result<Budget> {
+    request.request_id = client.request_id();
     call!(client, "budget", Service.set_budget(request))
+}
+
+fn table(style: Style, all: &ListAccountsResponse) -> String {
+    let header = [
+        "PROJECT", "+ID", ">PAID", ">GRANTED", ">BALANCE", "", "NOTE",
+    ];
+    let mut table = Table::new(style, &header);
+    for account in &all.accounts {
+        let note = match account {
+            it if it.deleted => format!("deleted, {}", it.project_id),
+            it if !it.pending_buyer.is_empty() => "details await approval".to_owned(),
+            it if !it.buyer_problem.is_empty() => "details are wrong".to_owned(),
+            it if it.prepaid => "prepaid".to_owned(),
+            _ => String::new(),
+        };
+        table.row([
+            account.project_name.as_str().into(),
+            account.project_id.as_str().into(),
+            style.money(account.paid_credit_nanos).into(),
+            style.money(account.granted_credit_nanos).into(),
+            style.money(account.balance_nanos).into(),
+            all.currency.as_str().into(),
+            note.into(),
+        ]);
+    }
+    table.render_or("no project has credit or billing details")
 }
 
 fn view(style: Style, budget: &Budget) -> String {
@@ -113,4 +159,31 @@ fn view(style: Style, budget: &Budget) -> String {
     );
     fields.add("limit", in_force(budget));
     fields.render()
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn i10_thresholds_stay_unless_they_are_named() {
+        let set = |warn: &[u32], stop, no_stop| Set {
+            monthly: 70,
+            warn: warn.to_vec(),
+            refuse: None,
+            stop,
+            no_refuse: false,
+            no_stop,
+        };
+        let words = |all: &[BudgetThreshold]| Vec::from_iter(all.iter().map(threshold)).join(", ");
+        let first = merged(Vec::new(), &set(&[], Some(100), false));
+        for (args, expected) in [
+            (set(&[], None, false), "stop at 100%"),
+            (set(&[50], None, false), "warn at 50%, stop at 100%"),
+            (set(&[], Some(120), false), "stop at 120%"),
+            (set(&[], None, true), "warn at 80%, warn at 100%"),
+        ] {
+            assert_eq!(words(&merged(first.clone(), &args)), expected);
+        }
+    }
 }

@@ -41,6 +41,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 disk_mib: args.disk,
                 kind: kind.into(),
                 price_nanos_per_hour: args.price,
+                disk_iops: args.disk_iops.unwrap_or_default(),
+                disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),
             };
             call!(client, "create type", Service.create_instance_type(request))?
         }
@@ -74,6 +76,15 @@ async fn set_alias(app: &App, client: &Client, alias: String, name: String) -> R
     app.output.message(&done, |_| escape(&text))
 }
 
+fn disk_limits(size: &InstanceType) -> String {
+    let limits = [
+        (size.disk_iops, "IOPS"),
+        (size.disk_mib_per_second, "MiB/s"),
+    ];
+    let set = limits.iter().filter(|(limit, _)| *limit > 0);
+    Vec::from_iter(set.map(|(limit, unit)| format!("{limit} {unit}"))).join(", ")
+}
+
 fn table(style: Style, types: &[InstanceType]) -> String {
     let aliases = match types.iter().all(|it| it.aliases.is_empty()) {
         true => "+ALIASES",
@@ -90,6 +101,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
         "CURRENCY",
         aliases,
         "",
+        "+DISK LIMITS",
     ];
     let mut table = Table::new(style, &header);
     for size in types {
@@ -104,6 +116,7 @@ fn table(style: Style, types: &[InstanceType]) -> String {
             size.currency.as_str().into(),
             size.aliases.join(" ").into(),
             if size.retired { "retired" } else { "" }.into(),
+            disk_limits(size).into(),
         ]);
     }
     table.render_or("no instance types")

@@ -18,8 +18,9 @@ use nube_proto::v1::{
 use self::args::{Credit, Download, Format, Invoice as Verb};
 pub use self::details::get as details;
 use super::App;
-use crate::files;
+use crate::args::Confirm;
 use crate::output::table::{Style, Table, Tone, Value};
+use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -61,8 +62,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output.message(&details, |_| text)
         }
         Verb::Seller(args) => details::seller(app, &client, args).await,
-        Verb::Buyer(args) => details::buyer(app, &client, args.party).await,
+        Verb::Buyer(args) => details::buyer(app, &client, args).await,
         Verb::Vat { rate } => details::vat(app, &client, rate.0).await,
+        Verb::ExchangeRate { month, rate } => {
+            details::exchange_rate(app, &client, month, rate).await
+        }
+        Verb::NextNumber { number } => details::next_number(app, &client, number).await,
     }
 }
 
@@ -91,6 +96,11 @@ async fn get(client: &Client, invoice: String) -> Result<Invoice> {
 }
 
 async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
+    if args.amount.is_none() && !args.reissue {
+        let effect = "This credits all that is left of the invoice, which cannot be undone. --amount \
+                      credits a part, and --reissue replaces it.";
+        confirm::ask_at_terminal(Confirm { yes: args.yes }, effect, &args.number)?;
+    }
     let request = CreditInvoiceRequest {
         request_id: client.request_id(),
         number: args.number,
@@ -127,6 +137,8 @@ async fn download(client: &Client, args: Download) -> Result<()> {
     let invoice = Invoice {
         paid_at_ms: 0,
         credited_nanos: 0,
+        open_nanos: None,
+        overdue: false,
         ..get(client, args.invoice.clone()).await?
     };
     let (bytes, ending) = match args.format {
@@ -134,8 +146,10 @@ async fn download(client: &Client, args: Download) -> Result<()> {
             let read =
                 |path: &PathBuf| std::fs::read(path).context(format!("`{}`", path.display()));
             let font = args.font.as_ref().map(read).transpose()?;
-            let pdf = document::pdf(&invoice, font.as_deref());
-            (pdf.map_err(Error::failed)?, ".pdf")
+            (
+                nube_client::invoice::pdf(invoice.clone(), font).await?,
+                ".pdf",
+            )
         }
         Format::Ubl => (
             document::ubl(&invoice).map_err(Error::failed)?.into(),
@@ -193,6 +207,9 @@ fn show(invoice: &Invoice) -> String {
     if invoice.credited_nanos > 0 {
         let credited = document::rounded(invoice, invoice.credited_nanos);
         text += &format!("\ncredited since: {credited} without VAT\n");
+    }
+    if let (status, Some(false)) = document::status(invoice) {
+        text += &format!("\n{}\n", escape(&status));
     }
     text
 }

@@ -61,25 +61,59 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output
                 .message(&project, |style| details(style, &project))
         }
-        Verb::Delete { name, confirm } => {
-            // Confirm with the project's name even if an id was given.
-            let project = get(&client, name).await?;
-            let loss = format!("project {} and its network", project.name);
-            confirm::ask(confirm, &loss, &project.name)?;
-            let request = DeleteProjectRequest {
-                request_id: client.request_id(),
-                project: project.id.clone(),
-            };
-            let done = call!(
-                client,
-                "delete project",
-                ProjectServiceClient.delete_project(request)
-            )?;
-            let name = escape(&project.name);
-            let say = |_| format!("deleted project {name}; its usage and its bill stay\n");
-            app.output.message(&done, say)
-        }
+        Verb::Delete { name, confirm } => delete(app, &client, name, confirm).await,
     }
+}
+
+async fn delete(
+    app: &App,
+    client: &Client,
+    name: String,
+    confirm: crate::args::Confirm,
+) -> Result<()> {
+    // Confirm with the project's name even if an id was given.
+    let project = get(client, name).await?;
+    let credit = credit_left(client, &project).await?;
+    let left = credit
+        .as_ref()
+        .map(|it| format!(" ({it} of credit is left)"));
+    let loss = format!(
+        "project {}{} and its network",
+        project.name,
+        left.unwrap_or_default()
+    );
+    confirm::ask(confirm, &loss, &project.name)?;
+    let request = DeleteProjectRequest {
+        request_id: client.request_id(),
+        project: project.id.clone(),
+    };
+    let done = call!(
+        client,
+        "delete project",
+        ProjectServiceClient.delete_project(request)
+    )?;
+    let name = escape(&project.name);
+    let left = credit.map(|it| {
+        format!(
+            "{} of credit stays in `cloudctl credit list`\n",
+            escape(&it)
+        )
+    });
+    let left = left.unwrap_or_default();
+    let say = |_| format!("deleted project {name}; its usage and its bill stay\n{left}");
+    app.output.message(&done, say)
+}
+
+/// What remains once its usage is invoiced, if anything.
+async fn credit_left(client: &Client, project: &Project) -> Result<Option<String>> {
+    let all = match nube_client::bill::accounts(client, &project.id).await {
+        // A controller of 0.2.0 cannot tell.
+        Err(error) if error.is_unimplemented() => return Ok(None),
+        all => all?,
+    };
+    let balance = all.accounts.first().map(|it| it.balance_nanos);
+    let text = |nanos| format!("{} {}", nube_present::text::amount(nanos), all.currency);
+    Ok(balance.filter(|it| *it > 0).map(text))
 }
 
 async fn get(client: &Client, project: String) -> Result<Project> {

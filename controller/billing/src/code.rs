@@ -55,6 +55,21 @@ pub fn is_in_eu(country: &str) -> bool {
     is_in(EUROPEAN_UNION, country)
 }
 
+/// The national currency of a member state.
+#[must_use]
+pub fn currency_in_eu(country: &str) -> Option<&'static str> {
+    Some(match country {
+        "CZ" => "CZK",
+        "DK" => "DKK",
+        "HU" => "HUF",
+        "PL" => "PLN",
+        "RO" => "RON",
+        "SE" => "SEK",
+        _ if is_in_eu(country) => "EUR",
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

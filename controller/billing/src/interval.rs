@@ -14,11 +14,10 @@ use nube_types::{ProjectId, TimestampMs};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum EndReason {
-    /// A stop was committed.
+    /// It was stopped on request.
     #[n(0)]
     Stopped,
-    /// A delete request was committed. The tenant does not pay for the clean-up that
-    /// follows.
+    /// It was deleted. The tenant does not pay for the clean-up that follows.
     #[n(1)]
     DeleteRequested,
     /// The host was lost. The run ends at its last heartbeat, not when the loss was detected.

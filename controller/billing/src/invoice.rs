@@ -13,7 +13,7 @@ use crate::party::{Party, Seller, Vat};
 use crate::statement::{Charge, Item};
 use crate::terms::BASIS_POINTS;
 
-/// From 1, without gaps; 0 for a draft. Prints as `INV-000042`.
+/// From 1, without gaps unless the operator skips numbers; 0 for a draft. Prints as `INV-000042`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
 pub struct InvoiceNumber(#[n(0)] pub u64);
@@ -65,6 +65,42 @@ pub struct Correction {
     pub is_credit_note: bool,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ExchangeRate {
+    #[n(0)]
+    pub currency: String,
+    /// What one unit of the invoice's currency is worth in it.
+    #[n(1)]
+    pub rate: Nanos,
+}
+
+/// What the credit notes of one invoice add up to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Credited {
+    pub net: Nanos,
+    pub tax: Nanos,
+    pub prepaid: Nanos,
+}
+
+impl Credited {
+    #[must_use]
+    pub fn with(self, note: &Document) -> Self {
+        Self {
+            net: self.net.saturating_add(note.net()),
+            tax: self.tax.saturating_add(note.tax()),
+            prepaid: self.prepaid.saturating_add(note.prepaid),
+        }
+    }
+
+    /// What they take off the amount due.
+    #[must_use]
+    pub fn due(self) -> Nanos {
+        self.net
+            .saturating_add(self.tax)
+            .saturating_sub(self.prepaid)
+    }
+}
+
 /// Never changes once it has a number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Document {
@@ -94,6 +130,15 @@ pub struct Document {
     pub corrects: Option<Correction>,
     #[cbor(n(12), with = "minicbor::bytes")]
     pub previous_hash: [u8; 32],
+    /// The VAT of a credit note, if it is not that of its own net amount.
+    #[n(13)]
+    pub tax: Option<Nanos>,
+    /// For the VAT amount in the seller's national currency.
+    #[n(14)]
+    pub exchange_rate: Option<ExchangeRate>,
+    /// The previous document, if the numbers in between were issued before a restore.
+    #[n(15)]
+    pub follows: Option<InvoiceNumber>,
 }
 
 impl Document {
@@ -142,8 +187,48 @@ impl Document {
 
     #[must_use]
     pub fn tax(&self) -> Nanos {
-        let tax = scale(self.net(), self.vat.basis_points(), BASIS_POINTS);
+        self.tax.unwrap_or_else(|| self.tax_on(self.net()))
+    }
+
+    fn tax_on(&self, net: Nanos) -> Nanos {
+        let tax = scale(net, self.vat.basis_points(), BASIS_POINTS);
         round(tax, code::minor_unit(&self.currency))
+    }
+
+    /// In the currency of the exchange rate.
+    #[must_use]
+    pub fn national_tax(&self) -> Option<Nanos> {
+        let ExchangeRate { currency, rate } = self.exchange_rate.as_ref()?;
+        let exact = i128::from(self.tax().0) * i128::from(rate.0) / i128::from(Nanos::PER_UNIT);
+        let exact = Nanos(i64::try_from(exact).unwrap_or(i64::MAX));
+        Some(round(exact, code::minor_unit(currency)))
+    }
+
+    /// The amounts of a credit note for a part of this invoice's net amount. Each is what all notes
+    /// together owe, less what the earlier ones gave, so that their rounding does not add up.
+    #[must_use]
+    pub fn part(&self, earlier: Credited, amount: Nanos) -> Self {
+        let net = earlier.net.saturating_add(amount);
+        let tax = self.tax_on(net).saturating_sub(earlier.tax).max(Nanos(0));
+        let gross = net.saturating_add(earlier.tax).saturating_add(tax);
+        let prepaid = gross.saturating_sub(self.due()).min(self.prepaid);
+        let granted = match net == self.net() {
+            true => self.credit_used().granted,
+            false => Nanos(0),
+        };
+        let line = |charge, exact| Line {
+            item: Item { charge, exact },
+            amount: exact,
+        };
+        let mut lines = vec![line(Charge::Correction, amount.saturating_add(granted))];
+        lines.extend((granted.0 > 0).then(|| line(Charge::GrantedCredit, Nanos(-granted.0))));
+        let prepaid = prepaid.saturating_sub(earlier.prepaid);
+        Self {
+            lines,
+            tax: (tax != self.tax_on(amount)).then_some(tax),
+            prepaid: prepaid.clamp(Nanos(0), amount.saturating_add(tax)),
+            ..self.clone()
+        }
     }
 
     #[must_use]

@@ -26,11 +26,13 @@ pub mod line;
 pub mod month;
 pub mod party;
 pub mod price;
+pub mod quote;
 pub mod rate;
 pub mod round;
 pub mod statement;
 pub mod subject;
 pub mod terms;
+pub mod vat_id;
 pub mod verify;
 
 pub use day::{UtcDay, rfc3339};

@@ -2,12 +2,25 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::code;
 use crate::terms::BASIS_POINTS;
+use crate::{code, vat_id};
 
 /// Each invoice keeps a copy of every text.
 pub const TEXT_BYTES_MAX: usize = 200;
 const PAYMENT_DAYS_MAX: u32 = 365;
+/// Parts of member states that Article 6 of Directive 2006/112/EC excludes from VAT, by the start
+/// of their postal codes.
+const EXCLUDED: [(&str, &[&str], &str); 9] = [
+    ("DE", &["27498"], "Heligoland"),
+    ("DE", &["78266"], "Büsingen"),
+    ("ES", &["35", "38"], "the Canary Islands"),
+    ("ES", &["51"], "Ceuta"),
+    ("ES", &["52"], "Melilla"),
+    ("FI", &["22"], "Åland"),
+    ("FR", &["97", "984", "986", "987", "988"], "overseas France"),
+    ("GR", &["63086", "63087"], "Mount Athos"),
+    ("IT", &["22061", "23041"], "Campione and Livigno"),
+];
 
 /// A field and the rule that it breaks.
 pub type Broken = (&'static str, String);
@@ -31,6 +44,11 @@ pub struct Party {
     pub registration: String,
     #[n(7)]
     pub email: String,
+    /// The Peppol participant, as `SCHEME:ID`.
+    #[cbor(n(8), skip_if = "String::is_empty")]
+    pub endpoint: String,
+    #[cbor(n(9), skip_if = "String::is_empty")]
+    pub phone: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -43,6 +61,8 @@ pub struct Seller {
     pub payment_days: u32,
     #[n(3)]
     pub payment_terms: String,
+    #[cbor(n(4), skip_if = "String::is_empty")]
+    pub iban: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -81,6 +101,8 @@ impl Party {
             ("vat_id", &self.vat_id),
             ("registration", &self.registration),
             ("email", &self.email),
+            ("endpoint", &self.endpoint),
+            ("phone", &self.phone),
         ];
         for (field, text) in texts {
             check_text(field, text)?;
@@ -99,10 +121,50 @@ impl Party {
             && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
             && has_prefix(&id[..2]);
         if !id.is_empty() && !is_id {
-            let rule = format!("`{id}` must be a country prefix and digits, as in DE123456789");
+            let rule = format!("`{id}` must be a country prefix and digits, as in DE136695976");
             return Err(("vat_id", rule));
         }
+        let is_endpoint = self.endpoint.split_once(':').is_some_and(|(scheme, id)| {
+            let is_scheme = scheme.len() == 4 && scheme.bytes().all(|it| it.is_ascii_digit());
+            is_scheme && !id.is_empty() && !id.contains(' ')
+        });
+        if !self.endpoint.is_empty() && !is_endpoint {
+            let text = &self.endpoint;
+            let rule = format!("`{text}` must be a Peppol scheme and id, as in 9930:DE136695976");
+            return Err(("endpoint", rule));
+        }
         Ok(())
+    }
+
+    /// Checks the VAT ID's prefix, form and check digit, which [`Self::check`] does not.
+    pub fn check_vat_id(&self) -> Result<(), Broken> {
+        let id = &self.vat_id;
+        if id.is_empty() {
+            return Ok(());
+        }
+        let rule = |why| format!("`{id}` {why}; correct it, or leave it empty if there is none");
+        let checked = vat_id::check(id, &self.country, self.territory());
+        checked.map_err(|why| ("vat_id", rule(why)))
+    }
+
+    /// The country whose VAT applies at its address, or the name of a territory that is excluded.
+    #[must_use]
+    pub fn territory(&self) -> &str {
+        let digits: String = self.postal_code.matches(char::is_numeric).collect();
+        let excluded = EXCLUDED.iter().find(|(country, starts, _)| {
+            *country == self.country && starts.iter().any(|it| digits.starts_with(it))
+        });
+        match (self.country.as_str(), excluded) {
+            (_, Some((.., name))) => name,
+            ("MC", None) => "FR",
+            (country, None) => country,
+        }
+    }
+
+    /// Whether it has the full address that an invoice with VAT must show.
+    #[must_use]
+    pub fn has_address(&self) -> bool {
+        !self.street.is_empty() && !self.city.is_empty()
     }
 }
 
@@ -119,7 +181,19 @@ impl Seller {
         if self.vat_basis_points > 0 && self.party.vat_id.is_empty() {
             return Err(("vat_id", "required to charge VAT".to_owned()));
         }
+        if !self.iban.is_empty() && !vat_id::is_iban(&self.iban) {
+            let shown: String = self.iban.chars().take(40).collect();
+            let rule = format!("`{}` has a wrong form or check digit", shown.escape_debug());
+            return Err(("iban", rule));
+        }
         Ok(())
+    }
+
+    /// The currency in which its invoices must also state their VAT (Article 230 of the directive).
+    #[must_use]
+    pub fn tax_currency(&self, invoiced_in: &str) -> Option<&'static str> {
+        let national = code::currency_in_eu(self.party.territory());
+        national.filter(|it| *it != invoiced_in && !self.party.vat_id.is_empty())
     }
 }
 
@@ -127,12 +201,23 @@ impl Vat {
     /// `rate` is the operator's override for this buyer.
     #[must_use]
     pub fn between(seller: Option<&Seller>, buyer: Option<&Party>, rate: Option<u32>) -> Self {
+        Self::by_place(seller, buyer, rate, Party::territory)
+    }
+
+    /// `place` says where a party is.
+    #[must_use]
+    pub fn by_place(
+        seller: Option<&Seller>,
+        buyer: Option<&Party>,
+        rate: Option<u32>,
+        place: fn(&Party) -> &str,
+    ) -> Self {
         let Some(seller) = seller.filter(|seller| !seller.party.vat_id.is_empty()) else {
             return Self::NotSubject;
         };
-        let home = &seller.party.country;
-        match (buyer.filter(|buyer| buyer.country != *home), rate) {
-            (Some(buyer), None) if !code::is_in_eu(home) || !code::is_in_eu(&buyer.country) => {
+        let home = place(&seller.party);
+        match (buyer.filter(|buyer| place(buyer) != home), rate) {
+            (Some(buyer), None) if !code::is_in_eu(home) || !code::is_in_eu(place(buyer)) => {
                 Self::NotSubject
             }
             (Some(buyer), None) if !buyer.vat_id.is_empty() => Self::ReverseCharge,

@@ -310,13 +310,6 @@ impl PriceBook {
     }
 }
 
-/// The price that lists show per month: `HOURS_PER_MONTH` hours, without rounding.
-#[must_use]
-pub fn month_price(nanos_per_hour: u64) -> Nanos {
-    let nanos = u128::from(nanos_per_hour) * u128::from(HOURS_PER_MONTH);
-    Nanos(i64::try_from(nanos).unwrap_or(i64::MAX))
-}
-
 fn check_rules(rules: &Rules) -> Result<(), PriceError> {
     for (resource, terms) in &rules.terms {
         let checked = terms.check(Unit::of(resource));
@@ -391,7 +384,6 @@ mod test {
         );
         assert_eq!(book.price_at("n1.micro", TimestampMs(4)), None);
         assert_eq!(book.price_at("n9.none", TimestampMs(5)), None);
-        assert_eq!(month_price(2_000_000).to_string(), "1.460000000");
     }
 
     #[test]

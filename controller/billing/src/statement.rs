@@ -75,6 +75,64 @@ struct Window<'a> {
     to: u64,
 }
 
+/// A month, divided by its price versions.
+pub struct Windows<'a>(Vec<Window<'a>>);
+
+impl<'a> Windows<'a> {
+    #[must_use]
+    pub fn of(book: &'a PriceBook, month: UtcMonth) -> Self {
+        let (from, mut to) = (month.start().seconds(), month.end().seconds());
+        let mut windows = Vec::new();
+        for version in book.during(month).iter().rev() {
+            let from = version.effective_from.0.div_ceil(1000).clamp(from, to);
+            windows.insert(0, Window { version, from, to });
+            to = from;
+        }
+        Self(windows)
+    }
+
+    /// The number of each window's price version.
+    pub fn versions(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().map(|window| window.version.version)
+    }
+
+    /// What an interval is charged for in each window.
+    pub fn quantities(
+        &self,
+        interval: &UsageInterval,
+        as_of: TimestampMs,
+    ) -> impl Iterator<Item = u64> {
+        let (start, end) = (interval.start_second(), interval.end_second(as_of));
+        self.0.iter().map(move |window| {
+            let mut seconds = end.min(window.to).saturating_sub(start.max(window.from));
+            if (window.from..window.to).contains(&start) && interval.subject.unit() == Unit::Second
+            {
+                seconds += u64::from(window.version.minimum_seconds).saturating_sub(end - start);
+            }
+            seconds.saturating_mul(interval.size)
+        })
+    }
+
+    /// The nano-units above the monthly cap in each window, for one subject's seconds in each.
+    pub fn excess(
+        &self,
+        resource: &str,
+        seconds: impl Iterator<Item = u64>,
+    ) -> impl Iterator<Item = i64> {
+        let mut charged = 0_i64;
+        self.0.iter().zip(seconds).map(move |(window, seconds)| {
+            let price = window.version.entries.get(resource).copied().unwrap_or(0);
+            let cost = price_of(seconds, price, Unit::Second).amount.0;
+            let allowed = match i64::try_from(window.version.terms(resource).monthly_cap) {
+                Ok(cap @ 1..) => cost.min((cap - charged).max(0)),
+                _ => cost,
+            };
+            charged = charged.saturating_add(allowed);
+            cost - allowed
+        })
+    }
+}
+
 /// One resource in one window.
 #[derive(Clone, Copy, Default)]
 struct Sum {
@@ -95,7 +153,7 @@ struct Resource<'a> {
 pub struct Meter<'a> {
     project: ProjectId,
     as_of: TimestampMs,
-    windows: Vec<Window<'a>>,
+    windows: Windows<'a>,
     resources: Vec<Resource<'a>>,
     subject: Option<Subject>,
 }
@@ -109,17 +167,10 @@ impl<'a> Meter<'a> {
         month: UtcMonth,
         as_of: TimestampMs,
     ) -> Self {
-        let (from, mut to) = (month.start().seconds(), month.end().seconds());
-        let mut windows = Vec::new();
-        for version in book.during(month).iter().rev() {
-            let from = version.effective_from.0.div_ceil(1000).clamp(from, to);
-            windows.insert(0, Window { version, from, to });
-            to = from;
-        }
         Self {
             project,
             as_of,
-            windows,
+            windows: Windows::of(book, month),
             resources: Vec::new(),
             subject: None,
         }
@@ -130,16 +181,9 @@ impl<'a> Meter<'a> {
         if self.subject.replace(interval.subject) != Some(interval.subject) {
             self.apply_caps();
         }
-        let (start, end) = (interval.start_second(), interval.end_second(self.as_of));
         let resource = self.resource(&interval.resource);
         let Resource { has_cap, sums, .. } = &mut self.resources[resource];
-        for (window, sum) in self.windows.iter().zip(sums) {
-            let mut seconds = end.min(window.to).saturating_sub(start.max(window.from));
-            if (window.from..window.to).contains(&start) && interval.subject.unit() == Unit::Second
-            {
-                seconds += u64::from(window.version.minimum_seconds).saturating_sub(end - start);
-            }
-            let quantity = seconds.saturating_mul(interval.size);
+        for (quantity, sum) in self.windows.quantities(interval, self.as_of).zip(sums) {
             sum.quantity = sum.quantity.saturating_add(quantity);
             if *has_cap {
                 sum.own = sum.own.saturating_add(quantity);
@@ -147,14 +191,39 @@ impl<'a> Meter<'a> {
         }
     }
 
-    /// Adds traffic of this month.
-    pub fn add_traffic(&mut self, price_version: u32, bytes_out: u64) {
-        let resource = self.resource(INTERNET_OUT);
-        for (window, sum) in self.windows.iter().zip(&mut self.resources[resource].sums) {
-            if window.version.version == price_version {
-                sum.quantity = sum.quantity.saturating_add(bytes_out);
+    /// Adds a subject's last interval, when [`Self::add_sum`] has added the others. `earlier` gives
+    /// their seconds of the same resource under a price version.
+    pub fn add_last(&mut self, interval: &'a UsageInterval, earlier: impl Fn(u32) -> u64) {
+        self.add(interval);
+        let resource = self.resource(&interval.resource);
+        let Resource { has_cap, sums, .. } = &mut self.resources[resource];
+        if *has_cap {
+            let seconds: Vec<_> = self.windows.versions().map(earlier).collect();
+            let counted = self
+                .windows
+                .excess(&interval.resource, seconds.iter().copied());
+            for ((sum, seconds), counted) in sums.iter_mut().zip(&seconds).zip(counted) {
+                sum.own = sum.own.saturating_add(*seconds);
+                sum.excess = sum.excess.saturating_sub(counted);
             }
         }
+    }
+
+    /// Adds a quantity of this month, and the nano-units that caps take off it.
+    pub fn add_sum(&mut self, resource: &'a str, price_version: u32, quantity: u64, excess: i64) {
+        let resource = self.resource(resource);
+        let sums = &mut self.resources[resource].sums;
+        for (version, sum) in self.windows.versions().zip(sums) {
+            if version == price_version {
+                sum.quantity = sum.quantity.saturating_add(quantity);
+                sum.excess = sum.excess.saturating_add(excess);
+            }
+        }
+    }
+
+    /// Adds traffic of this month.
+    pub fn add_traffic(&mut self, price_version: u32, bytes_out: u64) {
+        self.add_sum(INTERNET_OUT, price_version, bytes_out, 0);
     }
 
     fn resource(&mut self, name: &'a str) -> usize {
@@ -163,8 +232,8 @@ impl<'a> Meter<'a> {
             let has_cap = |window: &Window<'_>| window.version.terms(name).monthly_cap > 0;
             self.resources.push(Resource {
                 name,
-                has_cap: self.windows.iter().any(has_cap),
-                sums: vec![Sum::default(); self.windows.len()],
+                has_cap: self.windows.0.iter().any(has_cap),
+                sums: vec![Sum::default(); self.windows.0.len()],
             });
             self.resources.len() - 1
         })
@@ -173,17 +242,13 @@ impl<'a> Meter<'a> {
     /// Ends the current subject.
     fn apply_caps(&mut self) {
         for resource in self.resources.iter_mut().filter(|it| it.has_cap) {
-            let mut charged = 0_i64;
-            for (Window { version, .. }, sum) in self.windows.iter().zip(&mut resource.sums) {
-                let own = std::mem::take(&mut sum.own);
-                let price = version.entries.get(resource.name).copied().unwrap_or(0);
-                let cost = price_of(own, price, Unit::Second).amount.0;
-                let allowed = match i64::try_from(version.terms(resource.name).monthly_cap) {
-                    Ok(cap @ 1..) => cost.min((cap - charged).max(0)),
-                    _ => cost,
-                };
-                charged = charged.saturating_add(allowed);
-                sum.excess = sum.excess.saturating_add(cost - allowed);
+            let own = resource
+                .sums
+                .iter_mut()
+                .map(|it| std::mem::take(&mut it.own));
+            let excess: Vec<_> = self.windows.excess(resource.name, own).collect();
+            for (sum, excess) in resource.sums.iter_mut().zip(excess) {
+                sum.excess = sum.excess.saturating_add(excess);
             }
         }
     }
@@ -218,7 +283,7 @@ impl<'a> Meter<'a> {
         let unit = Unit::of(resource.name);
         let mut by_price: BTreeMap<u64, u64> = BTreeMap::new();
         let mut before = 0;
-        for (Window { version, .. }, sum) in self.windows.iter().zip(&resource.sums) {
+        for (Window { version, .. }, sum) in self.windows.0.iter().zip(&resource.sums) {
             let Some(price) = version.entries.get(resource.name) else {
                 continue;
             };

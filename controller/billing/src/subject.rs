@@ -5,7 +5,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
-use nube_types::{AddressId, BackupId, ImageId, InstanceId, KeyBytes, SnapshotId, VolumeId};
+use nube_types::{
+    AddressId, BackupId, ImageId, InstanceId, KeyBytes, ProjectId, SnapshotId, VolumeId,
+};
 
 use crate::round::Unit;
 
@@ -25,6 +27,8 @@ pub const RESOURCES: [&str; 5] = [ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT];
 
 /// The disk of an instance is written as this prefix and the digits of the instance's id.
 const DISK_PREFIX: &str = "disk-";
+/// Likewise for the kept files of a project.
+const KEPT_PREFIX: &str = "kept-";
 
 /// What is billed. Append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -45,6 +49,9 @@ pub enum Subject {
     Volume(#[n(0)] VolumeId),
     #[n(6)]
     Backup(#[n(0)] BackupId),
+    /// Files that a project still needs, and that no billed image, snapshot or backup has.
+    #[n(7)]
+    Kept(#[n(0)] ProjectId),
 }
 
 impl Subject {
@@ -59,7 +66,8 @@ impl Subject {
             | Self::Image(_)
             | Self::Snapshot(_)
             | Self::Volume(_)
-            | Self::Backup(_) => Unit::MibSecond,
+            | Self::Backup(_)
+            | Self::Kept(_) => Unit::MibSecond,
         }
     }
 
@@ -72,7 +80,8 @@ impl Subject {
             | Self::Image(_)
             | Self::Snapshot(_)
             | Self::Volume(_)
-            | Self::Backup(_) => None,
+            | Self::Backup(_)
+            | Self::Kept(_) => None,
         }
     }
 }
@@ -87,6 +96,7 @@ impl KeyBytes for Subject {
             Self::Snapshot(id) => (4, id.0),
             Self::Volume(id) => (5, id.0),
             Self::Backup(id) => (6, id.0),
+            Self::Kept(id) => (7, id.0),
         };
         bytes.push(kind);
         number.append_to(bytes);
@@ -139,6 +149,7 @@ impl fmt::Display for Subject {
             Self::Snapshot(id) => id.fmt(f),
             Self::Volume(id) => id.fmt(f),
             Self::Backup(id) => id.fmt(f),
+            Self::Kept(id) => write!(f, "{KEPT_PREFIX}{}", id.hex()),
         }
     }
 }
@@ -152,6 +163,11 @@ impl FromStr for Subject {
             return format!("{}{digits}", InstanceId::PREFIX)
                 .parse()
                 .map(Self::Disk);
+        }
+        if let Some(digits) = text.strip_prefix(KEPT_PREFIX) {
+            return format!("{}{digits}", ProjectId::PREFIX)
+                .parse()
+                .map(Self::Kept);
         }
         let address = text.parse().map(Self::Address);
         let image = || text.parse().map(Self::Image);
@@ -180,6 +196,7 @@ mod test {
             Subject::Snapshot(SnapshotId(7)),
             Subject::Volume(VolumeId(7)),
             Subject::Backup(BackupId(7)),
+            Subject::Kept(ProjectId(7)),
         ];
         let mut keys = Vec::new();
         for subject in all {

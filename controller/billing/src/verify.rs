@@ -33,10 +33,10 @@ pub enum TransitionKind {
     /// The instance was committed as running. A run starts, unless one is already open.
     #[n(0)]
     Started,
-    /// A stop was committed: the run ends.
+    /// The guest has stopped: the run ends.
     #[n(1)]
     Stopped,
-    /// A delete request was committed: the run ends, even if the guest still runs.
+    /// The resource was deleted: the run ends.
     #[n(2)]
     DeleteRequested,
     /// The host was lost: the run ended at its last heartbeat.
@@ -53,6 +53,25 @@ pub enum TransitionKind {
     /// The storage size changed: its run ends, and the next one starts.
     #[n(5)]
     Resized,
+    /// The guest outlasted the time that is billed after a stop: the run ended with that time.
+    #[n(6)]
+    Overran {
+        #[n(0)]
+        until: TimestampMs,
+    },
+    /// The run of the previous boot ended at this time, and the next one starts.
+    #[n(7)]
+    Restarted {
+        #[n(0)]
+        ended: TimestampMs,
+    },
+}
+
+impl TransitionKind {
+    #[must_use]
+    pub fn starts_a_run(self) -> bool {
+        matches!(self, Self::Started | Self::Resized | Self::Restarted { .. })
+    }
 }
 
 /// What one committed entry did to one subject. An entry may affect many subjects, which then have

@@ -1,11 +1,13 @@
 //! Serves one HTTP request: limits, authentication, the action, and the response's envelope.
 
+use std::net::IpAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use tokio::sync::Semaphore;
+use nube_types::Queue;
 use uuid::Uuid;
 
 use crate::call::Call;
@@ -19,8 +21,9 @@ use crate::{Keys, Refused, actions};
 const BODY_BYTES_MAX: usize = 256 << 10;
 const SMALL_BODY_BYTES: u64 = 16 << 10;
 const BODY_WAIT: Duration = Duration::from_secs(10);
-/// Bounds the memory of bodies whose signature is not verified yet.
-static LARGE_BODIES: Semaphore = Semaphore::const_new(64);
+/// Bounds the memory of bodies whose signature is not verified yet. The listener puts the address
+/// into each request.
+static LARGE_BODIES: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(48, 16));
 
 /// The console has no form at `/`, and no parameter `Action`.
 pub fn is_for_endpoint<B>(request: &Request<B>) -> bool {
@@ -68,7 +71,7 @@ pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
     response
 }
 
-async fn read(body: Body) -> Result<axum::body::Bytes> {
+async fn read(body: Body, address: Option<IpAddr>) -> Result<axum::body::Bytes> {
     let is_small = body
         .size_hint()
         .upper()
@@ -76,7 +79,7 @@ async fn read(body: Body) -> Result<axum::body::Bytes> {
     let reading = async {
         let _turn = match is_small {
             true => None,
-            false => LARGE_BODIES.acquire().await.ok(),
+            false => Some(LARGE_BODIES.take(address).await),
         };
         axum::body::to_bytes(body, BODY_BYTES_MAX).await
     };
@@ -115,7 +118,7 @@ async fn answer(
     envelope: &mut Envelope,
 ) -> Result<Xml> {
     // Read first: a response before the end of the body can reach the client as a reset.
-    let body = read(body).await?;
+    let body = read(body, request.extensions.get().copied()).await?;
     let signature = Signature::read(request, jiff::Timestamp::now())?;
     envelope.is_sts = signature.service != "ec2";
     let key = signature
@@ -169,5 +172,28 @@ impl Envelope {
                 xml! { Errors: xml! { Error: error }, RequestID: id }.document("Response", None)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn g12_unfinished_bodies_of_one_address_delay_no_other() {
+        let [flooder, other] = [1, 2].map(|it| Some(IpAddr::from([192, 0, 2, it])));
+        let endless = || Body::from_stream(futures::stream::pending::<std::io::Result<Vec<u8>>>());
+        let mut flood: Vec<_> = (0..200)
+            .map(|_| Box::pin(read(endless(), flooder)))
+            .collect();
+        assert!(flood.iter_mut().all(|it| it.now_or_never().is_none()));
+        let is_read = |from| {
+            read(vec![0; 100 << 10].into(), from)
+                .now_or_never()
+                .is_some()
+        };
+        assert!(is_read(other) && !is_read(flooder));
     }
 }

@@ -107,7 +107,7 @@ fn warm(state: &State) -> Vec<&Image> {
     let default = state.cluster.map(|it| it.default_project);
     let is_likely = |it: &&Image| {
         let is_offered = it.public || Some(it.spec.project) == default;
-        is_offered && it.spec.clones_of.is_none() && machine::can_wait(&it.spec.cmdline)
+        is_offered && it.is_billed() && machine::can_wait(&it.spec.cmdline)
     };
     let mut images: Vec<&Image> = state.images.iter().filter(is_likely).collect();
     images.sort_by_key(|it| Reverse((it.spec.project, it.name(), it.edition)));
@@ -161,6 +161,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
     let own = subnet::around(state, network, instance.address);
     let range = own.map_or(network.range(), |it| it.range);
     let root = volume::root_of(state, instance.id);
+    let size = state.instance_types.get(&instance.instance_type);
+    let limits = size.and_then(|it| it.disk_limits).unwrap_or_default();
     Some(InstanceSpec {
         hostname: instance.name.to_string(),
         project_id: instance.project.to_string(),
@@ -197,6 +199,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
         hardware: instance.hardware.map(Into::into),
         uefi_variables: hardware::boot_of(state, instance).uefi_variables.into(),
+        disk_iops: limits.iops,
+        disk_mib_per_second: limits.mib_per_s,
     })
 }
 

@@ -241,11 +241,15 @@ impl AccessKeyService for Service {
         let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, &reference))?;
         let text = "this controller serves no EC2 endpoint; the operator can set `console_listen`";
         let endpoint = self.0.config.console_url();
+        let endpoint_url =
+            endpoint.ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?;
+        if caller.access_key != Some(key.id) && version::of(&state) >= version::ACCOUNTING {
+            mutate::submit(&self.0, &caller, Command::RevealAwsSecret(key.id), true).await?;
+        }
         Ok(Response::new(v1::AwsCredentials {
             access_key_id: key.id.to_string(),
             secret_access_key: self.0.secret.signing_secret(key),
-            endpoint_url: endpoint
-                .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?,
+            endpoint_url,
             region: nube_ec2::REGION.to_owned(),
         }))
     }

@@ -2,11 +2,13 @@
 
 mod feed;
 mod report;
+mod storage;
+mod usage;
 mod verify;
 
 use std::ops::Range;
 
-use nube_billing::{LineId, RatedLine, Subject, UsageInterval, UtcDay, UtcMonth, statement};
+use nube_billing::{LineId, RatedLine, Subject, UtcDay, UtcMonth, statement};
 use nube_proto::v1;
 use nube_proto::v1::billing_service_server::BillingService;
 use nube_state::State;
@@ -19,7 +21,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::convert::billing as convert;
-use crate::wire::{field, page, status};
+use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -64,22 +66,6 @@ fn bill(ledger: Ledger<'_>, range: Range<TimestampMs>, only: Option<InstanceId>)
         revision: ledger.state.index,
         adjustment_nanos: only.map_or_else(|| adjustment(ledger, &range, &rated).0, |_| 0),
     }
-}
-
-fn usage(
-    ledger: Ledger<'_>,
-    asked: &v1::ListUsageRequest,
-) -> Result<v1::ListUsageResponse, Status> {
-    let key = |interval: &UsageInterval| RunKey(interval.subject, interval.run);
-    let (state, all) = (ledger.state, ledger.intervals().into_iter());
-    let (page, next_page_token) = page::cut(all, key, asked.page_size, &asked.page_token)?;
-    let intervals = page.into_iter().map(|row| convert::interval(state, row));
-    Ok(v1::ListUsageResponse {
-        intervals: intervals.collect(),
-        next_page_token,
-        as_of_ms: state.time.0,
-        revision: state.index,
-    })
 }
 
 impl Service {
@@ -156,11 +142,20 @@ impl BillingService for Service {
     ) -> Result<Response<v1::ListUsageResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let (state, project) = (self.0.read().await?, caller.project);
-        let work = move |reader: &mut Reader<'_>| {
-            reader.ledger(project, TimestampMs(0), |ledger| usage(ledger, &message))?
-        };
+        let work = move |reader: &mut Reader<'_>| usage::page(reader, project, &message);
         let page = with_reader(&self.0, &caller, state, work).await?;
         Ok(Response::new(page))
+    }
+
+    async fn check_storage(
+        &self,
+        _: Request<v1::CheckStorageRequest>,
+    ) -> Result<Response<v1::StorageCheck>, Status> {
+        // Read first: a file is stored before the state refers to it.
+        let state = self.0.read().await?;
+        let stored = self.0.blobs.sizes().await;
+        let stored = stored.map_err(|error| status::blob_status("store", &error))?;
+        Ok(Response::new(storage::compare(&state, &stored)))
     }
 
     async fn get_report(
@@ -220,25 +215,4 @@ fn deleted_instance(
         return Err(status::invalid("instance", rule));
     }
     Ok(ids.first().copied())
-}
-
-/// A ledger row as a page token.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RunKey(Subject, u32);
-
-impl std::fmt::Display for RunKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.0, self.1)
-    }
-}
-
-impl std::str::FromStr for RunKey {
-    type Err = ();
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let (subject, run) = text.split_once('/').ok_or(())?;
-        Ok(Self(
-            subject.parse().map_err(|_| ())?,
-            run.parse().map_err(|_| ())?,
-        ))
-    }
 }

@@ -1,15 +1,12 @@
 //! The budget service, and how long a project's money lasts.
 
-use nube_billing::invoice::scale;
-use nube_billing::round::price_of;
-use nube_billing::terms::BASIS_POINTS;
 use nube_billing::{Subject, UtcMonth, party};
 use nube_proto::v1;
 use nube_proto::v1::budget_service_server::BudgetService;
 use nube_state::budget::{self, Action, Budget, Threshold};
 use nube_state::command::AddCredit;
-use nube_state::ledger::{self, Ledger};
-use nube_state::{Command, DesiredState, InstanceState, State, account, usage};
+use nube_state::ledger::{Ledger, totals};
+use nube_state::{Account, Command, DesiredState, InstanceState, Kind, State, account, invoice};
 use nube_types::limits::THRESHOLDS_PER_BUDGET_MAX;
 use nube_types::{Nanos, ProjectId};
 use tonic::{Request, Response, Status};
@@ -19,7 +16,9 @@ use crate::archive::{Reader, with_reader};
 use crate::auth::{self, Caller, Permit};
 use crate::context::SharedContext;
 use crate::replica::view::View;
-use crate::wire::{convert, status};
+use crate::wire::{convert, page, status};
+
+const ETAG_BYTES: usize = 8;
 
 pub struct Service(pub SharedContext);
 
@@ -47,32 +46,73 @@ fn thresholds(given: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
         .iter()
         .map(threshold)
         .collect::<Result<Vec<_>, Status>>()?;
-    if all.is_empty() {
-        let action = Action::Warn;
-        all.extend([80, 100].map(|percent| Threshold { percent, action }));
-    }
     all.sort();
     all.dedup();
     Ok(all)
 }
 
-/// After the discount. It includes instances that are about to run, and `more` at list prices.
-fn hourly_cost(state: &State, project: ProjectId, more: Nanos) -> Nanos {
+/// The new budget, or `None` to remove it.
+fn wanted(
+    state: &State,
+    project: ProjectId,
+    asked: &v1::SetBudgetRequest,
+) -> Result<Option<Budget>, Status> {
+    let current = state
+        .accounts
+        .get(&project)
+        .and_then(|it| it.budget.as_ref());
+    if !matches!(
+        hex::decode(&asked.if_etag).map(|it| it.len()),
+        Ok(0 | ETAG_BYTES)
+    ) {
+        return Err(status::invalid(
+            "if_etag",
+            "the `etag` of a budget, or empty",
+        ));
+    }
+    if !asked.if_etag.is_empty() && asked.if_etag != etag(current) {
+        return Err(status::changed(
+            "the budget was changed meanwhile; read it again",
+        ));
+    }
+    let mut thresholds = thresholds(&asked.thresholds)?;
+    // Thresholds without an amount are a mistake, not a request to remove the budget.
+    if thresholds.is_empty() {
+        if asked.monthly_nanos == 0 {
+            return Ok(None);
+        }
+        let action = Action::Warn;
+        let warnings = [80, 100].map(|percent| Threshold { percent, action });
+        thresholds = current.map_or(warnings.into(), |it| it.thresholds.clone());
+    }
+    let monthly = Nanos(asked.monthly_nanos);
+    Ok(Some(Budget {
+        monthly,
+        thresholds,
+    }))
+}
+
+fn etag(budget: Option<&Budget>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&budget.map_or(0, |it| it.monthly.0).to_be_bytes());
+    for threshold in budget.into_iter().flat_map(|it| &it.thresholds) {
+        hasher.update(&threshold.percent.to_be_bytes());
+        hasher.update(threshold.action.word().as_bytes());
+    }
+    hex::encode(&hasher.finalize().as_bytes()[..ETAG_BYTES])
+}
+
+/// After the discount. It includes instances that are about to run.
+fn hourly_cost(state: &State, project: ProjectId) -> Nanos {
+    let quote = convert::quote(state, project);
     let instances = state.instances_of(project, None);
     let running = instances
         .filter(|it| it.desired == DesiredState::Running && it.state != InstanceState::Failed)
-        .map(|it| Nanos(convert::price(state, &it.instance_type, state.time)));
-    let held = ledger::subjects(state, project)
-        .filter(|subject| !matches!(subject, Subject::Instance(_)))
-        .filter_map(|subject| usage::newest(state, subject).filter(|run| run.is_open()))
-        .map(|run| {
-            let price = state.prices.price_at(&run.resource, state.time);
-            let (quantity, price) = (run.size.saturating_mul(3_600), price.map_or(0, |it| it.1));
-            price_of(quantity, price, run.subject.unit()).amount
-        });
-    let version = state.prices.version_at(state.time);
-    let share = BASIS_POINTS - version.map_or(0, |version| version.discount(project));
-    scale(running.chain(held).chain([more]).sum(), share, BASIS_POINTS)
+        .map(|it| quote.hourly(&it.instance_type, 1));
+    let held = totals::open_runs(state, project)
+        .filter(|run| !matches!(run.subject, Subject::Instance(_)))
+        .map(|run| quote.hourly(&run.resource, run.size));
+    running.chain(held).sum()
 }
 
 /// The limit that acts most strongly, and of those the soonest. `more` is an added hourly cost.
@@ -91,7 +131,7 @@ pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runw
         Some((strongest.action, left, false))
     });
     of_credit.or(of_budget)?;
-    let Nanos(hourly) = hourly_cost(state, project, more);
+    let Nanos(hourly) = hourly_cost(state, project).saturating_add(more);
     let limits = of_credit.into_iter().chain(of_budget);
     let limits = limits.map(|(limit, Nanos(left), is_credit)| {
         let seconds = (i128::from(left.max(0)) * 3_600).checked_div(hourly.into());
@@ -125,22 +165,90 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         thresholds: thresholds.map(threshold).collect(),
         spent_nanos: budget::spent(state, project, month).0,
         forecast_nanos: Ledger::live(state, project).forecast().0,
-        cost_nanos_per_hour: hourly_cost(state, project, Nanos(0)).0,
+        cost_nanos_per_hour: hourly_cost(state, project).0,
         in_force: budget::in_force(state, project).map_or(0, |it| action(it).into()),
         paid_credit_nanos: credit.paid.0,
         granted_credit_nanos: credit.granted.0,
-        balance_nanos: credit
-            .balance(account.vat(state), budget::uninvoiced(state, project))
-            .0,
+        balance_nanos: balance(state, &account).0,
         prepaid: account.is_prepaid,
         runway: runway(state, project, Nanos(0)),
         as_of_ms: state.time.0,
+        etag: etag(budget),
     }
 }
 
+fn balance(state: &State, account: &Account) -> Nanos {
+    let used = budget::uninvoiced(state, account.project);
+    account.credit.balance(account.vat(state), used)
+}
+
+fn listed(state: &State, account: &Account) -> v1::Account {
+    let project = account.project;
+    let checked = account
+        .buyer
+        .as_ref()
+        .map_or(Ok(()), |it| it.check_vat_id());
+    let buyer_problem = match checked {
+        Err((_, rule)) => rule,
+        Ok(()) if invoice::vat::lacks_address(state, project) => {
+            "it has no street or city".to_owned()
+        }
+        Ok(()) => String::new(),
+    };
+    let pending = account
+        .pending_buyer
+        .as_ref()
+        .map(|it| format!("{} {}", it.country, it.vat_id));
+    v1::Account {
+        project_id: project.to_string(),
+        project_name: account::project_name(state, project),
+        deleted: state.projects.get(&project).is_none(),
+        paid_credit_nanos: account.credit.paid.0,
+        granted_credit_nanos: account.credit.granted.0,
+        balance_nanos: balance(state, account).0,
+        prepaid: account.is_prepaid,
+        pending_buyer: pending.unwrap_or_default().trim_end().to_owned(),
+        buyer_problem,
+    }
+}
+
+fn accounts(
+    state: &State,
+    asked: &v1::ListAccountsRequest,
+) -> Result<v1::ListAccountsResponse, Status> {
+    let only = project_id("project_id", &asked.project_id)?;
+    let first = only
+        .or(page::after(&asked.page_token)?)
+        .unwrap_or(ProjectId(0));
+    let all = state.accounts.range_from(first);
+    let all = all.take_while(|it| only.is_none_or(|only| only == it.project));
+    let (page, next_page_token) =
+        page::cut(all, |it| it.project, asked.page_size, &asked.page_token)?;
+    Ok(v1::ListAccountsResponse {
+        accounts: page.into_iter().map(|it| listed(state, it)).collect(),
+        next_page_token,
+        revision: state.index,
+        currency: state.prices.currency.clone(),
+    })
+}
+
+fn project_id(field: &str, text: &str) -> Result<Option<ProjectId>, Status> {
+    let id = (!text.is_empty()).then(|| text.parse()).transpose();
+    id.map_err(|_| {
+        status::invalid(
+            field,
+            "the id of a project, as `cloudctl credit list` shows it",
+        )
+    })
+}
+
 impl Service {
-    async fn show(&self, caller: &Caller, state: View) -> Result<Response<v1::Budget>, Status> {
-        let project = caller.project;
+    async fn show(
+        &self,
+        caller: &Caller,
+        project: ProjectId,
+        state: View,
+    ) -> Result<Response<v1::Budget>, Status> {
         let work = move |reader: &mut Reader<'_>| Ok(show(reader.state, project));
         with_reader(&self.0, caller, state, work)
             .await
@@ -151,10 +259,10 @@ impl Service {
         &self,
         permit: &Permit,
         change: &Change<T>,
-        command: Command,
+        command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Result<Response<v1::Budget>, Status> {
-        let done = mutate(&self.0, change, permit, |_| Ok(command.clone())).await?;
-        self.show(permit, done.state).await
+        let done = mutate(&self.0, change, permit, command).await?;
+        self.show(permit, permit.project, done.state).await
     }
 }
 
@@ -165,7 +273,8 @@ impl BudgetService for Service {
         request: Request<v1::GetBudgetRequest>,
     ) -> Result<Response<v1::Budget>, Status> {
         let caller = auth::caller(&request)?;
-        self.show(&caller, self.0.read().await?).await
+        self.show(&caller, caller.project, self.0.read().await?)
+            .await
     }
 
     async fn set_budget(
@@ -173,14 +282,24 @@ impl BudgetService for Service {
         request: Request<v1::SetBudgetRequest>,
     ) -> Result<Response<v1::Budget>, Status> {
         let (permit, change) = mutate::take(request)?;
-        let budget = Budget {
-            monthly: Nanos(change.monthly_nanos),
-            thresholds: thresholds(&change.thresholds)?,
+        let project = permit.project;
+        let set = |state: &State| {
+            Ok(Command::SetBudget(
+                project,
+                wanted(state, project, &change)?,
+            ))
         };
-        // Thresholds without an amount are a mistake, not a request to remove the budget.
-        let is_removal = change.monthly_nanos == 0 && change.thresholds.is_empty();
-        let command = Command::SetBudget(permit.project, (!is_removal).then_some(budget));
-        self.change(&permit, &change, command).await
+        self.change(&permit, &change, set).await
+    }
+
+    async fn list_accounts(
+        &self,
+        request: Request<v1::ListAccountsRequest>,
+    ) -> Result<Response<v1::ListAccountsResponse>, Status> {
+        let (caller, message) = auth::take(request)?;
+        let work = move |reader: &mut Reader<'_>| accounts(reader.state, &message);
+        let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
+        Ok(Response::new(page))
     }
 
     async fn add_credit(
@@ -189,13 +308,21 @@ impl BudgetService for Service {
     ) -> Result<Response<v1::Budget>, Status> {
         let (permit, change) = mutate::take(request)?;
         party::check_text("note", &change.note).map_err(super::invoice::broken)?;
-        let command = Command::AddCredit(AddCredit {
-            project: permit.project,
-            amount: Nanos(change.amount_nanos),
-            is_granted: change.granted,
-            note: change.note.clone(),
-        });
-        self.change(&permit, &change, command).await
+        let deleted = project_id("deleted_project_id", &change.deleted_project_id)?;
+        let project = deleted.unwrap_or(permit.project);
+        let add = |state: &State| {
+            if deleted.is_some_and(|it| state.accounts.get(&it).is_none()) {
+                return Err(status::not_found(Kind::Project, &change.deleted_project_id));
+            }
+            Ok(Command::AddCredit(AddCredit {
+                project,
+                amount: Nanos(change.amount_nanos),
+                is_granted: change.granted,
+                note: change.note.clone(),
+            }))
+        };
+        let done = mutate(&self.0, &change, &permit, add).await?;
+        self.show(&permit, project, done.state).await
     }
 
     async fn set_prepaid(
@@ -204,6 +331,6 @@ impl BudgetService for Service {
     ) -> Result<Response<v1::Budget>, Status> {
         let (permit, change) = mutate::take(request)?;
         let command = Command::SetPrepaid(permit.project, change.prepaid);
-        self.change(&permit, &change, command).await
+        self.change(&permit, &change, |_| Ok(command.clone())).await
     }
 }

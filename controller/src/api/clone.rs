@@ -130,6 +130,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         user_data_sealed: _,
         // Kept with the copy of the disk, or with the type.
         image: _,
+        pinned: _,
         disk: _,
         user: _,
         authorized_keys: _,

@@ -278,7 +278,7 @@ impl ImageService for Service {
         // A filter must not reveal the labels of another project's image.
         let is_visible = |image: &&nube_state::Image| match message.labels.is_empty() {
             true => image.is_for(caller.project),
-            false => image.spec.project == caller.project,
+            false => image.spec.project == caller.project && !image.deleted,
         };
         let all = state.images.iter().filter(is_visible);
         let all = all.filter(|it| label::selects(&state, Kind::Image, it.id.0, &message.labels));

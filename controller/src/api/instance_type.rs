@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use nube_proto::v1;
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
+use nube_state::instance_type::DiskLimits;
 use nube_state::{Command, InstanceType, Kind, State, instance_type};
-use nube_types::Mib;
 use nube_types::limits::NAME_BYTES_MAX;
+use nube_types::{Mib, ProjectId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
@@ -20,10 +21,14 @@ fn name(text: &str) -> Result<String, Status> {
     Ok(field::instance_type(&name))
 }
 
-fn show(state: &State, name: &String) -> Result<Response<v1::InstanceType>, Status> {
+fn show(
+    state: &State,
+    project: ProjectId,
+    name: &String,
+) -> Result<Response<v1::InstanceType>, Status> {
     let size = state.instance_types.get(name);
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, name))?;
-    Ok(Response::new(convert::instance_type(state, size)))
+    Ok(Response::new(convert::instance_type(state, project, size)))
 }
 
 /// The zones that have hosts, in order.
@@ -42,6 +47,7 @@ impl InstanceTypeService for Service {
         &self,
         request: Request<v1::ListInstanceTypesRequest>,
     ) -> Result<Response<v1::ListInstanceTypesResponse>, Status> {
+        let project = crate::auth::caller(&request)?.project;
         let state = self.0.read().await?;
         let is_listed = |size: &&InstanceType| {
             request.get_ref().include_retired || !instance_type::is_retired(&state, &size.name)
@@ -53,7 +59,7 @@ impl InstanceTypeService for Service {
         });
         let instance_types = sizes
             .into_iter()
-            .map(|size| convert::instance_type(&state, size))
+            .map(|size| convert::instance_type(&state, project, size))
             .collect();
         Ok(Response::new(v1::ListInstanceTypesResponse {
             instance_types,
@@ -66,7 +72,12 @@ impl InstanceTypeService for Service {
         request: Request<v1::CreateInstanceTypeRequest>,
     ) -> Result<Response<v1::InstanceType>, Status> {
         let (permit, change) = mutate::take(request)?;
+        let limits = DiskLimits {
+            iops: change.disk_iops,
+            mib_per_s: change.disk_mib_per_second,
+        };
         let size = InstanceType {
+            disk_limits: Some(limits).filter(|it| *it != DiskLimits::default()),
             name: name(&change.name)?,
             vcpus: change.vcpus,
             memory: Mib(change.memory_mib),
@@ -81,7 +92,7 @@ impl InstanceTypeService for Service {
         let price = field::price("price_nanos_per_hour", &size.name, price)?;
         let create = |_: &State| Ok(Command::CreateInstanceType(size.clone(), price));
         let done = mutate(&self.0, &change, &permit, create).await?;
-        show(&done.state, &size.name)
+        show(&done.state, permit.project, &size.name)
     }
 
     async fn set_instance_type_alias(
@@ -114,6 +125,10 @@ impl InstanceTypeService for Service {
                 change.retired,
             ))
         };
-        show(&mutate(&self.0, &change, &permit, set).await?.state, &name)
+        show(
+            &mutate(&self.0, &change, &permit, set).await?.state,
+            permit.project,
+            &name,
+        )
     }
 }

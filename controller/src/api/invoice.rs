@@ -6,7 +6,7 @@ use nube_billing::party::{self, Party, Seller};
 use nube_proto::v1;
 use nube_proto::v1::invoice_service_server::InvoiceService;
 use nube_state::command::CreditInvoice;
-use nube_state::{Command, Outcome, State};
+use nube_state::{Command, Kind, Outcome, State, account, books, version};
 use nube_types::Nanos;
 use tonic::{Request, Response, Status};
 
@@ -19,10 +19,14 @@ use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
 
-/// Accepts codes in any case, and VAT ids with the spaces and dots that they are printed with.
+/// Accepts codes in any case, and with the spaces and dots that they are printed with.
+fn code(text: &str) -> String {
+    text.replace([' ', '\u{a0}', '.', '-'], "")
+        .to_ascii_uppercase()
+}
+
 fn party(given: Option<&v1::Party>) -> Party {
     let given = given.cloned().unwrap_or_default();
-    let code = |text: &str| text.replace([' ', '.', '-'], "").to_ascii_uppercase();
     Party {
         name: given.name.trim().to_owned(),
         street: given.street.trim().to_owned(),
@@ -32,7 +36,42 @@ fn party(given: Option<&v1::Party>) -> Party {
         vat_id: code(&given.vat_id),
         registration: given.registration.trim().to_owned(),
         email: given.email.trim().to_owned(),
+        endpoint: given.endpoint.trim().to_owned(),
+        phone: given.phone.trim().to_owned(),
     }
+}
+
+/// A stored VAT ID stays, so that other details can change without it.
+fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), Status> {
+    let is_kept = old.is_some_and(|it| (&it.vat_id, &it.country) == (&new.vat_id, &new.country));
+    match is_kept || version::of(state) < version::ACCOUNTING {
+        true => Ok(()),
+        false => new.check_vat_id().map_err(broken),
+    }
+}
+
+fn set_buyer(
+    state: &State,
+    permit: &Permit,
+    asked: &v1::SetBuyerRequest,
+) -> Result<Command, Status> {
+    let project = permit.project;
+    if asked.discard_pending {
+        return Ok(Command::RequestBuyer(project, None));
+    }
+    let buyer = party(asked.buyer.as_ref());
+    buyer.check().map_err(broken)?;
+    check_vat_id(state, &buyer, account::of(state, project).buyer.as_deref())?;
+    // The operator's own projects may have the seller's details.
+    if permit.is_cluster_admin() || version::of(state) < version::ACCOUNTING {
+        return Ok(Command::SetBuyer(project, buyer.into()));
+    }
+    let seller = books::of(state).seller.as_ref();
+    if seller.is_some_and(|it| !buyer.vat_id.is_empty() && it.party.vat_id == buyer.vat_id) {
+        let rule = format!("`{}` is the seller's; give your own, or none", buyer.vat_id);
+        return Err(status::invalid("vat_id", rule));
+    }
+    Ok(Command::RequestBuyer(project, Some(buyer.into())))
 }
 
 pub(super) fn broken((field, rule): party::Broken) -> Status {
@@ -43,10 +82,10 @@ impl Service {
     async fn set<T: Sync>(
         &self,
         (permit, change): &(Permit, Change<T>),
-        command: Command,
+        command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Result<Response<v1::BillingDetails>, Status> {
-        let done = mutate(&self.0, change, permit, |_| Ok(command.clone())).await?;
-        Ok(Response::new(convert::details(&done.state, permit.project)))
+        let done = mutate(&self.0, change, permit, command).await?;
+        Ok(Response::new(convert::details(&done.state, permit)))
     }
 }
 
@@ -58,7 +97,7 @@ impl InvoiceService for Service {
     ) -> Result<Response<v1::ListInvoicesResponse>, Status> {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
-        let work = move |reader: &mut Reader<'_>| read::list(reader.state, only, &message);
+        let work = move |reader: &mut Reader<'_>| read::list(reader, only, &message);
         let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
         Ok(Response::new(page))
     }
@@ -69,7 +108,7 @@ impl InvoiceService for Service {
     ) -> Result<Response<v1::Invoice>, Status> {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
-        let work = move |reader: &mut Reader<'_>| read::get(reader.state, &own, &message.invoice);
+        let work = move |reader: &mut Reader<'_>| read::get(reader, &own, &message.invoice);
         let invoice = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
         Ok(Response::new(invoice))
     }
@@ -102,9 +141,14 @@ impl InvoiceService for Service {
         let Outcome::Made(first) = done.outcome else {
             return Err(status::fault("crediting", &format!("{:?}", done.outcome)));
         };
-        let new = done.state.invoices.range_from(first);
-        let new = new.take(1 + usize::from(change.reissue));
-        let invoices = new.map(convert::issued).collect();
+        let note = done.state.invoices.get(&first);
+        let has_both = change.reissue && note.is_some_and(|it| it.document.is_credit_note());
+        let new = done
+            .state
+            .invoices
+            .range_from(first)
+            .take(1 + usize::from(has_both));
+        let invoices = new.map(|it| convert::issued(&done.state, it)).collect();
         Ok(Response::new(v1::CreditInvoiceResponse { invoices }))
     }
 
@@ -116,7 +160,9 @@ impl InvoiceService for Service {
         let number = read::number(&change.number)?;
         let set = |_: &State| Ok(Command::SetInvoicePaid(number, change.paid));
         let done = mutate(&self.0, &change, &permit, set).await?;
-        read::get(&done.state, &permit, &change.number).map(Response::new)
+        let invoice = done.state.invoices.get(&number.0);
+        let invoice = invoice.ok_or_else(|| status::not_found(Kind::Invoice, &change.number))?;
+        Ok(Response::new(convert::issued(&done.state, invoice)))
     }
 
     async fn close_month(
@@ -125,16 +171,16 @@ impl InvoiceService for Service {
     ) -> Result<Response<v1::BillingDetails>, Status> {
         let taken = mutate::take(request)?;
         let month = field::month("month", &taken.1.month)?;
-        self.set(&taken, Command::ConfirmMonth(month)).await
+        self.set(&taken, |_| Ok(Command::ConfirmMonth(month))).await
     }
 
     async fn get_billing_details(
         &self,
         request: Request<v1::GetBillingDetailsRequest>,
     ) -> Result<Response<v1::BillingDetails>, Status> {
-        let project = auth::caller(&request)?.project;
+        let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
-        Ok(Response::new(convert::details(&state, project)))
+        Ok(Response::new(convert::details(&state, &caller)))
     }
 
     async fn set_seller(
@@ -148,9 +194,15 @@ impl InvoiceService for Service {
             vat_basis_points: given.vat_basis_points,
             payment_days: given.payment_days,
             payment_terms: given.payment_terms.trim().to_owned(),
+            iban: code(&given.iban),
         };
         seller.check().map_err(broken)?;
-        self.set(&taken, Command::SetSeller(seller.into())).await
+        let set = |state: &State| {
+            let old = books::of(state).seller.as_ref();
+            check_vat_id(state, &seller.party, old.map(|it| &it.party))?;
+            Ok(Command::SetSeller(seller.clone().into()))
+        };
+        self.set(&taken, set).await
     }
 
     async fn set_buyer(
@@ -158,10 +210,8 @@ impl InvoiceService for Service {
         request: Request<v1::SetBuyerRequest>,
     ) -> Result<Response<v1::BillingDetails>, Status> {
         let taken = mutate::take(request)?;
-        let buyer = party(taken.1.buyer.as_ref());
-        buyer.check().map_err(broken)?;
-        let command = Command::SetBuyer(taken.0.project, buyer.into());
-        self.set(&taken, command).await
+        self.set(&taken, |state| set_buyer(state, &taken.0, &taken.1))
+            .await
     }
 
     async fn set_vat_rate(
@@ -170,6 +220,29 @@ impl InvoiceService for Service {
     ) -> Result<Response<v1::BillingDetails>, Status> {
         let taken = mutate::take(request)?;
         let command = Command::SetVatRate(taken.0.project, taken.1.basis_points);
-        self.set(&taken, command).await
+        self.set(&taken, |_| Ok(command.clone())).await
+    }
+
+    async fn set_exchange_rate(
+        &self,
+        request: Request<v1::SetExchangeRateRequest>,
+    ) -> Result<Response<v1::BillingDetails>, Status> {
+        let taken = mutate::take(request)?;
+        let (month, rate) = (
+            field::month("month", &taken.1.month)?,
+            Nanos(taken.1.rate_nanos),
+        );
+        self.set(&taken, |_| Ok(Command::SetExchangeRate(month, rate)))
+            .await
+    }
+
+    async fn set_next_invoice_number(
+        &self,
+        request: Request<v1::SetNextInvoiceNumberRequest>,
+    ) -> Result<Response<v1::BillingDetails>, Status> {
+        let taken = mutate::take(request)?;
+        let number = read::number(&taken.1.number)?;
+        self.set(&taken, |_| Ok(Command::SetNextInvoiceNumber(number)))
+            .await
     }
 }

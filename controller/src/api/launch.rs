@@ -148,6 +148,7 @@ pub fn check(
     options.devices = (devices != image.devices()).then_some(devices);
     size.disk = options.disk.unwrap_or(size.disk);
     let mut placement = wanted_placement(request, &size, devices::driver(image, devices))?;
+    placement.disk = crate::placement::with_image(state, image.id, placement.disk);
     placement.disk.0 += volumes.unplaced.0;
     if let Some(project) = state.projects.get(&project) {
         let needed = project.isolation_of_host(image);

@@ -103,6 +103,27 @@ impl Done {
     }
 }
 
+/// Commits a step of a call that has no request id.
+pub async fn submit(
+    context: &Context,
+    caller: &Caller,
+    command: Command,
+    is_audited: bool,
+) -> Result<(), Status> {
+    let by = (caller.actor.clone(), caller.source.clone());
+    // Only commands with a request are audited.
+    let request = is_audited.then(|| StateRequest {
+        project: caller.project,
+        id: RequestId(rand::random()),
+        parameters: [0; 16],
+    });
+    let committed = context.proposer.submit(by, request, command).await;
+    match committed.map_err(|e| status::from_propose(&e))?.outcome {
+        Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
+        _ => Ok(()),
+    }
+}
+
 /// Extracts a change that the method's access rule has authorized.
 pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Status> {
     let permit = auth::permit(&request)?;

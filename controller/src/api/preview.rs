@@ -1,9 +1,10 @@
 //! Previews a launch, and explains the placement of an existing instance.
 
 use nube_proto::v1;
-use nube_state::{Kind, State, budget, project};
-use nube_types::Nanos;
+use nube_state::instance::resize;
+use nube_state::{InstanceType, Kind, State, budget, project};
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
+use nube_types::{Mib, Nanos, ProjectId};
 use tonic::Status;
 
 use super::{launch, resolve};
@@ -11,8 +12,6 @@ use crate::auth::Caller;
 use crate::context::Context;
 use crate::placement;
 use crate::wire::{convert, status};
-
-const HOURS_PER_MONTH: i64 = 730;
 
 /// Runs a launch on one view without committing it.
 pub async fn preview(
@@ -33,7 +32,12 @@ pub async fn preview(
         .or(exceeded)
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
-    let each = convert::price_of(&state, &validated.size.name, validated.size.disk);
+    let each = convert::price_of(
+        &state,
+        validated.project,
+        &validated.size.name,
+        validated.size.disk,
+    );
     let hourly = each.saturating_mul(i64::try_from(count).unwrap_or(i64::MAX));
     let named = validated.names.iter().zip(&placed.chosen);
     let placements = named.map(|(name, (_, why))| {
@@ -43,7 +47,7 @@ pub async fn preview(
     let preview = v1::LaunchPreview {
         revision: state.placement_revision,
         price_nanos_per_hour: hourly,
-        price_nanos_per_month: hourly.saturating_mul(HOURS_PER_MONTH),
+        price_nanos_per_month: monthly(&state, validated.project, &validated.size, count as u64).0,
         currency: state.prices.currency.clone(),
         quota: rows.iter().map(quota_left).collect(),
         placements: placements.collect(),
@@ -63,6 +67,17 @@ pub async fn preview(
         refusal.map_err(|refusal| status::from_refusal(&refusal))?;
     }
     Ok(preview)
+}
+
+fn monthly(state: &State, project: ProjectId, size: &InstanceType, count: u64) -> Nanos {
+    let Mib(beyond) = resize::disk_beyond(state, &size.name, size.disk);
+    let disks = convert::added_monthly(
+        state,
+        project,
+        nube_billing::DISK,
+        beyond.saturating_mul(count),
+    );
+    convert::added_monthly(state, project, &size.name, count).saturating_add(disks)
 }
 
 fn quota_left(row: &project::QuotaRow) -> v1::QuotaLeft {

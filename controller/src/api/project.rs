@@ -101,7 +101,8 @@ impl ProjectService for Service {
                 key,
                 secret_hash: auth::hash(&secret(key)),
                 ttl_ms,
-                made_with: permit.access_key,
+                // The tenant's key must outlive the operator's.
+                made_with: None,
             })))
         };
         self.0.await_members().await?;

@@ -8,8 +8,7 @@ use futures::{Stream, StreamExt};
 use nube_proto::v1;
 use nube_proto::v1::upload_blob_request::Message;
 use nube_state::upload::{self, NoteUpload};
-use nube_state::{Blob, Command, Outcome, Request};
-use nube_types::RequestId;
+use nube_state::{Blob, Command};
 use nube_types::limits::{IMAGE_FILE_BYTES_MAX, UPLOAD_IDLE_MS, UPLOAD_KEPT_MS};
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
@@ -56,18 +55,8 @@ pub(super) async fn note(
         file: file.clone(),
         stored,
     });
-    let by = (caller.actor.clone(), caller.source.clone());
-    // Only commands with a request are audited: the stored blob is, the reservation is not.
-    let request = stored.then(|| Request {
-        project: caller.project,
-        id: RequestId(rand::random()),
-        parameters: [0; 16],
-    });
-    let committed = context.proposer.submit(by, request, command).await;
-    match committed.map_err(|e| status::from_propose(&e))?.outcome {
-        Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
-        _ => Ok(()),
-    }
+    // The stored blob is audited, and the reservation is not.
+    super::mutate::submit(context, caller, command, stored).await
 }
 
 /// Receives one blob. The response reports whether the project already had it.

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::mutate::{self, mutate};
 use crate::auth::{self, Caller};
 use crate::context::SharedContext;
-use crate::reconcile::webhook::{check_address, literal, parse_url};
+use crate::reconcile::webhook::{Targets, literal, parse_url};
 use crate::wire::{field, status};
 
 pub struct Service(pub SharedContext);
@@ -75,7 +75,7 @@ impl WebhookService for Service {
         let create = |state: &State| {
             // Names are checked when a message is sent, because their addresses can change.
             if let Some(address) = literal(&url) {
-                let checked = check_address(address, &books::of(state).webhook_networks);
+                let checked = Targets::of(state).check(address);
                 checked
                     .map_err(|it| status::precondition("INTERNAL_ADDRESS", format!("url: {it}")))?;
             }

@@ -261,6 +261,12 @@ impl Blobs {
         Ok(files.try_collect().await?)
     }
 
+    /// The size of each stored file, and its digest if it is named by one.
+    pub async fn sizes(&self) -> Result<Vec<(Option<[u8; 32]>, u64)>, BlobError> {
+        let files = self.list().await?;
+        Ok(files.iter().map(|it| (digest_of(it), it.size)).collect())
+    }
+
     /// Those of `files` that are absent or have the wrong size.
     pub async fn missing(&self, mut files: Vec<Blob>) -> Result<Vec<Blob>, BlobError> {
         let here = self.list().await?;

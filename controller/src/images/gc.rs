@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use nube_state::upload;
+use nube_types::limits::{COLLECT_AGE_MS, COLLECT_EVERY_MS};
 
 use crate::context::SharedContext;
 
-const EVERY: Duration = Duration::from_secs(5 * 60);
-/// A newer blob may belong to an upload that has just finished.
-const AGE: Duration = Duration::from_secs(10 * 60);
+const EVERY: Duration = Duration::from_millis(COLLECT_EVERY_MS);
+const AGE: Duration = Duration::from_millis(COLLECT_AGE_MS);
 
 pub async fn run(context: SharedContext) {
     loop {

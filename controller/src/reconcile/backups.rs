@@ -2,6 +2,7 @@
 //! A new leader starts each of them again from the copy of the disk.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use nube_state::backup::{self, Origin, schedule};
 use nube_state::operation::moves::{self, Step};
 use nube_state::{Blob, Command, Operation, Outcome, State, operation};
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
-use nube_types::{ImageId, InstanceId, Mib, OperationId};
+use nube_types::{ImageId, InstanceId, Mib, OperationId, ProjectId, Rotation};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -29,8 +30,14 @@ use crate::wire::status::{self, blob_status};
 use crate::wire::{convert, field};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// All data passes through the leader.
-const AT_ONCE: usize = 4;
+/// One slot per host, within this range, because all data passes through the leader.
+const SLOTS: RangeInclusive<usize> = 4..=32;
+/// Further slots for projects that have none.
+const SLOTS_SPARE: usize = 4;
+/// How long a host may take to copy and read a disk, with the wait for its turn.
+const COPYING_MAX: Duration = Duration::from_secs(4 * 3600);
+/// Then a host that sends nothing loses its slot.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Starts the schedules that are due, one for each project. No I/O.
@@ -57,8 +64,27 @@ pub fn can_run(state: &State, operation: &Operation) -> bool {
         && job::together(state, operation).into_iter().all(is_still)
 }
 
+/// The waiting backup that gets a slot now. Projects take turns, each with its oldest first.
+fn next<'a>(
+    runnable: &[&'a Operation],
+    has_slot: impl Fn(&Operation) -> bool,
+    slots: usize,
+    turns: &mut Rotation<ProjectId>,
+) -> Option<&'a Operation> {
+    let (busy, waiting): (Vec<&Operation>, Vec<_>) = runnable.iter().partition(|it| has_slot(it));
+    let held = |of: &Operation| busy.iter().filter(|it| it.project == of.project).count();
+    let rank = |it: &&Operation| (turns.rank(&it.project, held(it)), it.created_at);
+    let next = waiting.into_iter().min_by_key(rank)?;
+    let spare = if held(next) == 0 { SLOTS_SPARE } else { 0 };
+    (busy.len() < slots + spare).then(|| {
+        turns.serve(next.project);
+        next
+    })
+}
+
 pub async fn run(context: SharedContext) {
     let mut tasks = BTreeMap::<OperationId, AbortOnDropHandle<()>>::new();
+    let mut turns = Rotation::default();
     loop {
         tokio::time::sleep(EVERY).await;
         let Some(term) = leading_term(&context) else {
@@ -66,16 +92,19 @@ pub async fn run(context: SharedContext) {
             continue;
         };
         let state = context.views.now();
-        let mut runnable: Vec<_> = operation::running(&state)
+        let runnable: Vec<_> = operation::running(&state)
             .filter(|it| can_run(&state, it))
             .collect();
-        runnable.sort_by_key(|it| it.created_at);
         tasks.retain(|id, task| !task.is_finished() && runnable.iter().any(|it| it.id == *id));
-        for operation in runnable {
-            if tasks.len() < AT_ONCE && !tasks.contains_key(&operation.id) {
-                let task = tokio::spawn(carry_out(Arc::clone(&context), term, operation.clone()));
-                tasks.insert(operation.id, AbortOnDropHandle::new(task));
-            }
+        let slots = state.hosts().take(*SLOTS.end()).count().max(*SLOTS.start());
+        while let Some(it) = next(
+            &runnable,
+            |it| tasks.contains_key(&it.id),
+            slots,
+            &mut turns,
+        ) {
+            let task = tokio::spawn(carry_out(Arc::clone(&context), term, it.clone()));
+            tasks.insert(it.id, AbortOnDropHandle::new(task));
         }
         for command in due(&state, || OperationId(rand::random())) {
             // A failure is logged, and the next round plans again.
@@ -113,6 +142,18 @@ struct Job<'a> {
 
 fn lost() -> Status {
     Status::unavailable("the connection to its host was lost")
+}
+
+async fn heard(up: &mut Up, limit: Duration) -> Result<Option<FromGuest>, Status> {
+    let text = || {
+        format!(
+            "its host has sent nothing for {} minutes",
+            limit.as_secs() / 60
+        )
+    };
+    let next = tokio::time::timeout(limit, up.next()).await;
+    next.map_err(|_| Status::deadline_exceeded(text()))?
+        .transpose()
 }
 
 fn blob(blob: &v1::Blob) -> Result<Blob, Status> {
@@ -178,7 +219,7 @@ impl Job<'_> {
         image: Option<ImageId>,
         up: &mut Up,
     ) -> Result<Files, Status> {
-        let made: Box<BackupMade> = match up.next().await.transpose()? {
+        let made: Box<BackupMade> = match heard(up, COPYING_MAX).await? {
             Some(FromGuest::Backup(made)) => made,
             Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
             _ => return Err(lost()),
@@ -293,7 +334,7 @@ impl Job<'_> {
     ) -> Result<(), Status> {
         while left > 0 {
             if self.rest.is_empty() {
-                self.rest = match up.next().await.transpose()? {
+                self.rest = match heard(up, SILENCE_MAX).await? {
                     Some(FromGuest::Data(data)) => data,
                     Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
                     _ => return Err(lost()),
@@ -312,5 +353,58 @@ impl Job<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::backup::job::BackupJob;
+    use nube_state::operation::{Status, Work};
+    use nube_types::{Name, TimestampMs};
+
+    use super::*;
+
+    fn backup(project: u64, id: u64) -> Operation {
+        let name = Name::new("disk").expect("a name");
+        Operation {
+            id: OperationId(id),
+            project: ProjectId(project),
+            subject: Origin::Instance(InstanceId(id)),
+            name: name.clone(),
+            work: Work::Backup(BackupJob {
+                name,
+                is_scheduled: false,
+                files: None,
+                reserved: Mib(0),
+                setup: None,
+                part_of: None,
+            }),
+            status: Status::Running,
+            problem: String::new(),
+            done_bytes: 0,
+            total_bytes: 0,
+            by_operator: false,
+            created_at: TimestampMs(id),
+            deadline: TimestampMs(u64::MAX),
+            ended_at: None,
+            revision: id,
+        }
+    }
+
+    #[test]
+    fn g10_sixteen_backups_of_one_project_do_not_delay_another_project() {
+        let greedy = (1..=16).map(|id| backup(1, id));
+        let all: Vec<_> = greedy.chain([backup(2, 17), backup(2, 18)]).collect();
+        let (mut running, mut turns) = (Vec::new(), Rotation::default());
+        let mut fill = |runnable: &[Operation]| {
+            let runnable = Vec::from_iter(runnable);
+            while let Some(it) = next(&runnable, |it| running.contains(&it.id.0), 4, &mut turns) {
+                running.push(it.id.0);
+            }
+            running.clone()
+        };
+        assert_eq!(fill(&all[..16]), [1, 2, 3, 4]);
+        assert_eq!(fill(&all), [1, 2, 3, 4, 17], "a spare slot");
+        assert_eq!(fill(&all[2..]), [1, 2, 3, 4, 17, 18], "it holds fewer");
     }
 }

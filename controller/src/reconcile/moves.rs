@@ -8,7 +8,7 @@ use nube_scheduler::{Fleet, Request};
 use nube_state::operation::moves::Step;
 use nube_state::operation::moves::begin::{self, Load};
 use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State, hardware, operation};
-use nube_types::{ImageId, NodeId};
+use nube_types::{ImageId, NodeId, ProjectId, Rotation};
 
 use super::{leading_term, propose, scaling};
 use crate::agents::Agents;
@@ -173,29 +173,37 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     })
 }
 
-/// The next command for a queued move, oldest first. No I/O.
-pub fn next(state: &State, facts: &dyn Facts) -> Option<Command> {
+/// The next command for a queued move. Projects take turns, each with its oldest first. No I/O.
+pub fn next(state: &State, facts: &dyn Facts, turns: &mut Rotation<ProjectId>) -> Option<Command> {
     let all = operation::running(state).filter_map(|it| Some((it, it.as_move()?)));
-    let mut queued: Vec<_> = all.filter(|(_, it)| it.step == Step::Queued).collect();
-    queued.sort_by_key(|(it, _)| it.created_at);
+    let (mut queued, begun): (Vec<_>, Vec<_>) = all.partition(|(_, it)| it.step == Step::Queued);
+    queued.sort_by_cached_key(|(it, _)| {
+        let held = begun
+            .iter()
+            .filter(|(other, _)| other.project == it.project);
+        (turns.rank(&it.project, held.count()), it.created_at)
+    });
     let mut ready = queued
         .into_iter()
         .filter(|(operation, it)| !begin::must_wait(state, operation, it));
     ready.find_map(|(operation, _)| match target(state, operation, facts) {
-        Target::Host(node) => Some(Command::BeginMove(operation.id, node)),
+        Target::Host(node) => {
+            turns.serve(operation.project);
+            Some(Command::BeginMove(operation.id, node))
+        }
         Target::Later => None,
         Target::None(why) => Some(Command::FailOperation(operation.id, why)),
     })
 }
 
 pub async fn run(context: SharedContext) {
-    let mut seen = 0;
+    let (mut seen, mut turns) = (0, Rotation::default());
     loop {
         tokio::time::sleep(EVERY).await;
         let state = context.views.now();
         if std::mem::replace(&mut seen, state.index) != state.index
             && let Some(term) = leading_term(&context)
-            && let Some(command) = next(&state, &context.agents)
+            && let Some(command) = next(&state, &context.agents, &mut turns)
         {
             // A failure is logged, and the next round plans again.
             propose(&context, term, command).await.ok();

@@ -59,7 +59,8 @@ fn place(
     avoid: Avoid<'_>,
 ) -> Vec<(NodeId, Explanation)> {
     let template = &group.template;
-    let size = (size.vcpus, size.memory, size.disk);
+    let disk = placement::with_image(state, template.image, size.disk);
+    let size = (size.vcpus, size.memory, disk);
     let mut request = placement::request(state, template.image, size, &template.needs);
     let project = state.projects.get(&group.project);
     let image = state.images.get(&template.image);

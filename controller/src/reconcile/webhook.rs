@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nube_billing::rfc3339;
 use nube_state::webhook::{self, Delivery, Notice, RecordDelivery};
-use nube_state::{Command, State, account, books};
+use nube_state::{Command, State, account, books, member};
 use nube_types::limits::{TICK_MS, WEBHOOK_URL_BYTES_MAX};
 use nube_types::net::{IpPrefix, is_public};
 use reqwest::Url;
@@ -59,7 +59,7 @@ pub async fn run(context: SharedContext) {
 
 struct Message {
     url: String,
-    allowed: Vec<IpPrefix>,
+    targets: Targets,
     key: [u8; 32],
     /// The same in every attempt.
     id: String,
@@ -76,7 +76,7 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
     let url = state.webhooks.get(&webhook).map(|it| it.spec.url.clone());
     Message {
         url: url.unwrap_or_default(),
-        allowed: books::of(state).webhook_networks.clone(),
+        targets: Targets::of(state),
         key: context.secret.webhook_key(webhook.1),
         id: format!("msg_{}_{index}_{position}", webhook.1.hex()),
         body: body.to_string(),
@@ -139,18 +139,73 @@ pub fn literal(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
-/// The error does not name the address, which may come from the operator's internal DNS.
-pub fn check_address(address: IpAddr, allowed: &[IpPrefix]) -> Result<(), String> {
-    let address = address.to_canonical();
-    if is_public(address) || allowed.iter().any(|network| network.has(address)) {
-        return Ok(());
-    }
-    let rule = "its host is in an internal network; a cluster admin can allow that with `cloudctl \
-                webhook allow`";
-    Err(rule.to_owned())
+/// Where webhooks may send to: public addresses other than the cluster's own, and what the operator
+/// has allowed.
+pub struct Targets {
+    allowed: Vec<IpPrefix>,
+    own: BTreeSet<IpAddr>,
+    /// The controllers' addresses that are names, with their ports.
+    names: BTreeSet<String>,
 }
 
-async fn resolve(url: &Url, allowed: &[IpPrefix]) -> Result<Vec<SocketAddr>, String> {
+impl Targets {
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        let hosts = state.hosts().filter_map(|it| it.facts.overlay_address);
+        let mut own: BTreeSet<_> = hosts.map(|it| IpAddr::V4(it.into())).collect();
+        let mut names = BTreeSet::new();
+        for address in member::present(state).flat_map(|it| [&*it.address, it.for_agents()]) {
+            match address.parse::<SocketAddr>() {
+                Ok(address) => own.insert(address.ip().to_canonical()),
+                Err(_) => names.insert(address.to_owned()),
+            };
+        }
+        let allowed = books::of(state).webhook_networks.clone();
+        Self {
+            allowed,
+            own,
+            names,
+        }
+    }
+
+    async fn resolve_names(&mut self) {
+        for name in &self.names {
+            // A controller whose name does not resolve is unreachable for the cluster too.
+            let found = tokio::net::lookup_host(name).await.into_iter().flatten();
+            self.own.extend(found.map(|it| it.ip().to_canonical()));
+        }
+    }
+
+    /// The error does not name the address, which may come from the operator's internal DNS.
+    pub fn check(&self, address: IpAddr) -> Result<(), String> {
+        let address = address.to_canonical();
+        let is_outside = is_public(address) && !self.own.contains(&address) && !is_local(address);
+        if is_outside || self.allowed.iter().any(|network| network.has(address)) {
+            return Ok(());
+        }
+        let rule = "its host is in an internal network; a cluster admin can allow that with \
+                    `cloudctl webhook allow`";
+        Err(rule.to_owned())
+    }
+}
+
+/// Whether this machine has the address: the kernel would then send from it. No packet is sent.
+fn is_local(address: IpAddr) -> bool {
+    let source = || {
+        let any = if address.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        };
+        let socket = std::net::UdpSocket::bind(any)?;
+        socket.connect((address, 9))?;
+        socket.local_addr()
+    };
+    source().is_ok_and(|it| it.ip() == address)
+}
+
+async fn resolve(url: &Url, mut targets: Targets) -> Result<Vec<SocketAddr>, String> {
+    targets.resolve_names().await;
     let (host, port) = (url.host_str(), url.port_or_known_default());
     let (host, port) = (host.unwrap_or_default(), port.unwrap_or_default());
     let addresses = match literal(url) {
@@ -161,7 +216,7 @@ async fn resolve(url: &Url, allowed: &[IpPrefix]) -> Result<Vec<SocketAddr>, Str
             found.collect()
         }
     };
-    let checked = |it: SocketAddr| check_address(it.ip(), allowed).map(|()| it);
+    let checked = |it: SocketAddr| targets.check(it.ip()).map(|()| it);
     let (good, bad): (Vec<_>, Vec<_>) = addresses.into_iter().map(checked).partition(Result::is_ok);
     if good.is_empty() { bad } else { good }
         .into_iter()
@@ -171,7 +226,7 @@ async fn resolve(url: &Url, allowed: &[IpPrefix]) -> Result<Vec<SocketAddr>, Str
 async fn send(message: Message) -> Result<(), String> {
     let url = parse_url(&message.url)?;
     // The client connects to the addresses that were checked, so DNS cannot change them later.
-    let addresses = resolve(&url, &message.allowed).await?;
+    let addresses = resolve(&url, message.targets).await?;
     let builder = match url.scheme() {
         // A host without CA certificates can still call these.
         "http" => reqwest::Client::builder().tls_certs_only([]),
@@ -213,12 +268,19 @@ mod test {
 
     #[test]
     fn internal_hosts_need_the_operators_consent_in_any_spelling() {
-        let allowed = ["10.0.5.0/24".parse().expect("a range")];
+        let targets = Targets {
+            allowed: vec!["10.0.5.0/24".parse().expect("a range")],
+            own: ["198.51.100.7".parse().expect("an address")].into(),
+            names: BTreeSet::new(),
+        };
+        assert!(is_local([127, 0, 0, 1].into()));
         let check = |text| {
             let address = literal(&parse_url(text).expect(text)).expect(text);
-            check_address(address, &allowed).is_ok()
+            targets.check(address).is_ok()
         };
         for url in [
+            "http://198.51.100.7:22/",
+            "http://[::ffff:198.51.100.7]/",
             "http://127.0.0.1/",
             "http://2130706433/",
             "http://0x7f.1/",
@@ -227,7 +289,7 @@ mod test {
         ] {
             assert!(!check(url), "{url}");
         }
-        assert!(check("http://10.0.5.9/") && check("https://192.0.2.1/"));
+        assert!(check("http://10.0.5.9/") && check("https://198.51.100.8/"));
         for bad in ["", "example.com", "file:///etc/passwd", "ftp://example.com"] {
             assert!(parse_url(bad).is_err(), "{bad}");
         }

@@ -116,10 +116,13 @@ async fn serve(
     let (router, http) = (nube_console::router(Access::Sessions), Arc::new(http()));
     while let Some(arrived) = incoming.next().await {
         let Ok(stream) = arrived else { continue };
-        let (services, keys) = services(stream.connect_info());
+        let peer = stream.connect_info();
+        let address = nube_types::net::subscriber(peer.get_ref().remote().ip());
+        let (services, keys) = services(peer);
         let (router, http) = (router.clone(), Arc::clone(&http));
         let pages = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(services.clone());
+            request.extensions_mut().insert(address);
             let (router, keys) = (router.clone(), Arc::clone(&keys));
             async move {
                 match nube_ec2::is_for_endpoint(&request) {

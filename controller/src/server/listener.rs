@@ -260,7 +260,9 @@ async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
         Some(leaf) => guarded.connection().ends_with(leaf),
         None => {
             let place = Arc::clone(&endpoint.outsiders).try_acquire_owned().ok();
-            let share = endpoint.addresses.take(remote.ip());
+            let share = endpoint
+                .addresses
+                .take(nube_types::net::subscriber(remote.ip()));
             let Some(outsider) = place.zip(share) else {
                 return tracing::debug!(%remote, "refused: too many anonymous connections");
             };

@@ -65,6 +65,8 @@ struct Restored {
     aside: Option<PathBuf>,
     /// Keys that are suspended until an admin confirms them.
     sleeping_keys: Vec<SleepingKey>,
+    /// What the backup cannot know about billing.
+    billing_note: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -74,6 +76,18 @@ struct SleepingKey {
     /// `None` for cluster scope.
     project: Option<String>,
     role: &'static str,
+}
+
+fn billing_note(state: &State) -> String {
+    let (time, next) = (
+        nube_billing::rfc3339(state.time),
+        nube_state::invoice::numbering::next(state),
+    );
+    format!(
+        "Usage, top-ups, paid marks, credit notes and invoices from after {time} are missing. If \
+         invoices may have been issued since, none is issued until you give the next unused number, \
+         {next} or higher: cloudctl invoice next-number NUMBER"
+    )
 }
 
 /// The suspended keys. Some may have been deleted after the backup was taken.
@@ -156,6 +170,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         state_hash: hex::encode(codec::state_hash(&state)),
         aside,
         sleeping_keys: sleeping_keys(&state),
+        billing_note: billing_note(&state),
     };
     println!("{}", serde_json::to_string(&restored)?);
     Ok(())
@@ -263,6 +278,7 @@ fn renamed(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
     let known = known.context("the backup is of a cluster before its first entry")?;
     hex::decode_to_slice(&cluster.id, &mut known.id)?;
     known.restored_at = Some(state.index);
+    known.awaits_invoice_number = true;
     // The new cluster's first leader registers its own members.
     state.members = nube_state::Table::default();
     state.join_tokens = nube_state::Table::default();

@@ -9,12 +9,12 @@ mod reason;
 mod scaling_group;
 pub mod storage;
 
-use nube_billing::Unit;
+use nube_billing::quote::Quote;
 use nube_proto::v1;
 use nube_state as state;
 use nube_state::instance::resize;
 use nube_state::{DesiredState, Kind, Reason, State};
-use nube_types::{Labels, Mib, ProjectId, TimestampMs};
+use nube_types::{Labels, Mib, Nanos, ProjectId};
 
 pub use image::{blob, disk_format, disk_use, image, image_for, image_name, priced_image};
 pub use instance::{desired, host_failure, instance, instance_state, kind};
@@ -26,15 +26,6 @@ pub use scaling_group::{group_member, scaling_group};
 
 pub fn id_or_empty(id: Option<impl ToString>) -> String {
     id.map(|id| id.to_string()).unwrap_or_default()
-}
-
-/// Price of a type now, in nano-units per hour; 0 when it has none.
-pub fn price(state: &State, resource: &str, at: TimestampMs) -> i64 {
-    let price = state
-        .prices
-        .price_at(resource, at)
-        .map_or(0, |(_, nanos)| nanos);
-    i64::try_from(price).unwrap_or(i64::MAX)
 }
 
 /// Formats a MAC address as colon-separated hex.
@@ -54,18 +45,23 @@ fn labels(state: &State, kind: Kind, id: u64) -> Labels {
     state::label::of(state, kind, id).clone()
 }
 
-/// An instance type with its current price.
-pub fn instance_type(state: &State, size: &state::InstanceType) -> v1::InstanceType {
-    let hour = price(state, &size.name, state.time);
-    let hours = i64::try_from(nube_billing::price::HOURS_PER_MONTH).unwrap_or(i64::MAX);
+/// An instance type with its current price for a project.
+pub fn instance_type(
+    state: &State,
+    project: ProjectId,
+    size: &state::InstanceType,
+) -> v1::InstanceType {
+    let limits = size.disk_limits.unwrap_or_default();
     let aliases = state::books::of(state).type_aliases.iter();
     v1::InstanceType {
         name: size.name.clone(),
         vcpus: size.vcpus,
         memory_mib: size.memory.0,
         disk_mib: size.disk.0,
-        price_nanos_per_hour: hour,
-        price_nanos_per_month: hour.saturating_mul(hours),
+        price_nanos_per_hour: quote(state, project).hourly(&size.name, 1).0,
+        price_nanos_per_month: added_monthly(state, project, &size.name, 1).0,
+        disk_iops: limits.iops,
+        disk_mib_per_second: limits.mib_per_s,
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
         retired: state::instance_type::is_retired(state, &size.name),
@@ -84,26 +80,33 @@ pub fn kind_of_type(size: &state::InstanceType) -> v1::InstanceKind {
     }
 }
 
+/// The project's prices now.
+pub fn quote(state: &State, project: ProjectId) -> Quote<'_> {
+    let version = state.prices.version_at(state.time);
+    Quote { version, project }
+}
+
 /// The hourly price of a running instance: its type, plus any disk beyond the type's size.
-pub fn price_of(state: &State, instance_type: &str, disk: Mib) -> i64 {
-    let beyond = resize::disk_beyond(state, instance_type, disk);
-    let disk = storage_price(state, nube_billing::DISK, beyond, 1);
-    price(state, instance_type, state.time).saturating_add(disk)
+pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mib) -> i64 {
+    let (quote, beyond) = (
+        quote(state, project),
+        resize::disk_beyond(state, instance_type, disk),
+    );
+    let disk = quote.hourly(nube_billing::DISK, beyond.0);
+    quote.hourly(instance_type, 1).saturating_add(disk).0
 }
 
-/// What storage of this size costs in a month at today's price, in nano-units.
-fn monthly_price(state: &State, resource: &str, size: Mib) -> i64 {
-    storage_price(state, resource, size, nube_billing::price::HOURS_PER_MONTH)
+/// What more of a resource adds to the project's month.
+pub fn added_monthly(state: &State, project: ProjectId, resource: &str, size: u64) -> Nanos {
+    let same =
+        state::ledger::totals::open_runs(state, project).filter(|it| it.resource == resource);
+    let held = same.map(|run| run.size).fold(0, u64::saturating_add);
+    quote(state, project).monthly(resource, size, Some(held))
 }
 
-fn storage_price(state: &State, resource: &str, size: Mib, hours: u64) -> i64 {
-    let price = state.prices.price_at(resource, state.time);
-    let mib_hours = size.0.saturating_mul(hours);
-    let (quantity, unit) = (mib_hours.saturating_mul(3_600), Unit::MibSecond);
-    let price = price.map_or(0, |(_, nanos)| nanos);
-    nube_billing::round::price_of(quantity, price, unit)
-        .amount
-        .0
+/// What storage of this size costs the project in a month, in nano-units.
+fn monthly_price(state: &State, project: ProjectId, resource: &str, size: Mib) -> i64 {
+    quote(state, project).monthly(resource, size.0, None).0
 }
 
 pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
@@ -123,7 +126,12 @@ pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
         revision: snapshot.revision,
         labels: labels(state, Kind::Snapshot, snapshot.id.0),
         price_nanos_per_month: image.map_or(0, |image| {
-            monthly_price(state, nube_billing::SNAPSHOT, image.stored())
+            monthly_price(
+                state,
+                snapshot.project,
+                nube_billing::SNAPSHOT,
+                image.stored(),
+            )
         }),
         disk_use: image.map_or(0, |image| disk_use(image.spec.disk_use).into()),
     }

@@ -116,6 +116,13 @@ pub fn precondition(reason: &str, text: String) -> Status {
     with_reason(Code::FailedPrecondition, reason, text, ErrorDetails::new())
 }
 
+/// The resource has changed since the caller read it.
+#[must_use]
+pub fn changed(text: &str) -> Status {
+    let details = ErrorDetails::new();
+    with_reason(Code::Aborted, "RESOURCE_CHANGED", text.to_owned(), details)
+}
+
 /// Another client has taken over the stream.
 #[must_use]
 pub fn taken_over(text: &str) -> Status {

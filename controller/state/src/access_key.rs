@@ -229,3 +229,12 @@ pub(crate) fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note
     let project = state.access_keys.get(&id).and_then(|key| key.project);
     Note::new(action, Kind::AccessKey, id, id).of(project)
 }
+
+/// Only the audit record remains of it.
+pub(crate) fn reveal(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refusal> {
+    crate::resource::get::<AccessKey>(state, &id).map(|_| Outcome::Done)
+}
+
+pub(crate) fn note_reveal(state: &State, id: AccessKeyId) -> Note {
+    note("access_key.aws_secret", state, id)
+}

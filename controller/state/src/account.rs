@@ -44,6 +44,9 @@ pub struct Account {
     /// Months that are not invoiced.
     #[n(8)]
     pub months: BTreeMap<UtcMonth, BudgetMonth>,
+    /// Details that would lower VAT, and wait for the operator's approval.
+    #[n(9)]
+    pub pending_buyer: Option<Box<Party>>,
 }
 
 impl Record for Account {
@@ -56,8 +59,15 @@ impl Record for Account {
 impl Account {
     #[must_use]
     pub fn vat(&self, state: &State) -> Vat {
+        self.vat_as(state, self.buyer.as_deref())
+    }
+
+    fn vat_as(&self, state: &State, buyer: Option<&Party>) -> Vat {
         let seller = books::of(state).seller.as_deref();
-        Vat::between(seller, self.buyer.as_deref(), self.vat_rate)
+        match version::of(state) >= version::ACCOUNTING {
+            true => Vat::between(seller, buyer, self.vat_rate),
+            false => Vat::by_place(seller, buyer, self.vat_rate, |it| &it.country),
+        }
     }
 }
 
@@ -87,6 +97,7 @@ pub fn of(state: &State, project: ProjectId) -> Account {
         is_exhausted: false,
         budget: None,
         months: BTreeMap::new(),
+        pending_buyer: None,
     })
 }
 
@@ -110,6 +121,7 @@ pub(crate) fn forget_project(state: &mut State, project: &Project) {
             last_name: Some(project.name.clone()),
             budget: None,
             is_prepaid: false,
+            pending_buyer: None,
             ..of(state, project.id)
         });
     }
@@ -141,7 +153,35 @@ pub(crate) fn set_buyer(
 ) -> Result<Outcome, Refusal> {
     project::find(state, project)?;
     buyer.check().map_err(broken)?;
-    budget::change(state, project, |account| account.buyer = Some(buyer));
+    budget::change(state, project, |account| {
+        (account.buyer, account.pending_buyer) = (Some(buyer), None);
+    });
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn request_buyer(
+    state: &mut State,
+    project: ProjectId,
+    buyer: Option<Box<Party>>,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    let mut account = of(state, project);
+    if let Some(buyer) = &buyer {
+        buyer.check().map_err(broken)?;
+        // The operator's override may end later.
+        let automatic = Account {
+            vat_rate: None,
+            ..account.clone()
+        };
+        let is_lower = |it: &Account| {
+            it.vat_as(state, Some(buyer)).basis_points() < it.vat(state).basis_points()
+        };
+        if !is_lower(&account) && !is_lower(&automatic) {
+            return set_buyer(state, project, buyer.clone());
+        }
+    }
+    account.pending_buyer = buyer;
+    state.accounts.put(account);
     Ok(Outcome::Done)
 }
 
@@ -181,7 +221,11 @@ pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> 
 }
 
 pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal> {
-    project::find(state, command.project)?;
+    // What a deleted project has left can be paid back.
+    let is_refund = command.amount.0 < 0 && version::of(state) >= version::ACCOUNTING;
+    if !is_refund || state.accounts.get(&command.project).is_none() {
+        project::find(state, command.project)?;
+    }
     check_amount(state, command.amount)?;
     party::check_text("note", &command.note).map_err(broken)?;
     let mut credit = of(state, command.project).credit;
@@ -213,6 +257,17 @@ pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: impl AsRef<Pa
     let buyer = buyer.as_ref();
     let detail = format!("{}, {} {}", buyer.name, buyer.country, buyer.vat_id);
     note("invoice.buyer", state, project).detail(detail.trim_end())
+}
+
+pub(crate) fn note_request(state: &State, project: ProjectId, buyer: Option<Box<Party>>) -> Note {
+    match (buyer, of(state, project).pending_buyer) {
+        (Some(buyer), None) => note_buyer(state, project, buyer),
+        (_, Some(it)) => {
+            let detail = format!("{}, {} {}", it.name, it.country, it.vat_id);
+            note("invoice.buyer_request", state, project).detail(detail.trim_end())
+        }
+        (None, None) => note("invoice.buyer_reject", state, project),
+    }
 }
 
 pub(crate) fn note_vat_rate(state: &State, project: ProjectId, rate: Option<u32>) -> Note {

@@ -146,10 +146,12 @@ pub(crate) fn adopt_instance(
         }
         let image = resource::get::<Image>(state, &command.image)?;
         (instance.image, instance.user) = (image.id, image.spec.user.clone());
+        instance.pinned = instance::pinned::size(state, image.id);
         (instance.epoch, instance.disk) = (command.epoch, instance.disk.max(command.disk));
         instance.generation += 1;
         if has_moved {
             trust::end_run(state, &instance, EndReason::Stopped);
+            state.overruns.remove(&id);
             state.placements.remove(&id);
             (instance.node, instance.applied_generation) = (node, 0);
         }

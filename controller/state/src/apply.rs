@@ -3,7 +3,7 @@
 use crate::command::{Command, Envelope, When};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{clock, event, hash_check, instance, network, request};
+use crate::{clock, event, hash_check, instance, invoice, kept, network, request};
 
 /// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
@@ -20,6 +20,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     clock::advance(state, envelope.at);
     if is_just_restored {
         instance::update::postpone_expiries(state);
+        invoice::numbering::review_restore(state);
     }
     if let Some(request) = &envelope.request
         && let Some(known) = request::recall(state, request)
@@ -42,6 +43,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         Err(refusal) => return Outcome::Refused(refusal),
     };
     network::tell_hosts(state);
+    kept::settle(state);
     let mutation = before.or_else(|| note(state, When::After));
     event::record(state, envelope, mutation);
     if let Some(request) = envelope.request {

@@ -1,12 +1,12 @@
-//! Moves invoiced usage and old events out of memory. The leader writes some rows to a file, and
+//! Moves invoiced usage, old invoices and old events out of memory. The leader writes some rows to a file, and
 //! stores it on a majority of the controllers. An entry then records the file's checksum and drops
 //! those rows. A row is in memory or in one file, never in both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
-use nube_billing::{Subject, Transition, TransitionKind, UsageInterval};
-use nube_types::limits::EVENTS_MAX;
+use nube_billing::{Subject, Transition, UsageInterval, UtcMonth};
+use nube_types::limits::{EVENTS_MAX, INVOICE_OPEN_MONTHS};
 use nube_types::{InstanceId, ProjectId, TimestampMs};
 
 use crate::books::{self, Closing};
@@ -18,12 +18,13 @@ use crate::ledger::{self, Rows};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
-use crate::{closing, version};
+use crate::{closing, invoice, version};
 
 /// Other writes wait while this many are dropped, and a bill decodes whole files.
 const ROWS_PER_FILE: usize = 512;
 const LABEL_BYTES_PER_FILE: u64 = 256 * 1024;
 const EVENTS_PER_FILE: usize = 2_048;
+const INVOICES_PER_FILE: usize = 128;
 /// Bounds the search for one file's rows.
 const SUBJECTS_PER_FILE: usize = 100_000;
 /// Bounds the disk space that a flood of events takes. The rest is dropped, as `event` describes.
@@ -43,10 +44,18 @@ pub struct Archive {
     /// The owners of its rows, in id order.
     #[n(3)]
     pub projects: Vec<ProjectId>,
-    /// The log index and ordinal of its first event; `None` for a file of usage.
+    /// The log index and ordinal of its first event; `None` for other files.
     #[n(4)]
     pub first_event: Option<(u64, u32)>,
+    /// No run in it is outside these two. `None` in a file of usage from before cluster version 2.
+    #[n(5)]
+    pub runs: Option<(RunKey, RunKey)>,
+    /// The numbers of its first and last invoice; `None` for other files.
+    #[n(6)]
+    pub invoices: Option<(u64, u64)>,
 }
+
+pub type RunKey = (ProjectId, (Subject, u32));
 
 impl Record for Archive {
     type Key = u64;
@@ -92,6 +101,15 @@ pub enum Dropped {
     /// The keys of earlier labels, and the end of the sealed months.
     #[n(2)]
     Labels(#[n(0)] Vec<(ProjectId, u64)>, #[n(1)] TimestampMs),
+    #[n(3)]
+    Invoices {
+        /// The oldest ones, up to this number.
+        #[n(0)]
+        last: u64,
+        /// Of the table in the leader's view. Another one means that an invoice has changed since.
+        #[n(1)]
+        digest: [u64; 4],
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -135,11 +153,21 @@ impl Batch {
     }
 }
 
-/// The files that may hold usage from `since` on, newest first.
+/// The files that may hold usage or invoices from `since` on, newest first.
 pub fn usage_since(state: &State, since: TimestampMs) -> impl Iterator<Item = &Archive> {
-    let usage = state.archives.iter().rev();
-    let usage = usage.filter(|archive| archive.first_event.is_none());
-    usage.take_while(move |archive| archive.until > since)
+    let all = state.archives.iter().rev();
+    let all = all.filter(|archive| archive.first_event.is_none());
+    // A file of invoices is newer than the usage of its months.
+    let all = all.take_while(move |it| it.until > since || it.invoices.is_some());
+    all.filter(move |archive| archive.until > since)
+}
+
+/// The files of invoices with their first and last numbers, oldest first.
+pub fn invoices(state: &State) -> impl DoubleEndedIterator<Item = (&Archive, (u64, u64))> {
+    state
+        .archives
+        .iter()
+        .filter_map(|it| Some((it, it.invoices?)))
 }
 
 /// The files of events, newest first.
@@ -154,7 +182,7 @@ pub fn plan(state: &State) -> Option<Batch> {
         Some(Closing::Archiving(first)) => {
             next_labels(state).unwrap_or_else(|| next_usage(state, first))
         }
-        _ => next_events(state)?,
+        _ => next_invoices(state).or_else(|| next_events(state))?,
     };
     Some(Batch {
         contents,
@@ -188,6 +216,31 @@ fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
     (!keys.is_empty()).then_some((contents, Dropped::Labels(keys, until)))
 }
 
+/// The newest invoice stays, because the next one is chained to it.
+fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
+    let sealed = books::of(state)
+        .sealed
+        .filter(|_| version::of(state) >= version::ACCOUNTING)?;
+    let kept_from = UtcMonth(sealed.next().0.saturating_sub(INVOICE_OPEN_MONTHS)).first_day();
+    let count = state
+        .invoices
+        .len()
+        .saturating_sub(1)
+        .min(INVOICES_PER_FILE);
+    let oldest = state.invoices.iter().take(count);
+    let (mut contents, mut last) = (Contents::default(), None);
+    for old in oldest.take_while(|it| it.document.issued < kept_from) {
+        let rows = contents.usage.entry(old.document.project).or_default();
+        rows.invoices.push(invoice::Invoice {
+            archived_credit: Some(invoice::credit::credited_due(state, old)),
+            ..old.clone()
+        });
+        last = Some(old.key());
+    }
+    let (last, digest) = (last?, state.invoices.digest());
+    Some((contents, Dropped::Invoices { last, digest }))
+}
+
 fn next_events(state: &State) -> Option<(Contents, Dropped)> {
     let sealed_until = books::sealed_until(state);
     let is_crowded = state.events.len() > EVENTS_MAX / 2;
@@ -211,9 +264,8 @@ fn next_events(state: &State) -> Option<(Contents, Dropped)> {
 /// The transitions that belong to a run. One that also starts the next run belongs to that.
 fn transitions<'a>(state: &'a State, run: &UsageInterval) -> impl Iterator<Item = &'a Transition> {
     let at = |index| state.transitions.get(&(index, run.subject));
-    let starts = [TransitionKind::Started, TransitionKind::Resized];
     let end = run.end_index.filter(|end| *end != run.start_index);
-    let end = end.and_then(at).filter(|it| !starts.contains(&it.kind));
+    let end = end.and_then(at).filter(|it| !it.kind.starts_a_run());
     at(run.start_index).into_iter().chain(end)
 }
 
@@ -266,6 +318,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
     if command.number != state.archives.len() as u64 + 1 {
         return Err(closing::stale());
     }
+    let (mut runs, mut invoices) = (None, None);
     let (until, first_event) = match &command.dropped {
         Dropped::Usage {
             intervals,
@@ -277,6 +330,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             if !is_archiving || *until != books::sealed_until(state) {
                 return Err(closing::stale());
             }
+            runs = bounds(state, intervals);
             drop_usage(state, intervals, traffic);
             books::update(state, |books| books.closing = next.map(Closing::Archiving));
             (*until, None)
@@ -285,8 +339,18 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             if *until != books::sealed_until(state) {
                 return Err(closing::stale());
             }
+            runs = bounds(state, &[]);
             keys.iter().for_each(|key| state.past_labels.remove(key));
             (*until, None)
+        }
+        Dropped::Invoices { last, digest } => {
+            let first = state.invoices.iter().next().map(Record::key);
+            let is_old = first <= Some(*last) && *last < invoice::numbering::last(state);
+            if *digest != state.invoices.digest() || !is_old || command.file.is_none() {
+                return Err(closing::stale());
+            }
+            invoices = first.zip(Some(*last));
+            (drop_invoices(state, *last), None)
         }
         Dropped::Events(first, last) => {
             drop_events(state, EventId(last.0, last.1));
@@ -300,9 +364,33 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             until,
             projects: command.projects.clone(),
             first_event,
+            runs,
+            invoices,
         });
     }
     Ok(Outcome::Done)
+}
+
+/// The value of [`Archive::runs`].
+fn bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey)> {
+    let runs = intervals.iter().filter_map(|key| state.usage.get(key));
+    let keys = runs.map(|run| (run.project, run.key()));
+    let none = (ProjectId(0), (Subject::FIRST, 0));
+    let bounds = keys.clone().min().zip(keys.max()).unwrap_or((none, none));
+    (version::of(state) >= version::ACCOUNTING).then_some(bounds)
+}
+
+/// Returns the end of their newest month.
+fn drop_invoices(state: &mut State, last: u64) -> TimestampMs {
+    let old = state.invoices.iter().take_while(|it| it.key() <= last);
+    let old: Vec<_> = old
+        .map(|it| (it.document.project, it.key(), it.document.month))
+        .collect();
+    for &(project, number, _) in &old {
+        state.derived.invoiced.remove(&(project, number));
+        state.invoices.remove(&number);
+    }
+    old.iter().map(|it| it.2.end()).max().unwrap_or_default()
 }
 
 fn drop_usage(
@@ -316,6 +404,7 @@ fn drop_usage(
             continue;
         };
         touched.insert((run.project, run.subject));
+        state.derived.totals.count_run(&state.prices, run, false);
         let own: Vec<_> = transitions(state, run).map(Record::key).collect();
         own.iter().for_each(|key| state.transitions.remove(key));
         state.usage.remove(key);
@@ -325,6 +414,7 @@ fn drop_usage(
             continue;
         };
         touched.insert((row.project, row.instance.into()));
+        state.derived.totals.count_traffic(row, false);
         state.traffic_counters.update(&row.instance, |counter| {
             let (sent, received) = counter.archived.unwrap_or_default();
             counter.archived = Some((sent + row.bytes_out, received + row.bytes_in));
@@ -338,7 +428,7 @@ fn drop_usage(
         state.derived.billed.remove(&(project, subject));
         let key = ledger::described_as(subject);
         if !ledger::is_needed(state, key) {
-            state.descriptions.remove(&key);
+            ledger::forget_description(state, key);
         }
     }
 }

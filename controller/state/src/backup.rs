@@ -24,7 +24,7 @@ use crate::reference::{OnDelete, Reference};
 use crate::resource::{self, owned_resource};
 use crate::state::{Derived, State};
 use crate::volume::{self, Content};
-use crate::{label, ledger, usage};
+use crate::{label, ledger, released, usage};
 
 /// An instance, which stands for its root disk, or a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -154,6 +154,9 @@ impl Derived {
     pub(crate) fn index_backup(&mut self, backup: &Backup, is_present: bool) {
         let (index, id) = (&mut self.storage, backup.id);
         volume::mark(&mut index.backups, Some((backup.project, id)), is_present);
+        if let Some(image) = backup.image {
+            self.files.count_use(backup.project, image, is_present);
+        }
     }
 }
 
@@ -196,6 +199,7 @@ fn unseen<'a>(files: impl Iterator<Item = &'a Blob>, seen: &mut BTreeSet<[u8; 32
 
 /// Meters the backups of one disk after some were added or removed. Once per entry.
 fn meter(state: &mut State, project: ProjectId, origin: Origin) {
+    state.derived.files.touched.insert(project);
     let mut seen = BTreeSet::new();
     let all = of_origin(state, project, origin).into_iter();
     let sizes = all.map(|it| (it.id, it.stored, unseen(it.blobs(), &mut seen).max(Mib(1))));
@@ -216,6 +220,10 @@ fn remove(state: &mut State, backup: &Backup) {
     label::forget(state, Kind::Backup, backup.id.0);
     state.derived.index_backup(backup, false);
     state.backups.remove(&backup.id);
+    let others = of_origin(state, backup.project, backup.origin).into_iter();
+    let mut seen = others.flat_map(Backup::blobs).map(|it| it.sha256).collect();
+    let bytes = unseen(backup.blobs(), &mut seen).0.saturating_mul(1 << 20);
+    released::note(state, backup.project, released::Files::Backups, bytes);
 }
 
 pub(crate) fn delete(

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
+use nube_billing::invoice::{ExchangeRate, InvoiceNumber};
 use nube_billing::party::Seller;
 use nube_billing::{Subject, UtcMonth};
 use nube_types::net::IpPrefix;
@@ -39,6 +40,12 @@ pub struct Books {
     /// See [`crate::clock`].
     #[n(8)]
     pub unconfirmed_since: Option<TimestampMs>,
+    /// Of the newest months that have one.
+    #[cbor(n(9), skip_if = "BTreeMap::is_empty")]
+    pub exchange_rates: BTreeMap<UtcMonth, ExchangeRate>,
+    /// No invoice gets a lower number.
+    #[n(10)]
+    pub next_invoice: Option<InvoiceNumber>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -70,6 +77,8 @@ pub fn of(state: &State) -> &Books {
         upgraded_in: None,
         type_aliases: BTreeMap::new(),
         unconfirmed_since: None,
+        exchange_rates: BTreeMap::new(),
+        next_invoice: None,
     };
     state.books.get(&0).unwrap_or(&DEFAULTS)
 }

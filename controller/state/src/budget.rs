@@ -4,8 +4,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_billing::invoice::scale;
-use nube_billing::statement::{self, Charge};
-use nube_billing::{EndReason, UtcMonth};
+use nube_billing::{EndReason, UtcMonth, statement};
 use nube_types::limits::{AMOUNT_NANOS_MAX, NODE_SEEN_COMMIT_MS, THRESHOLDS_PER_BUDGET_MAX};
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
@@ -17,7 +16,7 @@ use crate::ledger::Ledger;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::webhook::{self, Notice};
-use crate::{books, clock, invoice, project, usage};
+use crate::{books, clock, project, usage};
 
 /// Each action includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -100,17 +99,11 @@ pub struct BudgetMonth {
 }
 
 pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
-    if month >= books::first_uninvoiced(state, project) {
-        let account = state.accounts.get(&project);
-        let month = account.and_then(|account| account.months.get(&month));
-        return month.map_or(Nanos(0), |it| {
-            it.waived.saturating_add(it.waived_for_credit)
-        });
-    }
-    let first = invoice::of_project(state, project).find(|it| it.document.month == month);
-    let mut lines = first.into_iter().flat_map(|it| &it.document.lines);
-    let line = lines.find(|line| line.item.charge == Charge::SpendingLimit);
-    Nanos(line.map_or(0, |line| -line.item.exact.0))
+    let account = state.accounts.get(&project);
+    let month = account.and_then(|account| account.months.get(&month));
+    month.map_or(Nanos(0), |it| {
+        it.waived.saturating_add(it.waived_for_credit)
+    })
 }
 
 /// The net charges of one month that is not invoiced.
@@ -144,8 +137,13 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     reached.map(|it| it.action).chain(exhausted).max()
 }
 
-/// Refuses anything that would add to the bill while a limit is in force.
+/// Refuses anything that would add to the bill, while a limit is in force or the ledger is full.
 pub fn admit(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    check_limit(state, project)?;
+    crate::ledger::check_room(state, project)
+}
+
+pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
     if in_force(state, project) < Some(Action::Refuse) {
         return Ok(());
     }
@@ -190,7 +188,7 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
     notices
 }
 
-/// The commands that the leader must propose. It reads the usage of every project with a limit.
+/// The commands that the leader must propose.
 #[must_use]
 pub fn plan(state: &State) -> Vec<Command> {
     let accounts = state.accounts.iter();
@@ -307,6 +305,7 @@ fn stop_all(state: &mut State, project: ProjectId) {
         }
         instance::power::stop_for_limit(state, instance);
     }
+    crate::overrun::cut(state, project);
 }
 
 /// Changes an account. The old limits act first, so that their excess is waived.

@@ -69,10 +69,16 @@ pub fn settled_until(state: &State) -> TimestampMs {
 /// the leader has been in office.
 #[must_use]
 pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
+    if invoice::numbering::is_awaited(state) {
+        return Some(invoice::numbering::AWAITED.to_owned());
+    }
     let month = books::first_open(state);
     let overdue_ms = state.time.since_ms(month.end());
     if overdue_ms < GRACE_MS || books::of(state).confirmed >= Some(month) {
         return None;
+    }
+    if let Some(why) = invoice::vat::obstacle(state, month) {
+        return Some(why);
     }
     if Some(month) < books::of(state).upgraded_in {
         return Some("it ended before the upgrade that introduced invoices".to_owned());
@@ -100,6 +106,9 @@ pub(crate) fn hold_past_months(state: &mut State) {
 /// The next commands, to be proposed in order. Invoicing reads the whole ledger.
 #[must_use]
 pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
+    if invoice::numbering::is_awaited(state) {
+        return Vec::new();
+    }
     let books = books::of(state);
     if let (Some(month), Some(Closing::Invoicing(after))) = (books.sealed, books.closing) {
         return invoices(state, month, after);
@@ -189,6 +198,7 @@ pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcom
     let is_new = |project: &ProjectId| Some(*project) > command.after;
     if (books.sealed, books.closing) != (Some(month), Some(Closing::Invoicing(command.after)))
         || !command.statements.keys().all(is_new)
+        || invoice::numbering::is_awaited(state)
     {
         return Err(stale());
     }

@@ -7,9 +7,10 @@ use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
-    AccessKeyId, AddressId, BackupId, GatewayId, ImageId, InstanceId, LoadBalancerId, NetworkId,
-    NodeId, OperationId, PrincipalId, ProjectId, RequestId, RouteTableId, ScalingGroupId,
-    SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs, VolumeId,
+    AccessKeyId, AddressId, BackupId, GatewayId, ImageId, InstanceId, LoadBalancerId, Nanos,
+    NetworkId, NodeId, OperationId, PrincipalId, ProjectId, RequestId, RouteTableId,
+    ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs,
+    VolumeId,
 };
 
 pub use crate::access_key::CreateAccessKey;
@@ -38,7 +39,7 @@ pub use crate::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
 pub use crate::instance::rebuild::RebuildInstance;
 use crate::instance::resize::ResizeInstance;
 pub use crate::instance::update::UpdateInstance;
-pub use crate::invoice::CreditInvoice;
+pub use crate::invoice::credit::CreditInvoice;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
 pub use crate::label::SetLabels;
 pub use crate::label::along::Labeled;
@@ -191,7 +192,7 @@ commands! {
     3 DeleteSshKey { 0 project: ProjectId, 1 id: SshKeyId }
         => ssh_key::delete, Before ssh_key::note_delete;
     4 RegisterImage(c: RegisterImage) => image::register, After image::command::note_register;
-    /// Refused while instances use it.
+    /// Refused while its own project uses it.
     5 DeleteImage { 0 project: ProjectId, 1 id: ImageId }
         => image::delete, Before image::command::note_delete;
     /// An agent connected, or its facts changed.
@@ -334,7 +335,7 @@ commands! {
     74 ConfirmMonth { 0 month: UtcMonth } => closing::confirm, After closing::note_confirm;
     75 SealMonth { 0 month: UtcMonth } => closing::seal;
     76 IssueInvoices(c: IssueInvoices) => closing::issue;
-    77 CreditInvoice(c: CreditInvoice) => invoice::credit, After invoice::note_credit;
+    77 CreditInvoice(c: CreditInvoice) => invoice::credit::credit, After invoice::credit::note;
     78 SetInvoicePaid { 0 number: InvoiceNumber, 1 is_paid: bool }
         => invoice::set_paid, After invoice::note_paid;
     79 ArchiveRows(c: ArchiveRows) => archive::apply;
@@ -433,4 +434,13 @@ commands! {
     /// Replaces the bounds that are set in it.
     131 SetNodeCeiling { 0 id: NodeId, 1 ceiling: Ceiling }
         => trust::set_ceiling, After trust::note_ceiling;
+    /// Like `SetBuyer`, but details that lower VAT only wait for that. `None` drops those that wait.
+    132 RequestBuyer { 0 project: ProjectId, 1 buyer: Option<Box<Party>> }
+        => account::request_buyer, After account::note_request;
+    133 SetExchangeRate { 0 month: UtcMonth, 1 rate: Nanos }
+        => invoice::vat::set_exchange_rate, After invoice::vat::note_exchange_rate;
+    134 SetNextInvoiceNumber { 0 number: InvoiceNumber }
+        => invoice::numbering::set_next, After invoice::numbering::note_next;
+    /// Audits that a caller gets the AWS secret of a key other than its own.
+    135 RevealAwsSecret { 0 id: AccessKeyId } => access_key::reveal, After access_key::note_reveal;
 }

@@ -246,7 +246,9 @@ fn check_new_host(
     }
     let used = state.node_use(command.to);
     let kept = instance.reserved();
-    match to.misfit(&used, kept.vcpus, kept.memory, kept.disk) {
+    let image = instance::pinned::missing(state, command.to, instance.image, instance.pinned);
+    let disk = Mib(kept.disk.0.saturating_add(image.0));
+    match to.misfit(&used, kept.vcpus, kept.memory, disk) {
         Some(why) => Err(stale(why)),
         None => Ok(()),
     }

@@ -20,7 +20,7 @@ use crate::resource;
 use crate::security_group::Protocol;
 use crate::state::State;
 use crate::table::Record;
-use crate::usage;
+use crate::{kept, released, usage};
 
 pub use offer::{OfferImage, Share, candidates, find};
 
@@ -156,6 +156,9 @@ pub struct Image {
     /// cannot do this, because entries may share one.
     #[n(6)]
     pub edition: Option<u32>,
+    /// Its owner has deleted it. It stays for the other projects that use it, and they pay.
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub deleted: bool,
 }
 
 impl Record for Image {
@@ -171,7 +174,7 @@ impl Record for Image {
 impl crate::Resource for Image {
     const KIND: Kind = Kind::Image;
     fn project(&self) -> Option<ProjectId> {
-        Some(self.spec.project)
+        (!self.deleted).then_some(self.spec.project)
     }
     fn name(&self) -> &str {
         self.spec.name.as_str()
@@ -210,11 +213,21 @@ impl Image {
             .unwrap_or_default()
     }
 
-    /// The billed size of its files. The disk below a layer belongs to another image.
+    /// Its files without the disk below a layer, which belongs to another image.
+    pub(crate) fn own_blobs(&self) -> impl Iterator<Item = &Blob> {
+        self.blobs().skip(self.spec.layer.is_some().into())
+    }
+
+    /// An image for clones or a snapshot is not billed as an image.
+    #[must_use]
+    pub fn is_billed(&self) -> bool {
+        self.spec.clones_of.is_none() && !self.deleted
+    }
+
+    /// The billed size of its files.
     #[must_use]
     pub fn stored(&self) -> Mib {
-        let own = self.blobs().skip(self.spec.layer.is_some().into());
-        let sizes = own.map(|blob| blob.size_bytes);
+        let sizes = self.own_blobs().map(|blob| blob.size_bytes);
         Mib(sizes.fold(0, u64::saturating_add).div_ceil(1024 * 1024))
     }
 
@@ -251,10 +264,9 @@ pub enum UserDataSupport {
 
 /// A project's images in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Image> {
-    state
-        .images
-        .iter()
-        .filter(move |image| image.spec.project == project)
+    let all = (project, ImageId(0))..=(project, ImageId(u64::MAX));
+    let ids = state.derived.files.images.range(all);
+    ids.filter_map(|(_, id)| state.images.get(id))
 }
 
 /// All versions of a project's image.
@@ -303,13 +315,14 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
         public: false,
         shares: Vec::new(),
         edition,
+        deleted: false,
     };
-    // An image for clones or a snapshot is not billed as an image.
-    if command.clones_of.is_none() {
+    if image.is_billed() {
         let size = image.stored().0;
         usage::hold(state, image.id, project, nube_billing::IMAGE, size);
     }
     let files: Vec<Blob> = image.blobs().cloned().collect();
+    kept::index_image(state, &image, true);
     state.images.put(image);
     // These uploads now belong to an image.
     state.projects.update(&project, |project| {
@@ -398,12 +411,38 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
 fn remove(state: &mut State, id: ImageId) {
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
-    forget(state, id);
+    if state.derived.files.users(id).next().is_none() {
+        return forget(state, id);
+    }
+    // Removed first, so that the owner's watches see it go.
+    if let Some(image) = take(state, id) {
+        let image = Image {
+            public: false,
+            shares: Vec::new(),
+            deleted: true,
+            ..image
+        };
+        kept::index_image(state, &image, true);
+        state.images.put(image);
+    }
+}
+
+fn take(state: &mut State, id: ImageId) -> Option<Image> {
+    let image = state.images.get(&id)?.clone();
+    kept::index_image(state, &image, false);
+    state.images.remove(&id);
+    crate::label::forget(state, Kind::Image, id.0);
+    Some(image)
 }
 
 pub(crate) fn forget(state: &mut State, id: ImageId) {
-    state.images.remove(&id);
-    crate::label::forget(state, Kind::Image, id.0);
+    if let Some(image) = take(state, id) {
+        let unheld = image
+            .blobs()
+            .filter(|it| !state.derived.files.is_held(it.sha256));
+        let bytes = unheld.map(|it| it.size_bytes).fold(0, u64::saturating_add);
+        released::note(state, image.spec.project, released::Files::Images, bytes);
+    }
 }
 
 /// A host may have to fetch a used image again.

@@ -18,6 +18,7 @@ pub mod keys;
 pub mod launch;
 pub mod lifecycle;
 pub mod observe;
+pub mod pinned;
 pub mod power;
 pub mod rebuild;
 pub mod resize;
@@ -64,7 +65,7 @@ pub enum InstanceState {
     /// The host is preparing and booting it. Ends by a report or the deadline.
     #[n(1)]
     Starting,
-    /// Billed, unless it is paused.
+    /// Billed, unless it is paused. For the time before and after, see `overrun.rs`.
     #[n(2)]
     Running,
     /// Shutting down. Ends by a report or the deadline.
@@ -261,6 +262,9 @@ pub struct Instance {
     /// `None` for version 1 and for containers.
     #[n(40)]
     pub hardware: Option<Hardware>,
+    /// The size of its image on its host. `None` if its disk predates cluster version 2.
+    #[n(41)]
+    pub pinned: Option<Mib>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -390,7 +394,8 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     crate::event::note_state(state, before.as_ref(), &instance);
     let reserved = |b: &Instance| {
         let is_deleted = b.state == InstanceState::Deleted;
-        (b.holds_place(), is_deleted, b.node, b.reserved())
+        let image = b.pinned.zip(Some(b.image));
+        (b.holds_place(), is_deleted, b.node, b.reserved(), image)
     };
     let changes_room = before.as_ref().map(reserved) != Some(reserved(&instance));
     if changes_room {

@@ -29,6 +29,18 @@ pub struct InstanceType {
     /// Otherwise it is for VMs.
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub for_containers: bool,
+    /// Of a VM's own disk.
+    #[n(5)]
+    pub disk_limits: Option<DiskLimits>,
+}
+
+/// Zero is no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct DiskLimits {
+    #[n(0)]
+    pub iops: u32,
+    #[n(1)]
+    pub mib_per_s: u32,
 }
 
 impl Record for InstanceType {
@@ -54,6 +66,7 @@ pub fn default_types() -> Vec<InstanceType> {
             memory: Mib(memory),
             disk: Mib(disk),
             for_containers,
+            disk_limits: None,
         })
     };
     [family("n1", false), family("c1", true)].concat()
@@ -124,6 +137,7 @@ pub(crate) fn create(
     let shown = shown.escape_debug();
     // The dot keeps types apart from the price book's other resources, also from future ones.
     let parts = size.name.split_once('.');
+    let limits = size.disk_limits.unwrap_or_default();
     let (field, rule) = if parts.is_none_or(|(family, size)| family.is_empty() || size.is_empty()) {
         (
             "name",
@@ -145,6 +159,13 @@ pub(crate) fn create(
         )
     } else if !(256..=IMAGE_DISK_BYTES_MAX >> 20).contains(&size.disk.0) {
         ("disk_mib", format!("{} is not 256 MiB to 2 TiB", size.disk))
+    } else if size.for_containers && size.disk_limits.is_some() {
+        ("kind", "only a type for VMs can limit its disk".to_owned())
+    } else if !matches!(limits.iops, 0 | 10..=1_000_000) {
+        ("disk_iops", format!("{} is not 10 to 1000000", limits.iops))
+    } else if limits.mib_per_s > 1_000_000 {
+        let rule = format!("{} is not 1 to 1000000", limits.mib_per_s);
+        ("disk_mib_per_second", rule)
     } else {
         price::add_resource(state, &size.name, price)?;
         state.instance_types.put(size);

@@ -2,6 +2,7 @@
 //! docs/development/invariants.md). Tests and simulations call this after each entry. It scans the
 //! whole state, so a live controller calls it only on request.
 
+mod accounting;
 mod networks;
 mod storage;
 
@@ -36,6 +37,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     life(state, &mut found);
     usage(state, &mut found);
     money(state, &mut found);
+    accounting::broken(state, &mut found);
     derived(state, &mut found);
     membership(state, &mut found);
     snapshots(state, &mut found);
@@ -228,7 +230,7 @@ fn uniqueness(state: &State, found: &mut Vec<String>) {
     }
     let (mut versions, mut editions) = (BTreeSet::new(), BTreeSet::new());
     let mut public = BTreeMap::new();
-    for image in state.images.iter() {
+    for image in state.images.iter().filter(|it| !it.deleted) {
         let (owner, name) = (image.spec.project, &image.spec.name);
         let is_new = versions.insert((owner, name, &image.spec.version))
             && editions.insert((owner, name, image.edition));
@@ -273,7 +275,7 @@ fn usage(state: &State, found: &mut Vec<String>) {
         }
     }
     let images = state.images.iter();
-    let images = images.filter(|image| image.spec.clones_of.is_none());
+    let images = images.filter(|image| image.is_billed());
     let images = images.map(|image| Subject::from(image.id));
     let snapshots = state.snapshots.iter().map(|snapshot| snapshot.id.into());
     let volumes = state
@@ -318,13 +320,15 @@ fn is_billable(state: &State, subject: Subject) -> bool {
     match subject {
         Subject::Instance(_) => instance.is_some_and(|instance| {
             let requested = instance.desired == DesiredState::Running;
-            requested && instance.state == InstanceState::Running && !instance.is_paused()
+            let runs = instance.state == InstanceState::Running && !instance.is_paused();
+            requested && runs || state.overruns.get(&instance.id).is_some()
         }),
         Subject::Disk(_) => {
             instance.is_some_and(|instance| instance.desired != DesiredState::Deleted)
         }
         Subject::Address(id) => state.addresses.get(&id).is_some(),
-        Subject::Image(id) => state.images.get(&id).is_some(),
+        Subject::Image(id) => state.images.get(&id).is_some_and(|it| !it.deleted),
+        Subject::Kept(id) => state.projects.get(&id).is_some(),
         Subject::Snapshot(id) => state.snapshots.get(&id).is_some(),
         Subject::Volume(id) => state.volumes.get(&id).is_some_and(|it| !it.is_lost),
         Subject::Backup(id) => state.backups.get(&id).is_some(),
@@ -351,6 +355,9 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && rebuilt.storage == state.derived.storage
         && rebuilt.billed == state.derived.billed
         && rebuilt.invoiced == state.derived.invoiced
+        && rebuilt.totals == state.derived.totals
+        && rebuilt.files == state.derived.files
+        && rebuilt.pinned == state.derived.pinned
         && rebuilt.owned == state.derived.owned
         && rebuilt.project_names == state.derived.project_names
         && rebuilt.transitional == state.derived.transitional

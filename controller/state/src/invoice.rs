@@ -1,10 +1,16 @@
 //! Issued invoices and credit notes. The entry that issues a document gives it the next number and
 //! chains it to the previous one by hash.
 
+pub mod credit;
+pub mod numbering;
+pub mod vat;
+
 use minicbor::{Decode, Encode};
-use nube_billing::invoice::{Correction, Credit, Document, InvoiceNumber, Line};
-use nube_billing::statement::{Charge, Item};
-use nube_billing::{UtcMonth, party};
+use nube_billing::UtcMonth;
+use nube_billing::invoice::{Correction, Credit, Document, InvoiceNumber};
+use nube_billing::party::Vat;
+use nube_billing::statement::Item;
+use nube_types::limits::INVOICE_OPEN_MONTHS;
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
 use crate::event::Note;
@@ -13,7 +19,7 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
 use crate::webhook::{self, Notice};
-use crate::{account, books, budget};
+use crate::{account, archive, books, version};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Invoice {
@@ -27,6 +33,9 @@ pub struct Invoice {
     /// The net amount of its credit notes.
     #[n(3)]
     pub credited: Nanos,
+    /// Only in an archive file: see [`credit::credited_due`].
+    #[n(4)]
+    pub archived_credit: Option<Nanos>,
 }
 
 impl Record for Invoice {
@@ -34,20 +43,6 @@ impl Record for Invoice {
     fn key(&self) -> u64 {
         self.document.number.0
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct CreditInvoice {
-    #[n(0)]
-    pub number: InvoiceNumber,
-    /// Net; `None` for all that is left.
-    #[n(1)]
-    pub amount: Option<Nanos>,
-    #[n(2)]
-    pub reason: String,
-    /// Also issue the invoice again, with today's details.
-    #[n(3)]
-    pub reissue: bool,
 }
 
 /// BLAKE3 of the document's CBOR encoding, which includes the previous hash.
@@ -66,21 +61,39 @@ pub fn of_project(state: &State, project: ProjectId) -> impl DoubleEndedIterator
     numbers.filter_map(|(_, number)| state.invoices.get(number))
 }
 
-/// The invoices whose number or hash does not follow from the one before.
+/// The invoices in memory whose number or hash does not follow from the one before.
 pub fn broken_links(state: &State) -> impl Iterator<Item = &Invoice> {
-    let mut previous = (0, [0; 32]);
-    state.invoices.iter().filter(move |invoice| {
+    let first = state.invoices.iter().next();
+    let archived = archive::invoices(state).next_back().zip(first);
+    // Only the archive files can prove the first one's link.
+    let mut chain = archived.map_or(Chain::default(), |((_, (_, last)), first)| {
+        Chain(last, first.document.previous_hash)
+    });
+    state.invoices.iter().filter(move |it| !chain.link(it))
+}
+
+/// The number and hash of the last invoice so far.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Chain(u64, [u8; 32]);
+
+impl Chain {
+    /// Adds an invoice, and returns whether it follows from the one before.
+    pub fn link(&mut self, invoice: &Invoice) -> bool {
+        let Self(last, last_hash) = std::mem::replace(self, Self(invoice.key(), invoice.hash));
         let document = &invoice.document;
-        let (number, previous_hash) =
-            std::mem::replace(&mut previous, (invoice.key(), invoice.hash));
-        (number + 1, previous_hash, invoice.hash)
-            != (invoice.key(), document.previous_hash, hash(document))
-    })
+        let follows = document
+            .follows
+            .map_or(invoice.key().saturating_sub(1), |it| it.0);
+        (last, last_hash, invoice.hash) == (follows, document.previous_hash, hash(document))
+    }
 }
 
 /// A document without lines, with today's details.
 fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
     let account = account::of(state, project);
+    let vat = account.vat(state);
+    let exchange_rate =
+        vat::exchange_rate(state, month).filter(|_| matches!(vat, Vat::Standard(_)));
     Document {
         number: InvoiceNumber(0),
         project,
@@ -89,12 +102,15 @@ fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
         issued: state.time.into(),
         currency: state.prices.currency.clone(),
         seller: books::of(state).seller.clone(),
-        vat: account.vat(state),
+        vat,
         buyer: account.buyer,
         lines: Vec::new(),
         prepaid: Nanos(0),
         corrects: None,
         previous_hash: [0; 32],
+        tax: None,
+        exchange_rate: exchange_rate.cloned(),
+        follows: None,
     }
 }
 
@@ -144,7 +160,9 @@ pub(crate) fn issue(
 
 fn append(state: &mut State, mut document: Document) {
     let last = state.invoices.iter().next_back();
-    document.number = InvoiceNumber(last.map_or(0, Invoice::key) + 1);
+    document.number = numbering::next(state);
+    document.follows = Some(InvoiceNumber(numbering::last(state)));
+    document.follows.take_if(|it| it.0 + 1 == document.number.0);
     document.previous_hash = last.map_or([0; 32], |last| last.hash);
     let (number, project) = (document.number, document.project);
     let (gross, currency) = (document.gross().text(2), &document.currency);
@@ -161,111 +179,22 @@ fn append(state: &mut State, mut document: Document) {
         document,
         paid_at: None,
         credited: Nanos(0),
+        archived_credit: None,
     });
 }
 
 fn find(state: &State, number: InvoiceNumber) -> Result<&Invoice, Refusal> {
-    state.invoices.get(&number.0).ok_or(Refusal::NotFound {
-        kind: Kind::Invoice,
-        reference: number.to_string(),
+    state.invoices.get(&number.0).ok_or_else(|| {
+        match archive::invoices(state).any(|(_, (first, last))| (first..=last).contains(&number.0))
+        {
+            true => {
+                let why =
+                    format!("is older than {INVOICE_OPEN_MONTHS} months, and can only be read");
+                Refusal::blocked(Kind::Invoice, number, why)
+            }
+            false => Refusal::not_found(Kind::Invoice, number),
+        }
     })
-}
-
-/// The net amount to credit, and whether that is the whole invoice.
-fn check_credit(state: &State, command: &CreditInvoice) -> Result<(Nanos, bool), Refusal> {
-    let Invoice {
-        document, credited, ..
-    } = find(state, command.number)?;
-    party::check_text("reason", &command.reason).map_err(account::broken)?;
-    if let Some(amount) = command.amount {
-        account::check_amount(state, amount)?;
-    }
-    let (number, left) = (command.number, document.net().saturating_sub(*credited));
-    let amount = command.amount.unwrap_or(left);
-    let is_whole = credited.0 == 0 && amount == left;
-    // An invoice that granted credit has paid can be credited once, although its total is zero.
-    let is_credited = of_project(state, document.project).any(|other| {
-        let corrects = other.document.corrects.as_ref();
-        corrects.is_some_and(|it| it.of == number && it.is_credit_note)
-    });
-    let (field, rule) = if command.reason.is_empty() {
-        (
-            "reason",
-            "required: it is printed on the credit note".to_owned(),
-        )
-    } else if document.is_credit_note() {
-        (
-            "number",
-            format!("{number} is a credit note; name an invoice"),
-        )
-    } else if left.0 == 0 && is_credited {
-        ("number", format!("{number} is already credited in full"))
-    } else if !(0..=left.0).contains(&amount.0) {
-        let (amount, left) = (amount.text(2), left.text(2));
-        let rule = format!("{amount} is not within the net amount left of {number}, {left}");
-        ("amount_nanos", rule)
-    } else if command.reissue && !is_whole {
-        ("reissue", "only a whole invoice can be reissued".to_owned())
-    } else {
-        return Ok((amount, is_whole));
-    };
-    Err(Refusal::invalid(field, rule))
-}
-
-/// Returns the number of the credit note.
-pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outcome, Refusal> {
-    let (amount, is_whole) = check_credit(state, command)?;
-    let Invoice {
-        document: original,
-        paid_at,
-        ..
-    } = find(state, command.number)?.clone();
-    budget::act_and_waive(state, original.project);
-    let correction = |is_credit_note| Correction {
-        of: command.number,
-        reason: command.reason.clone(),
-        is_credit_note,
-    };
-    let mut note = Document {
-        issued: state.time.into(),
-        corrects: Some(correction(true)),
-        ..original.clone()
-    };
-    if !is_whole {
-        let (charge, exact) = (Charge::Correction, amount);
-        let item = Item { charge, exact };
-        (note.lines, note.prepaid) = (vec![Line { item, amount }], Nanos(0));
-    }
-    let mut account = account::of(state, original.project);
-    let Credit { paid, granted } = note.credit_used();
-    account.credit.paid = account.credit.paid.saturating_add(paid);
-    account.credit.granted = account.credit.granted.saturating_add(granted);
-    state.accounts.put(account);
-    state.invoices.update(&command.number.0, |invoice| {
-        invoice.credited = invoice.credited.saturating_add(amount);
-    });
-    append(state, note);
-    let number = state.invoices.len() as u64;
-    if command.reissue {
-        let period = (original.project, original.month);
-        // What the tenant has already paid must not be taken from newer credit as well.
-        let credit = match paid_at {
-            Some(_) => original.credit_used(),
-            None => account::of(state, original.project).credit,
-        };
-        issue(
-            state,
-            period,
-            &original.items(),
-            credit,
-            Some(correction(false)),
-        );
-        state.invoices.update(&(number + 1), |again| {
-            again.paid_at = paid_at.filter(|_| again.document.due() == original.due());
-        });
-    }
-    budget::review(state, original.project);
-    Ok(Outcome::Made(number))
 }
 
 pub(crate) fn set_paid(
@@ -274,6 +203,10 @@ pub(crate) fn set_paid(
     is_paid: bool,
 ) -> Result<Outcome, Refusal> {
     let mut invoice = find(state, number)?.clone();
+    if is_paid && invoice.document.is_credit_note() && version::of(state) >= version::ACCOUNTING {
+        let rule = format!("{number} is a credit note, which asks for no payment; name an invoice");
+        return Err(Refusal::invalid("number", rule));
+    }
     invoice.paid_at = is_paid.then_some(invoice.paid_at.unwrap_or(state.time));
     state.invoices.put(invoice);
     Ok(Outcome::Done)
@@ -282,10 +215,6 @@ pub(crate) fn set_paid(
 fn note(action: &'static str, state: &State, number: InvoiceNumber) -> Note {
     let project = state.invoices.get(&number.0).map(|it| it.document.project);
     Note::new(action, Kind::Invoice, number, number).of(project)
-}
-
-pub(crate) fn note_credit(state: &State, command: &CreditInvoice) -> Note {
-    note("invoice.credit", state, command.number).detail(&command.reason)
 }
 
 pub(crate) fn note_paid(state: &State, number: InvoiceNumber, is_paid: bool) -> Note {

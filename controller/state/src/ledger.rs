@@ -1,17 +1,26 @@
 //! Reads one project's usage, from memory and from rows that were archived.
 
+pub mod totals;
+
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use minicbor::{Decode, Encode};
 use nube_billing::statement::{self, Charge, Item, Meter};
 use nube_billing::{PriceBook, RatedLine, Subject, Transition, UsageInterval, UtcMonth};
+use nube_types::limits::{HISTORY_BYTES_MIN, HISTORY_BYTES_PER_INSTANCE};
 use nube_types::{Labels, Name, Nanos, ProjectId, TimestampMs};
 
+use crate::invoice::{self, Invoice};
 use crate::label::history::PastLabels;
 use crate::state::State;
 use crate::table::Record;
 use crate::traffic::TrafficUsage;
-use crate::{Kind, budget, label, version};
+use crate::{Kind, Refusal, books, budget, label, usage, version};
+
+/// The name of [`Subject::Kept`] on a bill.
+static KEPT: LazyLock<Name> = LazyLock::new(|| Name::new("kept-files").expect("a host name"));
+static NO_LABELS: Labels = Labels::new();
 
 /// What a bill shows about a resource. It is stored once the resource itself is gone.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -23,6 +32,9 @@ pub struct Description {
     pub name: Name,
     #[n(2)]
     pub labels: Labels,
+    /// Whose limit it counts against; `None` before cluster version 2.
+    #[n(3)]
+    pub project: Option<ProjectId>,
 }
 
 impl Record for Description {
@@ -47,6 +59,9 @@ pub struct Rows {
     /// Oldest first.
     #[cbor(n(4), skip_if = "Vec::is_empty")]
     pub past_labels: Vec<PastLabels>,
+    /// In the order of their numbers.
+    #[cbor(n(5), skip_if = "Vec::is_empty")]
+    pub invoices: Vec<Invoice>,
 }
 
 /// The subjects of a project that have rows in memory.
@@ -95,7 +110,14 @@ pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Label
             (&instance.name, &instance.labels)
         }
         Subject::Address(id) => (&state.addresses.get(&id)?.name, labels(Kind::Address, id.0)),
-        Subject::Image(id) => (state.images.get(&id)?.name(), labels(Kind::Image, id.0)),
+        Subject::Image(id) => {
+            let image = state.images.get(&id).filter(|it| !it.deleted)?;
+            (image.name(), labels(Kind::Image, id.0))
+        }
+        Subject::Kept(id) => {
+            state.projects.get(&id)?;
+            (&KEPT, &NO_LABELS)
+        }
         Subject::Volume(id) => (&state.volumes.get(&id)?.name, labels(Kind::Volume, id.0)),
         Subject::Backup(id) => (&state.backups.get(&id)?.name, labels(Kind::Backup, id.0)),
         Subject::Snapshot(id) => (
@@ -122,6 +144,7 @@ pub(crate) fn description(state: &State, subject: Subject) -> Option<Description
         subject,
         name: name.clone(),
         labels: labels.clone(),
+        project: None,
     });
     existing.or_else(|| state.descriptions.get(&subject).cloned())
 }
@@ -131,10 +154,43 @@ pub(crate) fn keep_description(state: &mut State, subject: impl Into<Subject>) {
     let subject = subject.into();
     if version::of(state) >= version::BILLING
         && is_needed(state, subject)
-        && let Some(description) = description(state, subject)
+        && let Some(mut description) = description(state, subject)
     {
+        if version::of(state) >= version::ACCOUNTING {
+            let subjects = [subject]
+                .into_iter()
+                .chain(subject.instance().map(Subject::Disk));
+            let mut runs = subjects.filter_map(|it| usage::newest(state, it));
+            description.project = runs.next().map(|run| run.project);
+        }
+        forget_description(state, description.subject);
+        state.derived.totals.count_description(&description, true);
         state.descriptions.put(description);
     }
+}
+
+pub(crate) fn forget_description(state: &mut State, key: Subject) {
+    if let Some(description) = state.descriptions.get(&key) {
+        state.derived.totals.count_description(description, false);
+    }
+    state.descriptions.remove(&key);
+}
+
+/// Refuses what would add rows while the project's past fills the memory that it may take.
+pub(crate) fn check_room(state: &State, project: ProjectId) -> Result<(), Refusal> {
+    let instances = state.projects.get(&project).map(|it| it.quota.instances);
+    let limit = HISTORY_BYTES_PER_INSTANCE
+        .saturating_mul(instances.unwrap_or_default())
+        .saturating_add(HISTORY_BYTES_MIN);
+    if state.derived.totals.bytes(project) < limit || version::of(state) < version::ACCOUNTING {
+        return Ok(());
+    }
+    let what = "bytes of usage records and deleted resources until their month is invoiced; a \
+                higher quota of instances allows more";
+    Err(Refusal::LimitReached {
+        what: what.to_owned(),
+        limit,
+    })
 }
 
 /// One project's usage.
@@ -165,6 +221,21 @@ impl<'a> Ledger<'a> {
         let mut all: Vec<_> = archived.chain(live).collect();
         all.sort_by_key(|interval| interval.key());
         all
+    }
+
+    /// The intervals in memory that follow a key, in order.
+    pub fn live_after(
+        self,
+        key: Option<(Subject, u32)>,
+    ) -> impl Iterator<Item = &'a UsageInterval> {
+        let first = key.unwrap_or((Subject::FIRST, 0));
+        let billed = self.state.derived.billed.range((self.project, first.0)..);
+        let own = billed.take_while(move |(owner, _)| *owner == self.project);
+        own.flat_map(move |&(_, subject)| {
+            let runs = self.state.usage.range_from(first.max((subject, 0)));
+            let runs = runs.take_while(move |run| run.subject == subject);
+            runs.filter(move |run| Some(run.key()) > key)
+        })
     }
 
     pub fn traffic(self) -> impl Iterator<Item = &'a TrafficUsage> {
@@ -210,15 +281,42 @@ impl<'a> Ledger<'a> {
     /// The month's charges so far.
     #[must_use]
     pub fn items(self, month: UtcMonth) -> Vec<Item> {
+        let (state, project) = (self.state, self.project);
+        if month < books::first_uninvoiced(state, project) {
+            return self.recount(month);
+        }
+        finish(
+            state,
+            project,
+            month,
+            totals::meter(state, project, month, state.time),
+        )
+    }
+
+    /// The same from every row, without the running totals.
+    #[must_use]
+    pub fn recount(self, month: UtcMonth) -> Vec<Item> {
         let meter = self.meter(&self.state.prices, month, self.state.time, None);
-        finish(self.state, self.project, month, meter)
+        if month >= books::first_uninvoiced(self.state, self.project) {
+            return finish(self.state, self.project, month, meter);
+        }
+        let first = self.invoices().find(|it| it.document.month == month);
+        let mut lines = first.into_iter().flat_map(|it| &it.document.lines);
+        let line = lines.find(|line| line.item.charge == Charge::SpendingLimit);
+        with_waived(meter, Nanos(line.map_or(0, |line| -line.item.exact.0)))
+    }
+
+    /// In the order of their numbers.
+    pub fn invoices(self) -> impl DoubleEndedIterator<Item = &'a Invoice> {
+        let archived = self.archived.iter().flat_map(|rows| &rows.invoices);
+        archived.chain(invoice::of_project(self.state, self.project))
     }
 
     /// The current month's charges if today's resources stay and traffic keeps its average.
     #[must_use]
     pub fn forecast(self) -> Nanos {
         let (state, month) = (self.state, UtcMonth::of(self.state.time));
-        let mut meter = self.meter(&state.prices, month, month.end(), None);
+        let mut meter = totals::meter(state, self.project, month, month.end());
         let version = state.prices.version_at(state.time);
         let bytes = self.expected_traffic(month.end().since_ms(state.time));
         meter.add_traffic(version.map_or(0, |version| version.version), bytes);
@@ -230,8 +328,7 @@ impl<'a> Ledger<'a> {
     pub fn expected_traffic(self, ms: u64) -> u64 {
         const DAY_MS: u64 = 86_400_000;
         let month = UtcMonth::of(self.state.time);
-        let rows = self.traffic().filter(|row| row.month() == month);
-        let sent: u128 = rows.map(|row| u128::from(row.bytes_out)).sum();
+        let sent = u128::from(self.state.derived.totals.traffic(self.project, month));
         // The first minutes of a month say little about the rest.
         let passed_ms = self.state.time.since_ms(month.start()).max(DAY_MS);
         let expected = sent.saturating_mul(ms.into()) / u128::from(passed_ms);
@@ -276,16 +373,20 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// The metered items, and what a spending limit has waived of them.
+/// The metered items of a month that is not invoiced, and what a spending limit has waived of them.
 pub(crate) fn finish(
     state: &State,
     project: ProjectId,
     month: UtcMonth,
     meter: Meter<'_>,
 ) -> Vec<Item> {
+    with_waived(meter, budget::waived(state, project, month))
+}
+
+fn with_waived(meter: Meter<'_>, waived: Nanos) -> Vec<Item> {
     let mut items = meter.finish();
     // Runs of a lost host may have been cut back since.
-    let Nanos(waived) = budget::waived(state, project, month).min(statement::compute(&items));
+    let Nanos(waived) = waived.min(statement::compute(&items));
     if waived > 0 {
         let (charge, exact) = (Charge::SpendingLimit, Nanos(-waived));
         items.push(Item { charge, exact });

@@ -434,6 +434,7 @@ pub(crate) fn set_reachable(
         event::note_node(state, command.node.to_string(), name, word);
     }
     if !command.reachable {
+        crate::overrun::lose_host(state, command.node);
         instance::lifecycle::finish_deletes_without_host(state, command.node);
     }
     Ok(Outcome::Done)

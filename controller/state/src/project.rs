@@ -40,7 +40,7 @@ pub struct Quota {
     /// Elastic addresses. `None` in records of the first version; see [`Quota::addresses_max`].
     #[n(6)]
     pub addresses: Option<u64>,
-    /// Image files and pending uploads. For `None`, see [`Quota::image_mib_max`].
+    /// Image files, kept files and pending uploads. For `None`, see [`Quota::image_mib_max`].
     #[n(7)]
     pub image_mib: Option<u64>,
 }
@@ -403,6 +403,8 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     crate::access_key::forget_project(state, id);
     crate::account::forget_project(state, &project);
     crate::webhook::forget_project(state, id);
+    crate::ledger::keep_description(state, nube_billing::Subject::Kept(id));
+    state.released.remove(&id);
     state.derived.project_names.remove(&project.name);
     state.projects.remove(&id);
     state.revoked_keys.remove(&id);

@@ -106,6 +106,8 @@ pub(crate) fn check_unused<'a>(
     if is_disk && version::of(state) < version::CONTINUITY {
         return Ok(());
     }
+    // Other projects that use an image pay for it from then on.
+    let counts_others = version::of(state) < version::ACCOUNTING;
     let mut tables: Vec<_> = state.tables().collect();
     tables.sort_by_key(|(name, _)| FIRST.iter().position(|it| it == name).unwrap_or(usize::MAX));
     for (users, table) in tables {
@@ -116,7 +118,7 @@ pub(crate) fn check_unused<'a>(
                 false => foreign += u64::from(on_delete == OnDelete::Blocks),
             }
         }
-        if !own.is_empty() || foreign > 0 {
+        if !own.is_empty() || foreign > 0 && counts_others {
             return Err(refusal(&deleted, users, own, foreign));
         }
     }

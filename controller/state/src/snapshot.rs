@@ -130,6 +130,7 @@ pub(crate) fn delete(
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
     state.snapshots.remove(&id);
+    state.derived.files.touched.insert(project);
     crate::label::forget(state, Kind::Snapshot, id.0);
     // The image stays while instances, volumes or backups are based on it.
     if !reference::is_used(state, (Kind::Image, image.0)) {

@@ -4,7 +4,9 @@
 use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
 use nube_billing::{PriceBook, Subject};
-use nube_types::{InstanceId, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs};
+use nube_types::{
+    ImageId, InstanceId, Mib, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs,
+};
 
 use crate::event::{self, EventId};
 use crate::eviction::Eviction;
@@ -41,6 +43,9 @@ pub struct Cluster {
     pub version: Option<u32>,
     #[n(5)]
     pub revoked_operators: Option<crate::operator::Revoked>,
+    /// Set by a restore; see `invoice/numbering.rs`.
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub awaits_invoice_number: bool,
 }
 
 /// Indexes over the tables.
@@ -65,7 +70,7 @@ pub struct Derived {
     /// Pending evictions, by node.
     pub owed: OrdSet<(NodeId, InstanceId)>,
     pub storage: crate::volume::Index,
-    /// Sums over `placed`, `owed`, local volumes and moves.
+    /// Sums over `placed`, `pinned`, `owed`, local volumes and moves.
     pub node_use: OrdMap<NodeId, NodeUse>,
     /// Log index of the last change to a node's desired state, which its agent must receive. After
     /// a restart it is the newest revision of its instances, which is never older.
@@ -85,6 +90,10 @@ pub struct Derived {
     pub billed: OrdSet<(ProjectId, Subject)>,
     /// Invoice numbers by project.
     pub invoiced: OrdSet<(ProjectId, u64)>,
+    pub totals: crate::ledger::totals::Totals,
+    pub files: crate::kept::Index,
+    /// The number of instances that reserve an image of this size on a node.
+    pub pinned: OrdMap<(NodeId, ImageId, Mib), u32>,
 }
 
 impl Derived {
@@ -114,7 +123,9 @@ impl Derived {
     pub(crate) fn note_instance(&mut self, instance: &Instance) {
         if instance.state == InstanceState::Deleted {
             self.deleted.insert(instance.id);
+            self.totals.count_deleted(instance, true);
         } else {
+            self.files.count_use(instance.project, instance.image, true);
             self.names
                 .insert((instance.project, instance.name.clone()), instance.id);
         }
@@ -129,11 +140,18 @@ impl Derived {
             self.network.note_port(instance);
             self.placed.insert((instance.node, instance.id));
             self.count(instance.node, NodeUse::of_instance(instance), true);
+            self.pin(instance, true);
         }
     }
 
     pub(crate) fn forget_instance(&mut self, instance: &Instance) {
         self.deleted.remove(&instance.id);
+        match instance.state {
+            InstanceState::Deleted => self.totals.count_deleted(instance, false),
+            _ => self
+                .files
+                .count_use(instance.project, instance.image, false),
+        }
         self.transitional.remove(&instance.id);
         if let Some(at) = instance.expires_at {
             self.expiring.remove(&(at, instance.id));
@@ -147,6 +165,7 @@ impl Derived {
             self.network.forget_port(instance);
             self.placed.remove(&(instance.node, instance.id));
             self.count(instance.node, NodeUse::of_instance(instance), false);
+            self.pin(instance, false);
         }
     }
 
@@ -208,6 +227,8 @@ impl Derived {
         derived.billed = usage.chain(traffic).collect();
         let invoices = state.invoices.iter();
         derived.invoiced = invoices.map(|it| (it.document.project, it.key())).collect();
+        derived.totals.rebuild(state);
+        derived.files.rebuild(state);
         derived
     }
 }
@@ -300,6 +321,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         restored_at: None,
         version: None,
         revoked_operators: None,
+        awaits_invoice_number: false,
     });
     state.prices = if command.network_prices {
         PriceBook::complete(state.time).into()

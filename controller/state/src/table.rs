@@ -245,6 +245,17 @@ impl<R: Record> Table<R> {
     }
 }
 
+/// Counts a key up or down. Returns whether that was its first or its last.
+pub(crate) fn tally<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K, is_added: bool) -> bool {
+    let before = counts.get(&key).copied().unwrap_or_default();
+    let after = before.saturating_add_signed(if is_added { 1 } else { -1 });
+    match after {
+        0 => counts.remove(&key),
+        _ => counts.insert(key, after),
+    };
+    before.min(after) == 0
+}
+
 fn blocked_by(record: &impl Record) -> Vec<Target> {
     let references = record.references().into_iter().filter(Reference::may_block);
     references.map(|it| it.target).collect()
@@ -288,6 +299,7 @@ mod test {
             memory: Mib(1),
             disk: Mib(1),
             for_containers: false,
+            disk_limits: None,
         }
     }
 

@@ -35,9 +35,11 @@ use crate::member::Member;
 use crate::network::{Network, ReleasedAddress};
 use crate::node::Node;
 use crate::operation::Operation;
+use crate::overrun::Overrun;
 use crate::placement::Placement;
 use crate::principal::Principal;
 use crate::project::Project;
+use crate::released::Released;
 use crate::request::RememberedRequest;
 use crate::route_table::RouteTable;
 use crate::scaling_group::{GroupMember, ScalingGroup};
@@ -246,6 +248,8 @@ tables! {
     46: ended_sessions: EndedSessions;
     47: gateways: Gateway;
     48: route_tables: RouteTable;
+    49: overruns: Overrun;
+    50: released: Released;
 }
 
 impl State {

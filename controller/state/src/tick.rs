@@ -4,8 +4,8 @@ use minicbor::{Decode, Encode};
 use nube_types::{NodeId, TimestampMs};
 
 use crate::{
-    Outcome, Refusal, State, image, instance, join_token, network, operation, request, session,
-    volume,
+    Outcome, Refusal, State, image, instance, join_token, network, operation, overrun, request,
+    session, volume,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -35,6 +35,7 @@ pub(crate) fn advance(state: &mut State, tick: &Tick) -> Result<Outcome, Refusal
             state.nodes.update(&seen.node, |node| node.prove(at));
         }
     }
+    overrun::expire(state);
     instance::lifecycle::advance(state);
     operation::advance(state);
     volume::host::advance(state);

@@ -198,8 +198,20 @@ fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
     row.bytes_out += bytes_out;
     row.bytes_in += bytes_in;
     row.last_index = index;
+    put(state, row);
+}
+
+/// Stores a row and updates the indexes. Only `archive` removes rows.
+pub fn put(state: &mut State, row: TrafficUsage) {
+    if let Some(before) = state.traffic_usage.get(&row.key()) {
+        state.derived.totals.count_traffic(before, false);
+    }
+    state.derived.totals.count_traffic(&row, true);
+    state
+        .derived
+        .billed
+        .insert((row.project, row.instance.into()));
     state.traffic_usage.put(row);
-    state.derived.billed.insert((project, id.into()));
 }
 
 /// Whether the ledger has rows for this instance id.

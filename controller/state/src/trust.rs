@@ -235,6 +235,7 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     state.nodes.put(node);
     state.placement_revision = state.index;
     crate::operation::moves::forget_node(state, id);
+    crate::overrun::lose_host(state, id);
     crate::volume::host::forget_node(state, id, last_seen);
     forget_debts(state, id);
     let left: Vec<Instance> = state.instances_on(id).cloned().collect();

@@ -14,7 +14,7 @@ use crate::image::{self, Blob};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::{self, Project, QuotaRow};
 use crate::state::State;
-use crate::{Backup, Volume, operation};
+use crate::{Backup, Volume, kept, operation, released};
 
 /// One file that no image refers to yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -46,12 +46,15 @@ fn waiting(project: &Project, now: TimestampMs) -> impl Iterator<Item = &Upload>
     uploads.filter(move |upload| now < upload.until)
 }
 
-/// Total bytes of a project's image files and pending uploads, each file counted once.
+/// Total bytes of a project's image files, kept files and pending uploads, each file counted once.
 #[must_use]
 pub fn bytes(state: &State, project: &Project) -> u64 {
     let images = image::of_project(state, project.id).flat_map(image::Image::blobs);
     let files = images.chain(waiting(project, state.time).map(|upload| &upload.file));
-    let files: BTreeMap<_, _> = files.map(|file| (file.sha256, file.size_bytes)).collect();
+    let mut files: BTreeMap<_, _> = files.map(|file| (file.sha256, file.size_bytes)).collect();
+    if kept::metered_mib(state, project.id) > 0 {
+        files.extend(kept::files(state, project.id));
+    }
     files
         .values()
         .fold(0, |sum, size| sum.saturating_add(*size))
@@ -152,6 +155,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
         });
     }
     if !command.stored && !is_counted {
+        released::check(state, project.id, released::Files::Images)?;
         let mib = |bytes: u64| bytes.div_ceil(1024 * 1024);
         project::check(&[QuotaRow {
             resource: "image_mib",

@@ -23,21 +23,40 @@ impl Record for Transition {
     }
 }
 
-/// Opens the next run, unless one is open.
-pub(crate) fn open(state: &mut State, instance: &mut Instance) {
+/// Opens the next run, unless the open one goes on.
+pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
+    let (id, time, index) = (instance.id, state.time, state.index);
+    let mut kind = TransitionKind::Started;
     if instance.is_metered(state) {
-        return;
+        let open = newest(state, id.into()).zip(state.overruns.get(&id));
+        let over = open.filter(|(run, it)| it.until < time || run.resource != resource);
+        let Some((mut run, ended)) = over.map(|(run, it)| (run.clone(), it.until.min(time))) else {
+            return;
+        };
+        run.close(ended, index, EndReason::Stopped);
+        put(state, run);
+        kind = TransitionKind::Restarted { ended };
     }
     instance.runs += 1;
     let run = UsageInterval::open(
-        instance.id.into(),
+        id.into(),
         instance.project,
         instance.runs,
-        &instance.instance_type,
-        state.time,
-        state.index,
+        resource,
+        time,
+        index,
     );
-    note(state, &run, TransitionKind::Started);
+    note(state, &run, kind);
+    put(state, run);
+}
+
+/// Stores a run and updates the indexes. Only `archive` removes runs.
+pub fn put(state: &mut State, run: UsageInterval) {
+    if let Some(before) = state.usage.get(&run.key()) {
+        state.derived.totals.count_run(&state.prices, before, false);
+    }
+    state.derived.totals.count_run(&state.prices, &run, true);
+    state.derived.billed.insert((run.project, run.subject));
     state.usage.put(run);
 }
 
@@ -66,7 +85,7 @@ pub(crate) fn hold(
             return;
         }
         open.close(time, index, EndReason::Resized);
-        state.usage.put(open);
+        put(state, open);
         kind = TransitionKind::Resized;
     }
     let run = UsageInterval {
@@ -74,7 +93,7 @@ pub(crate) fn hold(
         ..UsageInterval::open(subject, project, ordinal, resource, time, index)
     };
     note(state, &run, kind);
-    state.usage.put(run);
+    put(state, run);
 }
 
 /// Starts to meter the images and disks that storage format 1 did not meter.
@@ -82,7 +101,7 @@ pub(crate) fn meter_storage(state: &mut State) {
     let before = state.clone();
     let is_unmetered = |subject| newest(&before, subject).is_none();
     for image in before.images.iter() {
-        if image.spec.clones_of.is_none() && is_unmetered(image.id.into()) {
+        if image.is_billed() && is_unmetered(image.id.into()) {
             let (project, size) = (image.spec.project, image.stored().0);
             hold(state, image.id, project, nube_billing::IMAGE, size);
         }
@@ -94,7 +113,7 @@ pub(crate) fn meter_storage(state: &mut State) {
     }
 }
 
-/// Closes the subject's open run, if any, at `at` or now, whichever is earlier.
+/// Closes the subject's open run, if any, at the earliest of `at`, now and the end of an overrun.
 pub(crate) fn close(
     state: &mut State,
     subject: impl Into<Subject>,
@@ -104,18 +123,24 @@ pub(crate) fn close(
     let Some(mut run) = newest(state, subject.into()).cloned() else {
         return;
     };
+    let overrun = match run.subject {
+        Subject::Instance(id) => state.overruns.get(&id),
+        _ => None,
+    };
+    let at = overrun.map_or(at, |it| at.min(it.until));
     let at = at.max(closing::earliest_end(state, &run)).min(state.time);
     if !run.close(at, state.index, why) {
         return;
     }
     let kind = match why {
+        EndReason::HostLost => TransitionKind::HostLost { last_proven: at },
+        _ if at < state.time => TransitionKind::Overran { until: at },
         EndReason::Stopped | EndReason::Resized => TransitionKind::Stopped,
         EndReason::DeleteRequested => TransitionKind::DeleteRequested,
-        EndReason::HostLost => TransitionKind::HostLost { last_proven: at },
         EndReason::Failed => TransitionKind::Failed,
     };
     note(state, &run, kind);
-    state.usage.put(run);
+    put(state, run);
 }
 
 fn note(state: &mut State, run: &UsageInterval, kind: TransitionKind) {
@@ -129,5 +154,4 @@ fn note(state: &mut State, run: &UsageInterval, kind: TransitionKind) {
         size: run.size,
     };
     state.transitions.put(transition);
-    state.derived.billed.insert((run.project, run.subject));
 }

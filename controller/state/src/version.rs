@@ -5,11 +5,13 @@
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
-//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling |
+//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices |
 
 use minicbor::{Decode, Encode};
+use nube_billing::party::Party;
 use nube_types::limits::LABELS_MAX;
 
+use crate::archive::Dropped;
 use crate::command::{Command, LaunchInstances, RegisterImage};
 use crate::event::Note;
 use crate::image::Datasource;
@@ -33,6 +35,8 @@ pub const HARDWARE: u32 = 2;
 /// The version of the rules that carry an instance through a move, a backup, a restore, a wrong
 /// clock or the withdrawal of its image.
 pub const CONTINUITY: u32 = 2;
+/// The version of the rules that count everything a tenant uses, and of the newer invoice rules.
+pub const ACCOUNTING: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RaiseClusterVersion {
@@ -55,6 +59,7 @@ pub fn needed(command: &Command) -> u32 {
         _ if has_hardware(command) => HARDWARE,
         _ if command.number() >= 127 => CONTINUITY,
         _ if takes_all_disks(command) => CONTINUITY,
+        _ if has_accounting(command) => ACCOUNTING,
         Command::RevokeOperatorCertificates(_) => 1,
         Command::EndSession(..) => SESSIONS,
         _ if command.number() >= 62 => BILLING,
@@ -85,6 +90,17 @@ pub fn needed(command: &Command) -> u32 {
             }
         }
         _ => 0,
+    }
+}
+
+fn has_accounting(command: &Command) -> bool {
+    let is_new = |it: &Party| !it.endpoint.is_empty() || !it.phone.is_empty();
+    match command {
+        Command::SetSeller(it) => is_new(&it.party) || !it.iban.is_empty(),
+        Command::SetBuyer(_, it) => is_new(it),
+        Command::CreateInstanceType(it, _) => it.disk_limits.is_some(),
+        Command::ArchiveRows(it) => matches!(it.dropped, Dropped::Invoices { .. }),
+        _ => false,
     }
 }
 
@@ -119,6 +135,9 @@ fn has_hardware(command: &Command) -> bool {
 pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<Outcome, Refusal> {
     if of(state) < BILLING && command.version >= BILLING {
         crate::closing::hold_past_months(state);
+    }
+    if of(state) < ACCOUNTING && command.version >= ACCOUNTING {
+        crate::kept::review_all(state);
     }
     if command.version > of(state)
         && let Some(cluster) = &mut state.cluster

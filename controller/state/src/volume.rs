@@ -328,6 +328,7 @@ impl Derived {
         mark(&mut index.on_node, volume.node.zip(Some(id)), is_present);
         mark(&mut index.attached, instance, is_present);
         mark(&mut index.transitional, moving.map(|_| id), is_present);
+        self.files.index_volume(volume, is_present);
         if let Some(node) = volume.node {
             self.count_disk(node, volume.local_size(), is_present);
         }
@@ -396,6 +397,9 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
         state.derived.index_volume(before, false);
     }
     state.derived.index_volume(&volume, true);
+    if before.as_ref().and_then(|it| it.source.as_ref()) != volume.source.as_ref() {
+        state.derived.files.touched.insert(volume.project);
+    }
     let desired = |it: &Volume| (it.node, it.generation, it.is_filled);
     if before.as_ref().map(desired) != Some(desired(&volume)) {
         for node in [before.and_then(|it| it.node), volume.node]

@@ -90,7 +90,11 @@ pub fn read(change: &Change) -> Option<(Watched, bool)> {
     let removed = change.value.is_none();
     let bytes = change.value.as_ref().or(change.removed.as_ref())?;
     let record = Watched::decode(*change.key.first()?, bytes)?;
-    // Dropping an old event is not reported.
-    let is_news = !removed || !matches!(record, Watched::Event(_));
+    let is_news = match &record {
+        // Dropping an old event is not reported.
+        Watched::Event(_) => !removed,
+        Watched::Image(image) => !image.deleted,
+        _ => true,
+    };
     is_news.then_some((record, removed))
 }

@@ -66,13 +66,15 @@ enum Name {
     ScalingGroup,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
     Billing,
+    /// Setting a budget and reading a page of usage, after a long and after a short history
+    Ledger,
     /// The web console's instance list, compared with the API call, and the size of its assets
     Console,
     /// EC2's DescribeInstances with 1,000 instances, compared with moto's server
     Ec2,
 }
 
-const ALL: [Name; 18] = [
+const ALL: [Name; 19] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -89,6 +91,7 @@ const ALL: [Name; 18] = [
     Name::Scale,
     Name::ScalingGroup,
     Name::Billing,
+    Name::Ledger,
     Name::Console,
     Name::Ec2,
 ];
@@ -112,6 +115,7 @@ impl Name {
             Self::Scale => "scale",
             Self::ScalingGroup => "scaling-group",
             Self::Billing => "billing",
+            Self::Ledger => "ledger",
             Self::Console => "console",
             Self::Ec2 => "ec2",
         }

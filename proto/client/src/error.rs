@@ -181,6 +181,13 @@ impl Error {
         refusal.is_some_and(|it| it.code == Code::Unauthenticated)
     }
 
+    /// Whether the controller is older than the call.
+    #[must_use]
+    pub fn is_unimplemented(&self) -> bool {
+        let refusal = self.refusal.as_ref();
+        refusal.is_some_and(|it| it.code == Code::Unimplemented)
+    }
+
     /// The request's invalid field; empty if there is none.
     #[must_use]
     pub fn field(&self) -> &str {

@@ -12,6 +12,7 @@ pub mod error;
 pub mod event;
 pub mod guest;
 pub mod instance;
+pub mod invoice;
 mod link;
 mod retry;
 pub mod security_group;

@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use nube_present::health::cluster::{Answer, Reply};
 use nube_present::health::load::Load;
 use nube_present::health::{self, Check};
+use nube_proto::v1::billing_service_client::BillingServiceClient;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::invoice_service_client::InvoiceServiceClient;
 use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::price_service_client::PriceServiceClient;
 use nube_proto::v1::{
-    GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest, ListInstancesRequest,
-    ListNodesRequest,
+    CheckStorageRequest, GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest,
+    ListInstancesRequest, ListNodesRequest, StorageCheck,
 };
 
 use crate::error::{Error, Result};
@@ -189,5 +190,26 @@ async fn billing(client: &Client) -> Result<Vec<Check>> {
         "invoice",
         InvoiceServiceClient.get_billing_details(request)
     )?;
-    Ok(health::billing::check(&book, &details))
+    let mut checks = health::billing::check(&book, &details);
+    checks.extend(health::billing::buyers(
+        &crate::bill::accounts(client, "").await?.accounts,
+    ));
+    checks.extend(health::billing::stored_files(&stores(client).await));
+    Ok(checks)
+}
+
+/// A controller that does not answer is reported by the cluster's checks.
+async fn stores(client: &Client) -> Vec<(String, StorageCheck)> {
+    let mut asked = Vec::new();
+    for (address, link) in client.each() {
+        let address = address.to_owned();
+        asked.push(async move {
+            let mut service = BillingServiceClient::new(link);
+            let call = service.check_storage(CheckStorageRequest {});
+            let answer = tokio::time::timeout(SILENT, call).await.ok()?.ok()?;
+            Some((address, answer.into_inner()))
+        });
+    }
+    let answers = futures::future::join_all(asked).await;
+    answers.into_iter().flatten().collect()
 }

@@ -54,12 +54,43 @@ pub fn in_force(budget: &Budget) -> &'static str {
     }
 }
 
+/// Gives a budget without thresholds the default ones. An empty list would keep its former ones.
+pub fn or_warnings(thresholds: &mut Vec<BudgetThreshold>) {
+    if thresholds.is_empty() {
+        thresholds.extend([80, 100].map(|percent| BudgetThreshold {
+            percent,
+            action: BudgetAction::Warn.into(),
+            reached: false,
+        }));
+    }
+}
+
 /// An amount above zero.
 pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
     match Nanos::parse(text)?.0 {
         0 => Err("it must be above zero".to_owned()),
         nanos => Ok(nanos),
     }
+}
+
+/// How an amount was read, if its point could be meant to separate thousands.
+#[must_use]
+pub fn doubt_about_amount(text: &str) -> Option<String> {
+    let (whole, rest) = text.trim().split_once('.')?;
+    let is_grouped = matches!(whole.parse(), Ok(1..=999_u32)) && rest.len() == 3;
+    let read = Nanos::parse(text).ok().filter(|_| is_grouped)?.text(2);
+    Some(format!(
+        "`{whole}.{rest}` was read as {read}; for thousands, write {whole}{rest}"
+    ))
+}
+
+/// How a VAT rate was read, if it could be meant as a fraction.
+#[must_use]
+pub fn doubt_about_rate(text: &str) -> Option<String> {
+    let points = nube_types::amount::parse_basis_points(text).ok()?;
+    let (text, read) = (text.trim(), crate::text::percent(points));
+    ((1..100).contains(&points) && !text.ends_with('%'))
+        .then(|| format!("`{text}` was read as {read}; for {points}%, write {points}"))
 }
 
 /// A whole percentage, with or without its sign.
@@ -73,6 +104,24 @@ pub fn parse_percent(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn i11_an_ambiguous_number_says_how_it_was_read() {
+        let amount = "`1.000` was read as 1.00; for thousands, write 1000";
+        assert_eq!(doubt_about_amount(" 1.000").as_deref(), Some(amount));
+        let rate = "`0.19` was read as 0.19%; for 19%, write 19";
+        assert_eq!(doubt_about_rate("0.19").as_deref(), Some(rate));
+        assert!(
+            ["1000", "1.00", "0.125", "1000.000"]
+                .into_iter()
+                .all(|it| doubt_about_amount(it).is_none())
+        );
+        assert!(
+            ["19", "0", "5.5", "0.19%"]
+                .into_iter()
+                .all(|it| doubt_about_rate(it).is_none())
+        );
+    }
 
     #[test]
     fn the_sentence_names_the_time_and_the_consequence() {

@@ -44,6 +44,9 @@ const COLUMNS: &[&str] = &[
     "SkuPriceDetails",
     "CommitmentDiscountStatus",
     "Tags",
+    "RegionId RegionName",
+    // A line can cover several zones, so this is always null.
+    "AvailabilityZone",
 ];
 
 const ROUNDING: &str = "Allowances, tiers and rounding";
@@ -260,6 +263,7 @@ fn usage(line: &BillLine, number: &str) -> Row {
         ("SkuPriceId", format!("{sku}/v{}", line.price_version)),
         ("SkuMeter", category.to_owned()),
         ("Tags", tags.unwrap_or_default()),
+        ("RegionId", nube_types::net::REGION.to_owned()),
     ]);
     row
 }

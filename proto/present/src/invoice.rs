@@ -13,6 +13,7 @@ use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLine, InvoiceLineKind, PriceUn
 use nube_types::Nanos;
 
 pub use self::document::Document;
+pub use self::font::{lacking, lacking_by_default};
 pub use self::pdf::pdf;
 pub use self::plain::text;
 pub use self::ubl::ubl;
@@ -54,7 +55,22 @@ pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
             ("credited".into(), None)
         }
         _ if invoice.paid_at_ms > 0 || invoice.due_nanos == 0 => ("paid".into(), Some(true)),
-        _ => (format!("due {}", invoice.due_day), Some(false)),
+        _ if invoice.open_nanos == Some(0) => ("paid".into(), Some(true)),
+        _ => {
+            let word = if invoice.overdue { "overdue" } else { "due" };
+            let part = invoice.open_nanos.filter(|it| *it != invoice.gross_nanos);
+            let part = part.map(|it| format!(", {} open", rounded(invoice, it)));
+            let text = format!("{word} {}{}", invoice.due_day, part.unwrap_or_default());
+            (text, Some(false))
+        }
+    }
+}
+
+/// The due date, IBAN and payment terms. A credit note asks for no payment.
+fn payment(invoice: &Invoice) -> [&str; 3] {
+    match invoice.kind() {
+        InvoiceKind::CreditNote => [""; 3],
+        _ => [&invoice.due_day, &invoice.iban, &invoice.payment_terms].map(String::as_str),
     }
 }
 

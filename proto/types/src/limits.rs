@@ -13,6 +13,12 @@ pub const LABEL_VALUE_CHARS_MAX: usize = 256;
 pub const LABELS_BYTES_MAX: usize = 32 * 1024;
 /// Earlier labels of one project's resources, in memory until their month is archived.
 pub const LABEL_HISTORY_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Memory for one project's usage records and deleted resources, until their month is archived.
+pub const HISTORY_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// What each instance of the project's quota adds to that: about 30 starts a day.
+pub const HISTORY_BYTES_PER_INSTANCE: u64 = 1024 * 1024;
+/// Invoices leave memory after this many months, and can then only be read.
+pub const INVOICE_OPEN_MONTHS: u32 = 24;
 /// A host's labels are checked when a log entry is applied, so these limits cannot change.
 pub const NODE_LABELS_MAX: usize = 32;
 pub const NODE_LABEL_KEY_BYTES_MAX: usize = 63;
@@ -94,6 +100,10 @@ pub const UPLOADS_MAX: usize = 64;
 pub const UPLOADS_PER_PROJECT_MAX: usize = 64;
 /// How long quota stays reserved for an upload, and a stored file waits for its image.
 pub const UPLOAD_KEPT_MS: u64 = 3600 * 1000;
+/// How often each controller removes the files that nothing refers to.
+pub const COLLECT_EVERY_MS: u64 = 5 * 60 * 1000;
+/// It keeps newer files, which may belong to an upload that has just finished.
+pub const COLLECT_AGE_MS: u64 = 10 * 60 * 1000;
 /// An upload that is idle for this long is aborted, which frees its slot.
 pub const UPLOAD_IDLE_MS: u64 = 30 * 1000;
 /// The kernel cuts a longer command line.

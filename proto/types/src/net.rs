@@ -316,6 +316,15 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
+/// What limits per address count: an IPv6 client has at least a /64.
+#[must_use]
+pub fn subscriber(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

@@ -4,6 +4,7 @@
 mod close;
 mod controller;
 mod duckdb;
+pub mod growth;
 mod history;
 mod rows;
 mod serve;
@@ -21,11 +22,14 @@ const PROJECTS: u64 = nube_types::limits::PROJECTS_MAX as u64;
 /// How long closing a month may delay a write.
 const DELAY_MS_MAX: f64 = 100.0;
 
-pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
-    let python = duckdb::install()?;
+pub fn last_month() -> anyhow::Result<UtcMonth> {
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     let open = UtcMonth::of(TimestampMs(now_ms - history::GRACE_MS));
-    let month = UtcMonth(open.0 - 1);
+    Ok(UtcMonth(open.0 - 1))
+}
+
+pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
+    let (python, month) = (duckdb::install()?, last_month()?);
     let mut measurements = years::run(month, quick).await?;
     measurements.extend(serve::run(month, quick).await?);
     measurements.extend(close::run(month, &python, quick)?);

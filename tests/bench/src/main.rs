@@ -71,6 +71,7 @@ enum Part {
     Scale,
     ScalingGroup,
     Billing,
+    Ledger,
     Console,
     Ec2,
 }
@@ -97,6 +98,7 @@ fn main() -> anyhow::Result<()> {
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
+        Part::Ledger => runtime.block_on(billing::growth::run(billing::last_month()?))?,
         Part::Console => runtime.block_on(console::run(args.quick))?,
         Part::Ec2 => runtime.block_on(ec2::run(args.quick))?,
     };

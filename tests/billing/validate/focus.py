@@ -12,8 +12,10 @@ from focus_validator.validator import Validator
 # The conditional parts of the specification that apply to Nube.
 CRITERIA = [
     "ACCOUNT_NAMING_SUPPORTED",
+    "AVAILABILITY_ZONE_SUPPORTED",
     "BILLING_BASED_ON_PROVISIONED_RESOURCES_SUPPORTED",
     "PUBLIC_PRICE_LIST_SUPPORTED",
+    "REGION_SUPPORTED",
     "RESOURCE_TYPE_ASSIGNMENT_SUPPORTED",
     "SUB_ACCOUNT_SUPPORTED",
     "TAGGING_SUPPORTED",

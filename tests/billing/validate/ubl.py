@@ -1,6 +1,11 @@
 #!/usr/bin/env python3
-"""Validate UBL invoices and credit notes offline: schema, EN 16931 and arithmetic."""
+"""Validate UBL invoices and credit notes offline: schema, EN 16931 and arithmetic.
 
+If NUBE_PEPPOL_RULES names OpenPeppol's PEPPOL-EN16931-UBL.sch, documents with Peppol's
+profile are also checked against it.
+"""
+
+import os
 import sys
 from collections.abc import Iterator
 from decimal import ROUND_HALF_UP, Decimal
@@ -20,6 +25,8 @@ NS = {
     "cbc": UBL + "CommonBasicComponents-2",
     "svrl": "http://purl.oclc.org/dsdl/svrl",
 }
+SCH = "{http://purl.oclc.org/dsdl/schematron}"
+XSL = "http://www.w3.org/1999/XSL/Transform"
 # The currency decides, because amounts in EUR can all be whole numbers by chance.
 WHOLE_CURRENCIES = {
     *("BIF", "CLP", "DJF", "GNF", "ISK", "JPY", "KMF", "KRW", "PYG"),
@@ -40,7 +47,8 @@ def arithmetic(root: Any, kind: str) -> Iterator[str]:
         percent = number(subtotal, "cac:TaxCategory/cbc:Percent")
         vat = number(subtotal, "cbc:TaxAmount")
         expected = (taxable * percent / 100).quantize(minor, ROUND_HALF_UP)
-        if vat != expected:
+        # A partial credit note evens out the rounding of earlier ones.
+        if abs(vat - expected) > (minor if kind == "CreditNote" else 0):
             yield f"VAT is {vat}, but {percent}% of {taxable} is {expected}"
     tag = "cbc:InvoicedQuantity" if kind == "Invoice" else "cbc:CreditedQuantity"
     for line in root.iterfind(f"cac:{kind}Line", NS):
@@ -55,7 +63,40 @@ def arithmetic(root: Any, kind: str) -> Iterator[str]:
             yield f"{name}: the amount is {amount}, but quantity x price is {product}"
 
 
-def problems(path: Path, stylesheet: Any) -> Iterator[str]:
+def compiled(rules: str) -> str:
+    """Translate the part of Schematron that Peppol uses into XSLT."""
+    schema = etree.parse(rules).getroot()
+    prefixes = {ns.get("prefix"): ns.get("uri") for ns in schema.iterfind(f"{SCH}ns")}
+    sheet = etree.Element(f"{{{XSL}}}transform", version="3.0", nsmap=prefixes)
+
+    def add(parent: Any, tag: str, **attributes: str) -> Any:
+        return etree.SubElement(parent, f"{{{XSL}}}{tag}", **attributes)
+
+    def variables(source: Any, target: Any) -> None:
+        for let in source.iterfind(f"{SCH}let"):
+            add(target, "variable", name=let.get("name"), select=let.get("value"))
+
+    sheet.extend(schema.findall(f"{{{XSL}}}function"))
+    variables(schema, sheet)
+    report = etree.SubElement(add(sheet, "template", match="/"), "report")
+    for index, pattern in enumerate(schema.iterfind(f"{SCH}pattern")):
+        mode = f"pattern{index}"
+        variables(pattern, sheet)
+        add(report, "apply-templates", select="//* | //@*", mode=mode)
+        add(sheet, "template", match="* | @*", mode=mode, priority="-1000")
+        for rank, rule in enumerate(pattern.iterfind(f"{SCH}rule")):
+            context, priority = rule.get("context"), str(-rank)
+            body = add(sheet, "template", match=context, mode=mode, priority=priority)
+            variables(rule, body)
+            for check in rule.iterfind(f"{SCH}assert[@flag='fatal']"):
+                broken = add(body, "if", test=f"not({check.get('test')})")
+                failed = etree.SubElement(broken, f"{{{NS['svrl']}}}failed-assert")
+                text = etree.SubElement(failed, f"{{{NS['svrl']}}}text")
+                text.text = f"[{check.get('id')}] {check.text}"
+    return str(etree.tostring(sheet, encoding="unicode"))
+
+
+def problems(path: Path, standard: Any, peppol: Any) -> Iterator[str]:
     root = etree.fromstring(path.read_bytes())
     kind = etree.QName(root).localname
     if kind not in ("Invoice", "CreditNote"):
@@ -65,11 +106,13 @@ def problems(path: Path, stylesheet: Any) -> Iterator[str]:
     if not schema.validate(root):
         yield from (f"XML line {e.line}: {e.message}" for e in schema.error_log)
         return
-    report = stylesheet.transform_to_string(source_file=str(path.resolve()))
-    for failed in etree.fromstring(report.encode()).iterfind(
-        ".//svrl:failed-assert", NS
-    ):
-        yield " ".join(failed.findtext("svrl:text", "", NS).split())
+    is_peppol = peppol is not None and root.find("cbc:ProfileID", NS) is not None
+    for stylesheet in [standard, peppol] if is_peppol else [standard]:
+        report = stylesheet.transform_to_string(source_file=str(path.resolve()))
+        for text in etree.fromstring(report.encode()).iterfind(
+            ".//svrl:failed-assert/svrl:text", NS
+        ):
+            yield " ".join(text.text.split())
     yield from arithmetic(root, kind)
 
 
@@ -79,12 +122,15 @@ def main(paths: list[str]) -> int:
         return 2
     status = 0
     with PySaxonProcessor(license=False) as saxon:
-        stylesheet = saxon.new_xslt30_processor().compile_stylesheet(
+        xslt, peppol = saxon.new_xslt30_processor(), None
+        standard = xslt.compile_stylesheet(
             stylesheet_file=str(RULES / "EN16931-UBL-validation.xslt")
         )
+        if rules := os.environ.get("NUBE_PEPPOL_RULES"):
+            peppol = xslt.compile_stylesheet(stylesheet_text=compiled(rules))
         for path in paths:
             try:
-                found = list(problems(Path(path), stylesheet))
+                found = list(problems(Path(path), standard, peppol))
             except (OSError, etree.XMLSyntaxError, PySaxonApiError) as error:
                 found = [str(error)]
             print("\n".join(f"{path}: {text}" for text in found or ["valid"]))

@@ -17,8 +17,8 @@ const OFFSET: &str = "-32d";
 
 /// The instances are deleted, because a month waits for a silent host that has any.
 const USAGE: &str = "
-    invoice seller --name Hosting --city Berlin --country DE --vat-id DE123456789 --vat 19
-    invoice buyer --name Sklep --city Łódź --country PL --project shop
+    invoice seller --name Hosting --street Weg --city Berlin --country DE --vat-id DE136695976 --vat 19
+    invoice buyer --name Sklep --street Prosta --city Łódź --country PL --project shop
     credit add 0.05 --project shop
     credit add 0.02 --granted --project shop
     image import stand-in --project shop

@@ -92,9 +92,9 @@ const BILLING: &str = "
     type retire m1.former
     type alias t3.nano m1.tiny
     node overcommit node-1 --cpu 400 --disk 150
-    invoice seller --name Hosting --city Berlin --country DE --vat-id DE123456789 --vat 19
+    invoice seller --name Hosting --street Weg --city Berlin --country DE --vat-id DE136695976 --vat 19
     invoice seller --payment-days 30 --payment-terms transfer
-    invoice buyer --name Sklep --city Łódź --country PL --project shop
+    invoice buyer --name Sklep --street Prosta --city Łódź --country PL --project shop
     invoice vat 23 --project shop
     budget set --monthly 100000 --warn 50,80 --refuse 90 --stop 100
     credit add 100 --note transfer --project acme

@@ -11,6 +11,7 @@ mod hosts;
 mod networks;
 pub mod reference;
 pub mod registers;
+mod runs;
 mod settings;
 pub mod storage;
 pub mod terms;
@@ -47,6 +48,8 @@ pub struct Checker {
     pub calls: calls::Calls,
     /// What clients saw of limits (A2).
     pub registers: registers::Registers,
+    /// What hosts ran (D12).
+    runs: runs::Runs,
     /// What watchers saw (A9).
     pub watch: watch::Watchers,
     /// Coverage counters.

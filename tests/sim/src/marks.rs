@@ -59,6 +59,7 @@ pub const SOMETIMES: &[&str] = &[
     "the leader crashed",
     "the log was compacted",
     "a hard limit stopped instances",
+    "a guest was billed while it shut down",
     "a spending limit refused a call",
     "a month was sealed",
     "an invoice was issued",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::time::Duration;
 
 use nube_proto::v1::DiskUse;
 use nube_types::{InstanceId, PlacementEpoch};
@@ -16,6 +17,7 @@ use crate::volume::VolumeSpec;
 use crate::volume::ceph::Export;
 
 const STEP: &str = "copy disk";
+const SPACE_POLL: Duration = Duration::from_millis(20);
 
 impl LocalDriver {
     /// Locks an instance whose disk belongs to this placement.
@@ -50,10 +52,27 @@ impl LocalDriver {
             .await
     }
 
+    /// Gives up before the host's disk is full. The size of a Ceph image's data is not known ahead,
+    /// and guests write meanwhile.
     pub(super) async fn copy_for_backup(
         &self,
         ids: &[DiskId],
     ) -> Result<(Vec<File>, DiskUse), DriverError> {
+        let full = async {
+            loop {
+                tokio::time::sleep(SPACE_POLL).await;
+                if self.host.volumes.check_space(0).is_err() {
+                    return DriverError::host(STEP, "the host's disk has no space for the copy");
+                }
+            }
+        };
+        tokio::select! {
+            copied = self.copy_together(ids) => copied,
+            error = full => Err(error),
+        }
+    }
+
+    async fn copy_together(&self, ids: &[DiskId]) -> Result<(Vec<File>, DiskUse), DriverError> {
         let (mut disks, mut users, mut turns) = (Vec::new(), BTreeSet::new(), Vec::new());
         // A volume is in one backup at a time, so the order of these locks does not matter.
         for id in ids {
@@ -101,6 +120,8 @@ impl LocalDriver {
         {
             return Err(DriverError::host(STEP, "its Ceph image is missing"));
         }
+        let local = (!spec.is_ceph).then(|| volumes.file(id));
+        volumes.check_space_for(local).map_err(fault(STEP))?;
         let (path, to) = (volumes.file(id), volumes.scratch().map_err(fault(STEP))?);
         let copying = host::cancellable(move |is_over| {
             copy(&File::open(path)?, &to, is_over)?;

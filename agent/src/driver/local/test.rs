@@ -142,6 +142,8 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        project: None,
+        disk_limits: None,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

@@ -49,6 +49,8 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        project: None,
+        disk_limits: None,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

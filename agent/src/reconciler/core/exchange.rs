@@ -33,6 +33,8 @@ pub enum Input {
     Told(Vec<InstanceId>),
     /// All VMs that are paused because the host's disk is full.
     Paused(BTreeSet<InstanceId>),
+    /// VMs that execute from a boot snapshot, and are slow to finish their start.
+    Resuming(BTreeSet<InstanceId>),
     /// A guest's process has exited.
     GuestEnded(GuestEnded),
     /// The result of `Begin`.

@@ -9,7 +9,7 @@ use nube_types::InstanceId;
 use super::slot::Slot;
 use super::{Core, Output};
 use crate::image;
-use crate::reconciler::instance::Desire;
+use crate::reconciler::instance::{Desire, Phase};
 use crate::reconciler::plan::LeasePermit;
 use crate::reconciler::report;
 use crate::reconciler::report::Change;
@@ -31,11 +31,24 @@ impl Core {
             // Otherwise the leader would conclude that the guest powered itself off.
             observed.found_dead |= observed.state() == InstanceState::Stopped;
         }
-        if self.paused.contains(&id) && observed.state() == InstanceState::Running {
-            observed.set_stage(InstanceStage::Paused);
+        let is_resuming = slot.is_resuming && matches!(slot.machine.phase, Phase::Starting(_));
+        match (observed.state(), self.paused.contains(&id)) {
+            (InstanceState::Running, true) => observed.set_stage(InstanceStage::Paused),
+            (InstanceState::Stopping, true) => observed.set_stage(InstanceStage::Unspecified),
+            (InstanceState::Starting, _) if is_resuming => {
+                observed.set_stage(InstanceStage::Continued);
+            }
+            _ => {}
         }
         if self.view.instances.get(&id) != Some(&observed) {
             self.change(Change::Instance(id, Box::new(observed)));
+        }
+    }
+
+    pub(super) fn show_resuming(&mut self, id: InstanceId) {
+        if let Some(slot) = self.slots.get_mut(&id) {
+            slot.is_resuming = true;
+            self.show(id);
         }
     }
 

@@ -19,6 +19,8 @@ pub struct Slot {
     pub wake_at_ms: Option<u64>,
     /// Token of a running fetch, which may be aborted.
     pub fetch: Option<u64>,
+    /// The guest has executed during the current start. It stays set, so that one run is billed.
+    pub is_resuming: bool,
     /// The record being written. The instance makes no progress until that finishes.
     pub writing: Option<Writing>,
     /// An input arrived during the write, so plan again.
@@ -58,6 +60,7 @@ impl Slot {
             image: None,
             wake_at_ms: None,
             fetch: None,
+            is_resuming: false,
             writing: None,
             changed_since: false,
         }

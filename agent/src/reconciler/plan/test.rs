@@ -56,6 +56,8 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        project: None,
+        disk_limits: None,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
@@ -214,7 +216,7 @@ fn every_combination() {
     prepared        | -           | Start       | Start       | Start       | Fetch       | Fulfil      | Fulfil      | Remove      | Refuse
     prepared, old   | -           | Fetch       | Fetch       | Fetch       | Fetch       | Fulfil      | Fulfil      | Remove      | Refuse
     running         | -           | -           | Fulfil      | PowerButton | PowerCut    | PowerButton | PowerCut    | Remove      | -
-    stopping        | -           | wait 100    | wait 100    | wait 100    | wait 100    | wait 100    | PowerCut    | Remove      | wait 100
+    stopping        | -           | wait 100    | wait 100    | wait 100    | PowerCut    | wait 100    | PowerCut    | Remove      | wait 100
     stopping, late  | -           | PowerCut    | PowerCut    | PowerCut    | PowerCut    | PowerCut    | PowerCut    | Remove      | PowerCut
     stopped, asked  | -           | Fetch       | Fetch       | Fetch       | Fetch       | Fulfil      | Fulfil      | Remove      | Refuse
     stopped, itself | -           | -           | Fetch       | Fetch       | Fetch       | Fulfil      | Fulfil      | Remove      | Refuse

@@ -20,6 +20,7 @@ mod file;
 mod ids;
 mod queue;
 mod resume;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -224,6 +225,8 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        project: None,
+        disk_limits: None,
         login: crate::guest::keys::Login::default(),
     }
 }

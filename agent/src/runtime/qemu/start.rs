@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nube_types::InstanceId;
 use nube_types::hardware::{Clock, NetworkCard};
@@ -28,6 +29,42 @@ use crate::sandbox::watch::{Context, Live};
 use crate::sandbox::{Settings, socket};
 use crate::volume::Disk;
 
+/// A resume normally ends within this time. A slower one is reported, so that it is billed.
+const RESUME_QUIET: Duration = Duration::from_secs(2);
+/// Then it loses its boost, because the guest may never finish.
+const RESUME_BOOSTED: Duration = Duration::from_secs(13);
+
+/// Undoes what a resume has set, also if it is cancelled. After a crash, the next agent does.
+struct Resuming<'a>(&'a Context);
+
+impl Resuming<'_> {
+    fn end_boost(&self) {
+        let instance = self.0.instance;
+        if let Err(error) = self.0.cgroups.boost(&instance.hex(), false) {
+            tracing::warn!(%instance, %error, "cannot reset the CPU weight");
+        }
+    }
+
+    async fn linger(&self) -> std::convert::Infallible {
+        tokio::time::sleep(RESUME_QUIET).await;
+        self.0
+            .resuming
+            .send_if_modified(|all| all.insert(self.0.instance));
+        tokio::time::sleep(RESUME_BOOSTED).await;
+        self.end_boost();
+        std::future::pending().await
+    }
+}
+
+impl Drop for Resuming<'_> {
+    fn drop(&mut self) {
+        self.0
+            .resuming
+            .send_if_modified(|all| all.remove(&self.0.instance));
+        self.end_boost();
+    }
+}
+
 impl Qemu {
     pub(super) async fn resume_or_boot(
         &self,
@@ -42,14 +79,9 @@ impl Qemu {
         if disks.is_empty()
             && let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await
         {
-            // Taking its identity costs the guest a second of CPU time, which must not take a
-            // minute on a busy host. After a crash here, the next agent resets the weight.
-            let boost = |is_urgent| host.cgroups.boost(&instance.hex(), is_urgent);
-            boost(true).map_err(fault("set CPU weight"))?;
             let resumed = self
                 .resume(record, &snapshot, &context, Arc::clone(&lock))
                 .await;
-            boost(false).map_err(fault("set CPU weight"))?;
             match resumed {
                 Ok(spawned) => return Ok(spawned.watch(context)),
                 Err(error) => tracing::warn!(%instance, %error, "cannot resume; booting instead"),
@@ -59,12 +91,18 @@ impl Qemu {
         let spawned = self
             .spawn(record, &disks, StartMode::Boot, &context, lock)
             .await?;
+        let live = spawned.watch(context);
         if disks.is_empty() {
             // On a small host, a build at full weight would double this guest's boot time.
-            self.builder
+            let need = self
+                .builder
                 .order(&self.snapshots, record, self.limits(&record.spec), true);
+            live.spawn(async move {
+                let _need = need;
+                std::future::pending().await
+            });
         }
-        Ok(spawned.watch(context))
+        Ok(live)
     }
 
     async fn resume(
@@ -75,6 +113,11 @@ impl Qemu {
         lock: Lock,
     ) -> Result<Spawned, DriverError> {
         let spec = &record.spec;
+        // Taking its identity costs the guest a second of CPU time, which must not take a minute on
+        // a busy host.
+        let boosted = context.cgroups.boost(&spec.instance.hex(), true);
+        boosted.map_err(fault("set CPU weight"))?;
+        let resuming = Resuming(context);
         snapshot
             .lay_disk(&self.host.directory(spec.instance), spec.epoch)
             .await?;
@@ -84,7 +127,11 @@ impl Qemu {
         // Normally read from its arguments, which the kernel may not show yet.
         spawned.process.run.resumed = true;
         let (control, pid) = (&spawned.connection.0, spawned.process.run.pid);
-        if let Err(error) = snapshot.enter(control, &spawned.buffer, pid, spec).await {
+        let entered = tokio::select! {
+            entered = snapshot.enter(control, &spawned.buffer, pid, spec) => entered,
+            never = resuming.linger() => match never {},
+        };
+        if let Err(error) = entered {
             spawned.process.kill().await?;
             return Err(error);
         }

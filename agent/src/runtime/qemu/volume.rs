@@ -23,6 +23,7 @@ use crate::volume::{Disk, User, ceph};
 const RECONNECT_S: u32 = 24 * 3600;
 /// Then the guest is asked again. QEMU refuses an earlier second request.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
+const ROOT_DEVICE: &str = "disk0";
 
 /// The command line uses lower numbers.
 pub fn fd_set(user: &User) -> u32 {
@@ -59,11 +60,15 @@ pub fn open(disk: &Disk) -> std::io::Result<Option<File>> {
 async fn plugged(control: &Qmp, id: VolumeId, user: &User) -> Result<Option<Value>, qmp::Error> {
     let device = user
         .slot
-        .map_or_else(|| "disk0".to_owned(), |_| id.to_string());
+        .map_or_else(|| ROOT_DEVICE.to_owned(), |_| id.to_string());
+    block_of(control, &device).await
+}
+
+async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Error> {
     let is_meant = |it: &&Value| {
         it["qdev"]
             .as_str()
-            .is_some_and(|path| path.contains(&device))
+            .is_some_and(|path| path.contains(device))
     };
     let all = control.ask("query-block").await?;
     Ok(all.as_array().into_iter().flatten().find(is_meant).cloned())
@@ -125,12 +130,40 @@ async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, q
             )
             .await?;
     }
-    let limits = json!({
-        "id": found["qdev"], "iops": spec.iops, "iops_rd": 0, "iops_wr": 0,
-        "bps": u64::from(spec.mib_per_s) << 20, "bps_rd": 0, "bps_wr": 0,
-    });
-    control.tell("block_set_io_throttle", limits, None).await?;
+    throttle(control, &found, (spec.iops, spec.mib_per_s)).await?;
     Ok(true)
+}
+
+async fn throttle(
+    control: &Qmp,
+    block: &Value,
+    (iops, mib_per_s): (u32, u32),
+) -> Result<(), qmp::Error> {
+    let limits = json!({
+        "id": block["qdev"], "iops": iops, "iops_rd": 0, "iops_wr": 0,
+        "bps": u64::from(mib_per_s) << 20, "bps_rd": 0, "bps_wr": 0,
+    });
+    control
+        .tell("block_set_io_throttle", limits, None)
+        .await
+        .map(drop)
+}
+
+/// Applies the limits of the instance's type. The guest may have run, so a failure does not undo
+/// the start.
+pub async fn limit_own_disk(guest: &GuestSpec, live: &Live) {
+    let Some(limits) = guest.disk_limits.filter(|_| guest.root_volume.is_none()) else {
+        return;
+    };
+    let limited = async {
+        let control = live.control().await?;
+        let found = block_of(&control, ROOT_DEVICE).await?;
+        let found = found.ok_or_else(|| std::io::Error::other("the VM has no disk"))?;
+        throttle(&control, &found, limits).await
+    };
+    if let Err(error) = limited.await {
+        tracing::warn!(instance = %guest.instance, %error, "cannot apply the disk's limits");
+    }
 }
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.

@@ -14,7 +14,8 @@ pub enum Budget {
     Delete,
 }
 
-/// Set the project's monthly budget. Without thresholds, it warns at 80% and 100%.
+/// Set the project's monthly budget. Thresholds that you do not name stay; a new budget without any
+/// warns at 80% and 100%.
 ///
 /// It counts charges after discounts and without VAT. A threshold that this month has already
 /// reached acts at once.
@@ -38,6 +39,12 @@ pub struct Set {
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     #[arg(num_args = 0..=1, default_missing_value = "100")]
     pub stop: Option<u32>,
+    /// Remove the threshold that refuses.
+    #[arg(long, conflicts_with = "refuse")]
+    pub no_refuse: bool,
+    /// Remove the threshold that stops.
+    #[arg(long, conflicts_with = "stop")]
+    pub no_stop: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -50,7 +57,16 @@ pub enum Credit {
     )]
     Add(Amount),
     /// Take unused credit back. Requires the cluster admin role.
-    Remove(Amount),
+    Remove {
+        #[command(flatten)]
+        amount: Amount,
+        /// Take it from a deleted project, by the id in `credit list`.
+        #[arg(long, value_name = "ID")]
+        deleted_project: Option<String>,
+    },
+    /// List the credit of all projects, including deleted ones. Requires a cluster role.
+    #[command(visible_alias = "ls")]
+    List,
     /// Set whether the project's instances stop when its balance reaches zero.
     Prepaid {
         #[arg(value_parser = ["on", "off"])]

@@ -63,4 +63,10 @@ pub struct Create {
     /// The type is for containers instead of VMs.
     #[arg(long)]
     pub containers: bool,
+    /// Limit the operations per second of a VM's own disk, 10 to 1000000.
+    #[arg(long, value_name = "N", conflicts_with = "containers")]
+    pub disk_iops: Option<u32>,
+    /// Limit the MiB per second of a VM's own disk, 1 to 1000000.
+    #[arg(long, value_name = "N", conflicts_with = "containers")]
+    pub disk_mib_per_second: Option<u32>,
 }

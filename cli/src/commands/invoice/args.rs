@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use nube_types::amount::parse_basis_points;
+
+use crate::args::parse_vat_rate;
 
 #[derive(Debug, Subcommand)]
 pub enum Invoice {
@@ -51,6 +52,22 @@ pub enum Invoice {
         #[arg(value_parser = parse_rate)]
         rate: Rate,
     },
+    /// Set a month's exchange rate, for the VAT amount in the seller's national currency.
+    ///
+    /// A seller in the EU whose prices are in another currency needs one before each month closes.
+    #[command(after_help = "Example: cloudctl invoice exchange-rate 2026-11 4.2512")]
+    ExchangeRate {
+        /// As 2026-11.
+        month: String,
+        /// What one unit of the prices' currency is worth in the national currency.
+        #[arg(value_parser = nube_present::budget::parse_positive_amount)]
+        rate: i64,
+    },
+    /// Set the number of the next invoice. After a restore, none is issued before.
+    NextNumber {
+        /// One above the last that was ever issued, as INV-000043. Without it, shows the number.
+        number: Option<String>,
+    },
 }
 
 /// Save an invoice as a file.
@@ -66,7 +83,7 @@ pub struct Download {
     /// Replaced if it exists; - for standard output. Default: named after the invoice.
     #[arg(long)]
     pub file: Option<PathBuf>,
-    /// A TrueType or OpenType font for the PDF, for scripts that the built-in one lacks.
+    /// A TrueType or OpenType font for the PDF, instead of the built-in one.
     #[arg(long, value_name = "FILE")]
     pub font: Option<PathBuf>,
 }
@@ -96,20 +113,24 @@ pub struct Credit {
     /// Without VAT. Default: all that is not credited yet.
     #[arg(long, value_parser = crate::args::parse_positive_amount, allow_negative_numbers = true)]
     pub amount: Option<i64>,
-    /// Also issue the invoice again, with today's seller, buyer and VAT.
+    /// Also issue the invoice again, with today's seller, buyer and VAT. This works later too.
     #[arg(long, conflicts_with = "amount")]
     pub reissue: bool,
+    /// Do not ask at a terminal before all of the invoice is credited.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// Show or change the seller's details on future invoices.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  cloudctl invoice seller --name 'Example Hosting GmbH' --country DE --vat-id DE123456789 --vat 19")]
+  cloudctl invoice seller --name 'Example Hosting GmbH' --vat-id DE136695976 --vat 19 \\
+    --street 'Beispielweg 1' --city Berlin --country DE")]
 pub struct Seller {
     #[command(flatten)]
     pub party: Party,
     /// The standard VAT rate.
-    #[arg(long, value_name = "PERCENT", value_parser = parse_basis_points)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_vat_rate)]
     pub vat: Option<u32>,
     /// Days until an invoice is due, 0 to 365. [default: 14]
     #[arg(long, value_name = "N")]
@@ -117,15 +138,26 @@ pub struct Seller {
     /// How to pay, such as a bank account.
     #[arg(long, value_name = "TEXT")]
     pub payment_terms: Option<String>,
+    /// The account that invoices are paid to; '' removes it.
+    #[arg(long)]
+    pub iban: Option<String>,
 }
 
 /// Show or change the project's details on future invoices.
+///
+/// Details that lower VAT wait for a cluster admin's approval.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   cloudctl invoice buyer --name 'Example Sp. z o.o.' --city Łódź --country PL")]
 pub struct Buyer {
     #[command(flatten)]
     pub party: Party,
+    /// Accept the details that wait. Requires the cluster admin role.
+    #[arg(long, conflicts_with = "reject")]
+    pub approve: bool,
+    /// Drop the details that wait.
+    #[arg(long)]
+    pub reject: bool,
 }
 
 // No doc comment: clap would show it instead of the subcommand's help.
@@ -153,6 +185,11 @@ pub struct Party {
     pub registration: Option<String>,
     #[arg(long, value_name = "ADDRESS")]
     pub email: Option<String>,
+    #[arg(long, value_name = "NUMBER")]
+    pub phone: Option<String>,
+    /// The Peppol participant, as 9930:DE136695976; '' removes it.
+    #[arg(long, value_name = "SCHEME:ID")]
+    pub endpoint: Option<String>,
 }
 
 /// In basis points; `None` for automatic.
@@ -162,6 +199,6 @@ pub struct Rate(pub Option<u32>);
 fn parse_rate(text: &str) -> Result<Rate, String> {
     match text.eq_ignore_ascii_case("auto") {
         true => Ok(Rate(None)),
-        false => parse_basis_points(text).map(|points| Rate(Some(points))),
+        false => parse_vat_rate(text).map(|points| Rate(Some(points))),
     }
 }

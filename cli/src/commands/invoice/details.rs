@@ -1,16 +1,19 @@
-//! `invoice seller`, `buyer` and `vat`: the details of future invoices.
+//! `invoice seller`, `buyer`, `vat`, `exchange-rate` and `next-number`: the details of future invoices.
 
 use nube_client::Client;
-use nube_client::error::Result;
-use nube_present::text::percent;
+use nube_client::error::{Error, Result};
+use nube_present::invoice::lacking_by_default;
+use nube_present::text::{escape, money, percent};
 use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
 use nube_proto::v1::{
-    BillingDetails, GetBillingDetailsRequest, Party, Seller, SetBuyerRequest, SetSellerRequest,
-    SetVatRateRequest, VatCategory,
+    BillingDetails, GetBillingDetailsRequest, Party, Seller, SetBuyerRequest,
+    SetExchangeRateRequest, SetNextInvoiceNumberRequest, SetSellerRequest, SetVatRateRequest,
+    VatCategory,
 };
 
 use crate::commands::App;
 use crate::commands::invoice::args;
+use crate::output::progress::warn;
 use crate::output::table::Fields;
 
 const PAYMENT_DAYS: u32 = 14;
@@ -22,7 +25,7 @@ pub async fn get(client: &Client) -> Result<BillingDetails> {
 
 fn merged(old: Option<Party>, new: args::Party) -> Option<Party> {
     let old = old.unwrap_or_default();
-    Some(Party {
+    let party = Party {
         name: new.name.unwrap_or(old.name),
         street: new.street.unwrap_or(old.street),
         postal_code: new.postal_code.unwrap_or(old.postal_code),
@@ -31,12 +34,23 @@ fn merged(old: Option<Party>, new: args::Party) -> Option<Party> {
         vat_id: new.vat_id.unwrap_or(old.vat_id),
         registration: new.registration.unwrap_or(old.registration),
         email: new.email.unwrap_or(old.email),
-    })
+        endpoint: new.endpoint.unwrap_or(old.endpoint),
+        phone: new.phone.unwrap_or(old.phone),
+    };
+    let lacking = lacking_by_default(&[&*party.name, &party.street, &party.city].concat());
+    if !lacking.is_empty() {
+        warn(&format!(
+            "PDFs need an installed font with `{lacking}`, such as fonts-noto-cjk; for the console, \
+             on the controllers"
+        ));
+    }
+    Some(party)
 }
 
 pub async fn seller(app: &App, client: &Client, new: args::Seller) -> Result<()> {
     let mut details = get(client).await?;
-    let has_terms = new.vat.or(new.payment_days).is_some() || new.payment_terms.is_some();
+    let has_terms =
+        new.vat.or(new.payment_days).is_some() || new.payment_terms.is_some() || new.iban.is_some();
     if has_terms || new.party != args::Party::default() {
         let old = details.seller.unwrap_or(Seller {
             payment_days: PAYMENT_DAYS,
@@ -49,23 +63,78 @@ pub async fn seller(app: &App, client: &Client, new: args::Seller) -> Result<()>
                 vat_basis_points: new.vat.unwrap_or(old.vat_basis_points),
                 payment_days: new.payment_days.unwrap_or(old.payment_days),
                 payment_terms: new.payment_terms.unwrap_or(old.payment_terms),
+                iban: new.iban.unwrap_or(old.iban),
             }),
         };
         details = call!(client, "seller", Service.set_seller(request))?;
+        if !details.seller_problem.is_empty() {
+            warn(&details.seller_problem);
+        }
     }
     app.output.message(&details, |_| view(&details))
 }
 
-pub async fn buyer(app: &App, client: &Client, new: args::Party) -> Result<()> {
+pub async fn buyer(app: &App, client: &Client, args: args::Buyer) -> Result<()> {
     let mut details = get(client).await?;
-    if new != args::Party::default() {
+    if (args.approve || args.reject) && details.pending_buyer.is_none() {
+        let error = Error::failed("no details of this project wait for approval");
+        return Err(error.hint("`cloudctl credit list` shows the projects that have some"));
+    }
+    if args.approve || args.reject || args.party != args::Party::default() {
+        // Without --approve, a cluster admin's change must not let the waiting details through.
+        let is_admin = !details.next_number.is_empty();
+        let pending = details.pending_buyer.filter(|_| args.approve || !is_admin);
         let request = SetBuyerRequest {
             request_id: client.request_id(),
-            buyer: merged(details.buyer, new),
+            buyer: merged(pending.or(details.buyer), args.party),
+            discard_pending: args.reject,
         };
         details = call!(client, "buyer", Service.set_buyer(request))?;
+        if details.pending_buyer.is_some() {
+            warn("these details lower VAT, so they apply once the operator has approved them");
+        }
     }
     app.output.message(&details, |_| view(&details))
+}
+
+pub async fn exchange_rate(
+    app: &App,
+    client: &Client,
+    month: String,
+    rate_nanos: i64,
+) -> Result<()> {
+    let request = SetExchangeRateRequest {
+        request_id: client.request_id(),
+        month: month.clone(),
+        rate_nanos,
+    };
+    let details = call!(client, "exchange rate", Service.set_exchange_rate(request))?;
+    let (rate, currency) = (money(rate_nanos, 2), &details.tax_currency);
+    let text = format!("the rate of {month} is {rate} {currency}");
+    app.output.message(&details, |_| escape(&text))
+}
+
+pub async fn next_number(app: &App, client: &Client, number: Option<String>) -> Result<()> {
+    let details = match number {
+        None => get(client).await?,
+        Some(number) => {
+            let request_id = client.request_id();
+            let request = SetNextInvoiceNumberRequest { request_id, number };
+            call!(
+                client,
+                "next number",
+                Service.set_next_invoice_number(request)
+            )?
+        }
+    };
+    let text = match (details.next_number.as_str(), details.awaits_number) {
+        ("", _) => "only cluster roles see the next number".to_owned(),
+        (number, true) => {
+            format!("the next number is unknown since the restore: {number} or higher")
+        }
+        (number, false) => format!("the next invoice is {number}"),
+    };
+    app.output.message(&details, |_| escape(&text))
 }
 
 pub async fn vat(app: &App, client: &Client, basis_points: Option<u32>) -> Result<()> {
@@ -92,6 +161,8 @@ fn add_party(fields: &mut Fields, role: &'static str, party: Option<&Party>) {
         &party.vat_id,
         &party.registration,
         &party.email,
+        &party.phone,
+        &party.endpoint,
     ] {
         fields.add("", line);
     }
@@ -108,6 +179,7 @@ fn view(details: &BillingDetails) -> String {
         fields.add("standard VAT", percent(seller.vat_basis_points));
         fields.add("payment", format!("within {} days", seller.payment_days));
         fields.add("", &seller.payment_terms);
+        fields.add("", &seller.iban);
     }
     add_party(&mut fields, "buyer", details.buyer.as_ref());
     let vat = match details.vat_category() {
@@ -116,5 +188,16 @@ fn view(details: &BillingDetails) -> String {
         VatCategory::NotSubject | VatCategory::Unspecified => "none".to_owned(),
     };
     fields.add("buyer's VAT", vat);
+    if let Some(pending) = &details.pending_buyer {
+        add_party(&mut fields, "awaits approval", Some(pending));
+    }
+    if !details.tax_currency.is_empty() {
+        let rate = match details.exchange_rate_nanos {
+            0 => "not set".to_owned(),
+            nanos => money(nanos, 2),
+        };
+        let (month, currency) = (&details.open_month, &details.tax_currency);
+        fields.add("exchange rate", format!("{currency} in {month}: {rate}"));
+    }
     fields.render()
 }

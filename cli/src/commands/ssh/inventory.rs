@@ -58,6 +58,14 @@ fn literal(text: &str) -> Value {
     json!({ "__ansible_unsafe": text })
 }
 
+/// Ansible takes an object with a key such as `__ansible_vault` for one of its own types.
+fn plain_key(key: &str) -> String {
+    match key.starts_with("__ansible") {
+        true => format!("label{key}"),
+        false => key.to_owned(),
+    }
+}
+
 fn inventory(instances: &[Instance], domain: &str) -> Value {
     let mut groups: BTreeMap<String, Vec<&str>> = [("all".to_owned(), Vec::new())].into();
     let mut variables = BTreeMap::new();
@@ -72,7 +80,7 @@ fn inventory(instances: &[Instance], domain: &str) -> Value {
         let labels = instance
             .labels
             .iter()
-            .map(|(key, value)| (key, literal(value)));
+            .map(|(key, value)| (plain_key(key), literal(value)));
         let own = json!({
             "ansible_host": format!("{}.{domain}", instance.name),
             "nube_id": instance.id,
@@ -96,6 +104,18 @@ fn inventory(instances: &[Instance], domain: &str) -> Value {
 mod test {
     use super::*;
     use crate::commands::instance::test::sample;
+
+    #[test]
+    fn g14_label_keys_mean_nothing_to_ansible() {
+        let instance = Instance {
+            name: "web".to_owned(),
+            state: InstanceState::Running.into(),
+            labels: [("__ansible_vault".to_owned(), "x".to_owned())].into(),
+            ..Instance::default()
+        };
+        let labels = &inventory(&[instance], "nube")["_meta"]["hostvars"]["web"]["nube_labels"];
+        assert_eq!(*labels, json!({ "label__ansible_vault": literal("x") }));
+    }
 
     #[test]
     fn running_instances_are_grouped_and_labels_stay_text() {

@@ -44,6 +44,8 @@ struct Restored {
     state_hash: String,
     aside: Option<PathBuf>,
     sleeping_keys: Vec<SuspendedKey>,
+    #[serde(default)]
+    billing_note: String,
 }
 
 /// An access key from the backup. It is suspended, because it may have been deleted since.
@@ -224,6 +226,7 @@ fn tell(
         "aside": restored.aside,
         "sleeping_keys": restored.sleeping_keys,
         "other_nodes": foreign,
+        "billing_note": restored.billing_note,
     });
     let view = |_| {
         let mut fields = Fields::default();
@@ -248,7 +251,8 @@ fn tell(
         };
         let up = format!("Start it: cloudctl --dir {} up\n", dir.display());
         let keys = keys_text(&restored.sleeping_keys);
-        format!("{}{missing}{keys}{up}", fields.render())
+        let billing = &restored.billing_note;
+        format!("{}{missing}{keys}{billing}\n{up}", fields.render())
     };
     app.output.value(&answer, view)
 }

@@ -54,7 +54,7 @@ pub(super) fn runs(
             runs[position].end = Some(end_of(transition, runs[position].start));
             runs[position].end_index = Some(transition.index);
         }
-        if started || transition.kind == TransitionKind::Resized {
+        if transition.kind.starts_a_run() {
             let ordinal = ordinals.entry(transition.subject).or_default();
             *ordinal = ordinal.saturating_add(1);
             open.insert(transition.subject, runs.len());
@@ -89,7 +89,9 @@ fn begin(transition: &Transition, run: u32) -> ProvenRun {
 /// On a lost host a run ends at the last heartbeat, not when the loss was detected.
 fn end_of(transition: &Transition, start: TimestampMs) -> TimestampMs {
     let end = match transition.kind {
-        TransitionKind::HostLost { last_proven } => last_proven.min(transition.at),
+        TransitionKind::HostLost { last_proven: end }
+        | TransitionKind::Overran { until: end }
+        | TransitionKind::Restarted { ended: end } => end.min(transition.at),
         _ => transition.at,
     };
     end.max(start)

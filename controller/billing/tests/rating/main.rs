@@ -4,4 +4,5 @@ mod property;
 mod rate;
 mod statement;
 mod traffic;
+mod vat_id;
 mod verify;

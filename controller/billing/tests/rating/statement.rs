@@ -151,6 +151,37 @@ fn a_cap_is_per_instance_and_each_discount_follows_its_versions() {
     assert_eq!(items(&book, &runs), expected);
 }
 
+#[test]
+fn a_monthly_quote_is_the_invoice_of_730_hours() {
+    let capped = Terms {
+        monthly_cap: 1_999 * CENT,
+        ..Terms::default()
+    };
+    let tiered = Terms {
+        monthly_cap: 0,
+        free: 30,
+        tiers: vec![(230, CENT)],
+    };
+    for (terms, discount, amount) in [
+        (&Terms::default(), 0, 60_809_000_000),
+        (&capped, 0, 19_990_000_000),
+        (&capped, 1_000, 17_991_000_000),
+        (&tiered, 0, 21_660_000_000),
+    ] {
+        let book = book(&[(0, 83_300_000, terms, discount)]);
+        let quote = nube_billing::quote::Quote {
+            version: book.versions.first(),
+            project: PROJECT,
+        };
+        assert_eq!(quote.monthly(TYPE, 1, Some(0)), Nanos(amount));
+        let items = items(&book, &[run(1, 0, 730)]);
+        assert_eq!(
+            items.iter().map(|it| it.exact).sum::<Nanos>(),
+            Nanos(amount)
+        );
+    }
+}
+
 fn document(items: &[Item], currency: &str, vat: u32) -> Document {
     let mut document = Document {
         number: InvoiceNumber(1),
@@ -166,6 +197,9 @@ fn document(items: &[Item], currency: &str, vat: u32) -> Document {
         prepaid: Nanos(0),
         corrects: None,
         previous_hash: [0; 32],
+        tax: None,
+        exchange_rate: None,
+        follows: None,
     };
     document.fill(items, Credit::default());
     document

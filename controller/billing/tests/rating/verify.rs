@@ -53,6 +53,9 @@ fn ledger_of(history: &[Transition]) -> Vec<UsageInterval> {
             TransitionKind::HostLost { last_proven } => {
                 Some((last_proven.min(entry.at), EndReason::HostLost))
             }
+            TransitionKind::Overran { until: end } | TransitionKind::Restarted { ended: end } => {
+                Some((end.min(entry.at), EndReason::Stopped))
+            }
         };
         let is_open = open.is_some();
         if let (Some(interval), Some((end, reason))) = (open, reason) {
@@ -60,7 +63,8 @@ fn ledger_of(history: &[Transition]) -> Vec<UsageInterval> {
         }
         let begins = match entry.kind {
             TransitionKind::Started => !is_open,
-            kind => kind == TransitionKind::Resized,
+            TransitionKind::Resized | TransitionKind::Restarted { .. } => true,
+            _ => false,
         };
         if begins {
             let mut interval = UsageInterval::open(
@@ -343,6 +347,8 @@ fn a_transition_reads_back_as_written() {
         TransitionKind::HostLost { last_proven },
         TransitionKind::Failed,
         TransitionKind::Resized,
+        TransitionKind::Overran { until: last_proven },
+        TransitionKind::Restarted { ended: last_proven },
     ] {
         let written = transition(1, 2, 3, kind);
         let bytes = minicbor::to_vec(&written).expect("a Vec takes every write");
@@ -357,6 +363,8 @@ fn kinds() -> impl Strategy<Value = TransitionKind> {
         1 => Just(TransitionKind::DeleteRequested),
         1 => Just(TransitionKind::Failed),
         1 => Just(TransitionKind::Resized),
+        1 => (0..90_000_000u64).prop_map(|at| TransitionKind::Overran { until: ms(at) }),
+        1 => (0..90_000_000u64).prop_map(|at| TransitionKind::Restarted { ended: ms(at) }),
         1 => (0..90_000_000u64)
             .prop_map(|at| TransitionKind::HostLost { last_proven: ms(at) }),
     ]

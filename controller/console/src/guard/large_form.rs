@@ -1,6 +1,8 @@
 //! Limits how many large forms are in memory. Anyone can send one, and the login page returns it
 //! escaped, at up to five times its size.
 
+use std::net::IpAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
@@ -8,19 +10,20 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use nube_types::{Queue, Turn};
 
 use crate::view::plain;
 
 /// Logins and most forms are smaller, so a flood of large ones does not delay them.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 const TURN_WAIT: Duration = Duration::from_secs(15);
-static TURNS: Semaphore = Semaphore::const_new(32);
+/// By the address that the listener has put into the request; `cloudctl web` has none.
+static TURNS: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(24, 8));
 
 /// Keeps the turn until the connection has written the page or is closed.
 struct Unsent {
     page: Bytes,
-    _turn: SemaphorePermit<'static>,
+    _turn: Turn<Option<IpAddr>>,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -34,7 +37,8 @@ pub async fn limit(request: Request, next: Next) -> Response {
     if request.method() != Method::POST || length.is_some_and(|it| it <= SMALL_BYTES_MAX) {
         return next.run(request).await;
     }
-    let Ok(Ok(turn)) = tokio::time::timeout(TURN_WAIT, TURNS.acquire()).await else {
+    let address = request.extensions().get().copied();
+    let Ok(turn) = tokio::time::timeout(TURN_WAIT, TURNS.take(address)).await else {
         let text = "Too many large forms are arriving, so nothing was changed. Reload this page to send yours again.";
         return plain(StatusCode::SERVICE_UNAVAILABLE, "The console is busy", text);
     };

@@ -118,15 +118,14 @@ fn totals(report: &Report) -> Part {
         Tile::new(label, Value::from(cost(nanos, currency)).detail(detail))
     };
     let exact = format!("{} as of {}", money(total, 9), time(report.as_of_ms));
-    let mut tiles = vec![tile("Total at list prices", total, &exact)];
-    if report.adjustment_nanos != 0 {
-        let net = total.saturating_add(report.adjustment_nanos);
-        tiles.push(tile(
-            "Net",
-            net,
-            "After allowances, tiers, caps, discounts and limits",
-        ));
-    }
+    let mut tiles = match report.adjustment_nanos {
+        0 => vec![tile("Total", total, &exact)],
+        adjustment => {
+            let after = "After allowances, tiers, caps, discounts and limits";
+            let net = tile("Total", total.saturating_add(adjustment), after);
+            vec![net, tile("At list prices", total, &exact)]
+        }
+    };
     if !report.forecast_days.is_empty() {
         tiles.push(tile(
             "Forecast",

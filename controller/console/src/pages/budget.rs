@@ -1,7 +1,10 @@
 //! The monthly budget and its spending limits.
 
 use nube_client::error::{Error, Result};
-use nube_present::budget::{in_force, parse_percent, parse_positive_amount, runway, threshold};
+use nube_present::budget::{
+    doubt_about_amount, in_force, or_warnings, parse_percent, parse_positive_amount, runway,
+    threshold,
+};
 use nube_present::text::{capitalized, money};
 use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
 use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest};
@@ -9,7 +12,9 @@ use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, Se
 use super::bill::{cost, section};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Field, Form, Meter, Page, Part, Tile, Tone, Value};
+use crate::view::{
+    Button, Card, Command, Control, Field, Form, Meter, Page, Part, Tile, Tone, Value,
+};
 use crate::visit::{Role, Visit};
 
 const PATH: &str = "/bill/budget";
@@ -169,6 +174,7 @@ async fn set_form(visit: Visit) -> Result<Form> {
             .field(warn)
             .field(refuse)
             .field(stop)
+            .field(Field::new(Control::Hidden, "etag", "").initially(&budget.etag))
             .preview(Part::facts([
                 (
                     "Spent so far",
@@ -192,7 +198,7 @@ async fn set(visit: Visit) -> Result<Done> {
         visit.parse("stop", parse_percent)?,
     );
     let warn = warn.into_iter().flatten();
-    let thresholds: Vec<BudgetThreshold> = warn
+    let mut thresholds: Vec<BudgetThreshold> = warn
         .map(|it| (it, BudgetAction::Warn))
         .chain(refuse.map(|it| (it, BudgetAction::Refuse)))
         .chain(stop.map(|it| (it, BudgetAction::Stop)))
@@ -202,8 +208,11 @@ async fn set(visit: Visit) -> Result<Done> {
             reached: false,
         })
         .collect();
+    or_warnings(&mut thresholds);
     let currency = replace(&visit, amount, thresholds).await?.currency;
-    let notice = format!("The budget is {} {currency} per month.", money(amount, 2));
+    let doubt = doubt_about_amount(&visit.get("amount")).map(|it| format!(" {it}."));
+    let (amount, doubt) = (money(amount, 2), doubt.unwrap_or_default());
+    let notice = format!("The budget is {amount} {currency} per month.{doubt}");
     Ok(Done::go(PATH, notice))
 }
 
@@ -233,6 +242,7 @@ async fn replace(
         request_id: visit.request_id(),
         monthly_nanos,
         thresholds,
+        if_etag: visit.get("etag"),
     };
     call!(visit.client, "budget", Service.set_budget(request))
 }

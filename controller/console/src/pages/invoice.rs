@@ -140,7 +140,7 @@ async fn pdf(visit: Visit) -> Result<Download> {
     Ok(Download {
         name: invoice::file_name(&invoice) + ".pdf",
         content_type: "application/pdf",
-        bytes: invoice::pdf(&invoice, None).map_err(Error::failed)?,
+        bytes: nube_client::invoice::pdf(invoice, None).await?,
     })
 }
 

@@ -41,9 +41,14 @@ pub fn verify(
         result.findings.push(text.to_owned());
     }
     let is_own = |project| only.is_none_or(|only| only == project);
-    let broken = invoice::broken_links(state).filter(|it| is_own(it.document.project));
-    let broken = broken.map(|it| format!("the hash chain breaks at {}", it.document.number));
-    result.findings.extend(broken);
+    let mut chain = invoice::Chain::default();
+    for invoice in reader.invoices(None, None, 0) {
+        let invoice = invoice?;
+        if !chain.link(&invoice) && is_own(invoice.document.project) {
+            let text = format!("the hash chain breaks at {}", invoice.document.number);
+            result.findings.push(text);
+        }
+    }
     let projects = reader.projects(only, TimestampMs(0)).into_iter();
     let mut histories: BTreeMap<_, _> = projects.map(|project| (project, Vec::new())).collect();
     for transition in state.transitions.iter().filter(|it| is_own(it.project)) {
@@ -109,10 +114,10 @@ fn traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
 }
 
 fn invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
-    for invoice in invoice::of_project(ledger.state, ledger.project) {
+    for invoice in ledger.invoices() {
         let document = &invoice.document;
         result.invoices += 1;
-        if !document.is_credit_note() && document.items() != ledger.items(document.month) {
+        if !document.is_credit_note() && document.items() != ledger.recount(document.month) {
             let text = format!("{} differs from the usage of its month", document.number);
             result.findings.push(text);
         }

@@ -31,30 +31,36 @@ fn month(state: &State, reference: &str) -> Option<UtcMonth> {
     current.or_else(|| reference.parse().ok())
 }
 
-fn issued<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Invoice, Status> {
-    let found = match (month(state, reference), reference.parse()) {
-        (Some(month), _) => invoice::of_project(state, caller.project)
-            .rfind(|it| it.document.month == month && !it.document.is_credit_note()),
-        (None, Ok(InvoiceNumber(number))) => state.invoices.get(&number),
+fn issued(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<Invoice, Status> {
+    let found = match (month(reader.state, reference), reference.parse()) {
+        (Some(month), _) => {
+            let all = reader.invoices(Some(caller.project), Some(month), 0);
+            let mut all = all.collect::<Result<Vec<_>, _>>()?.into_iter();
+            all.rfind(|it| !it.document.is_credit_note())
+        }
+        (None, Ok(number @ InvoiceNumber(first))) => {
+            let only = (!caller.sees_hosts()).then_some(caller.project);
+            let found = reader.invoices(only, None, first).next().transpose()?;
+            found.filter(|it| it.document.number == number)
+        }
         (None, Err(_)) => {
             let rule = "a number such as INV-000042, a month such as 2026-11, or `draft`";
             return Err(status::invalid("invoice", rule));
         }
     };
-    found
-        .filter(|it| caller.sees_hosts() || it.document.project == caller.project)
-        .ok_or_else(|| status::not_found(Kind::Invoice, reference))
+    found.ok_or_else(|| status::not_found(Kind::Invoice, reference))
 }
 
-pub fn get(state: &State, caller: &Caller, reference: &str) -> Result<v1::Invoice, Status> {
+pub fn get(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<v1::Invoice, Status> {
+    let state = reader.state;
     match month(state, reference).and_then(|month| invoice::draft(state, caller.project, month)) {
         Some(draft) => Ok(convert::draft(&draft)),
-        None => issued(state, caller, reference).map(convert::issued),
+        None => issued(reader, caller, reference).map(|it| convert::issued(state, &it)),
     }
 }
 
 /// Invoices with their positions, which are numbers or, for drafts, the digits of project ids.
-type Positioned<'a> = Box<dyn Iterator<Item = (u64, v1::Invoice)> + 'a>;
+type Positioned<'a> = Box<dyn Iterator<Item = Result<(u64, v1::Invoice), Status>> + 'a>;
 
 fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -> Positioned<'_> {
     let start = only.map_or(first, |only| only.0.max(first));
@@ -62,31 +68,15 @@ fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -
     let projects = projects.take_while(move |project| only.is_none_or(|only| only == *project));
     let drafts = projects.filter_map(move |project| invoice::draft(state, project, month));
     let drafts = drafts.filter(|draft| !draft.lines.is_empty());
-    Box::new(drafts.map(|draft| (draft.project.0, convert::draft(&draft))))
-}
-
-fn documents(
-    state: &State,
-    only: Option<ProjectId>,
-    month: Option<UtcMonth>,
-    first: u64,
-) -> Positioned<'_> {
-    let all: Box<dyn Iterator<Item = &Invoice>> = match only {
-        Some(project) => Box::new(invoice::of_project(state, project)),
-        None => Box::new(state.invoices.range_from(first)),
-    };
-    let wanted = all.filter(move |it| {
-        it.document.number.0 >= first && month.is_none_or(|month| month == it.document.month)
-    });
-    Box::new(wanted.map(|it| (it.document.number.0, convert::issued(it))))
+    Box::new(drafts.map(|draft| Ok((draft.project.0, convert::draft(&draft)))))
 }
 
 pub fn list(
-    state: &State,
+    reader: &Reader<'_>,
     only: Option<ProjectId>,
     asked: &v1::ListInvoicesRequest,
 ) -> Result<v1::ListInvoicesResponse, Status> {
-    let size = field::page_size(asked.page_size)?;
+    let (state, size) = (reader.state, field::page_size(asked.page_size)?);
     let first = page::after(&asked.page_token)?.unwrap_or(0);
     let month = (!asked.month.is_empty()).then(|| field::month("month", &asked.month));
     let all = match (asked.drafts, month.transpose()?) {
@@ -96,14 +86,22 @@ pub fn list(
             month.unwrap_or(UtcMonth::of(state.time)),
             first,
         ),
-        (false, month) => documents(state, only, month, first),
+        (false, month) => {
+            let shown = |it: Invoice| (it.document.number.0, convert::issued(state, &it));
+            Box::new(
+                reader
+                    .invoices(only, month, first)
+                    .map(move |it| it.map(shown)),
+            )
+        }
     };
     let mut response = v1::ListInvoicesResponse {
         revision: state.index,
         ..v1::ListInvoicesResponse::default()
     };
     let mut bytes = 0;
-    for (position, invoice) in all {
+    for next in all {
+        let (position, invoice) = next?;
         if response.invoices.len() == size || bytes > MESSAGE_BYTES_MAX / 2 {
             response.next_page_token = page::encode(&position);
             break;
@@ -119,7 +117,7 @@ pub fn export(
     caller: &Caller,
     asked: &v1::ExportInvoiceUsageRequest,
 ) -> Result<v1::InvoiceUsage, Status> {
-    let invoice = issued(reader.state, caller, &asked.invoice)?;
+    let invoice = issued(reader, caller, &asked.invoice)?;
     let document = &invoice.document;
     if document.is_credit_note() {
         let text = format!(
@@ -129,7 +127,7 @@ pub fn export(
         return Err(status::precondition("CREDIT_NOTE", text));
     }
     let skipped = page::after(&asked.page_token)?.unwrap_or(0);
-    let page = |ledger: Ledger<'_>| usage(ledger, invoice, skipped);
+    let page = |ledger: Ledger<'_>| usage(ledger, &invoice, skipped);
     reader.ledger(document.project, document.month.start(), page)
 }
 
@@ -160,7 +158,7 @@ fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUs
     let runs = intervals.iter().take(end).skip(skipped);
     let version = |version| billing::price_version(state, version, Some(ledger.project));
     v1::InvoiceUsage {
-        invoice: Some(convert::issued(invoice)),
+        invoice: Some(convert::issued(state, invoice)),
         prices: state.prices.during(month).iter().map(version).collect(),
         intervals: runs.map(|run| billing::interval(state, run)).collect(),
         traffic: rows.map(row).collect(),

@@ -100,7 +100,7 @@ fn exposed_port(exposed: &ExposedPort) -> String {
 /// An image as its owner sees it.
 pub fn priced_image(state: &State, of: &state::Image) -> v1::Image {
     let price = match of.spec.clones_of {
-        None => monthly_price(state, nube_billing::IMAGE, of.stored()),
+        None => monthly_price(state, of.spec.project, nube_billing::IMAGE, of.stored()),
         Some(_) => 0,
     };
     let shares = of.shares.iter();

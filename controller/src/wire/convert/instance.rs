@@ -21,9 +21,9 @@ fn key_state(state: &State, instance: &state::Instance) -> (v1::SshKeyState, Str
 
 /// Converts an instance. Its host is named only with `sees_hosts`.
 pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> v1::Instance {
-    let node = state.nodes.get(&instance.node);
+    let (node, project) = (state.nodes.get(&instance.node), instance.project);
     let image = state.images.get(&instance.image);
-    let image_name = image.map(|image| image::image_name(state, image, instance.project));
+    let image_name = image.map(|image| image::image_name(state, image, project));
     let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2);
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::volume::of_instance(state, instance.id);
@@ -62,7 +62,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         scaling_group_id: super::id_or_empty(instance.scaling_group),
         created_at_ms: instance.created_at.0,
         state_changed_at_ms: instance.state_changed_at.0,
-        price_nanos_per_hour: price_of(state, &instance.instance_type, instance.disk),
+        price_nanos_per_hour: price_of(state, project, &instance.instance_type, instance.disk),
         currency: state.prices.currency.clone(),
         revision: instance.revision,
         generation: instance.generation,

@@ -1,17 +1,17 @@
 //! Converts invoices and their parties.
 
-use nube_billing::code;
 use nube_billing::invoice::{Document, Line};
 use nube_billing::party::{Party, Vat};
 use nube_billing::statement::Charge;
+use nube_billing::{UtcDay, code};
 use nube_proto::v1;
-use nube_state::invoice::Invoice;
+use nube_state::invoice::{Invoice, credit, numbering, vat};
 use nube_state::{State, account, books, closing};
-use nube_types::ProjectId;
 
 use super::billing::{nanos, unit};
+use crate::auth::Caller;
 
-fn party(party: &Party) -> v1::Party {
+pub fn party(party: &Party) -> v1::Party {
     v1::Party {
         name: party.name.clone(),
         street: party.street.clone(),
@@ -21,6 +21,8 @@ fn party(party: &Party) -> v1::Party {
         vat_id: party.vat_id.clone(),
         registration: party.registration.clone(),
         email: party.email.clone(),
+        endpoint: party.endpoint.clone(),
+        phone: party.phone.clone(),
     }
 }
 
@@ -68,6 +70,7 @@ fn line(line: &Line) -> v1::InvoiceLine {
 
 pub fn draft(document: &Document) -> v1::Invoice {
     let (seller, corrects) = (document.seller.as_ref(), document.corrects.as_ref());
+    let rate = document.exchange_rate.as_ref();
     v1::Invoice {
         kind: v1::InvoiceKind::Draft.into(),
         project_id: document.project.to_string(),
@@ -94,17 +97,32 @@ pub fn draft(document: &Document) -> v1::Invoice {
         due_nanos: document.due().0,
         corrects: corrects.map(|it| it.of.to_string()).unwrap_or_default(),
         reason: corrects.map(|it| it.reason.clone()).unwrap_or_default(),
+        iban: seller.map(|it| it.iban.clone()).unwrap_or_default(),
+        tax_currency: rate.map(|it| it.currency.clone()).unwrap_or_default(),
+        exchange_rate_nanos: rate.map_or(0, |it| it.rate.0),
+        national_vat_nanos: document.national_tax().map_or(0, |it| it.0),
         ..v1::Invoice::default()
     }
 }
 
-pub fn issued(invoice: &Invoice) -> v1::Invoice {
+pub fn issued(state: &State, invoice: &Invoice) -> v1::Invoice {
     let document = &invoice.document;
     let kind = match document.is_credit_note() {
         true => v1::InvoiceKind::CreditNote,
         false => v1::InvoiceKind::Invoice,
     };
+    let open = match document.is_credit_note() || invoice.paid_at.is_some() {
+        true => 0,
+        false => document
+            .due()
+            .saturating_sub(credit::credited_due(state, invoice))
+            .0
+            .max(0),
+    };
     v1::Invoice {
+        open_nanos: Some(open),
+        overdue: open > 0 && UtcDay::from(state.time) > document.due_day(),
+        follows: super::id_or_empty(document.follows),
         number: document.number.to_string(),
         kind: kind.into(),
         previous_hash: hex::encode(document.previous_hash),
@@ -115,20 +133,32 @@ pub fn issued(invoice: &Invoice) -> v1::Invoice {
     }
 }
 
-pub fn details(state: &State, project: ProjectId) -> v1::BillingDetails {
-    let account = account::of(state, project);
-    let vat = account.vat(state);
+pub fn details(state: &State, caller: &Caller) -> v1::BillingDetails {
+    let account = account::of(state, caller.project);
+    let open_month = books::first_uninvoiced(state, caller.project);
+    let seller_problem = books::of(state).seller.as_deref().and_then(|seller| {
+        let invalid = seller.party.check_vat_id().err().map(|(_, rule)| rule);
+        vat::seller_problem(seller).map(str::to_owned).or(invalid)
+    });
+    let treatment = account.vat(state);
     v1::BillingDetails {
         seller: books::of(state).seller.as_ref().map(|seller| v1::Seller {
             party: Some(party(&seller.party)),
             vat_basis_points: seller.vat_basis_points,
             payment_days: seller.payment_days,
             payment_terms: seller.payment_terms.clone(),
+            iban: seller.iban.clone(),
         }),
         buyer: account.buyer.as_deref().map(party),
-        vat_category: category(vat).into(),
-        vat_basis_points: vat.basis_points(),
-        open_month: books::first_uninvoiced(state, project).to_string(),
+        vat_category: category(treatment).into(),
+        vat_basis_points: treatment.basis_points(),
+        open_month: open_month.to_string(),
         closing_blocked: closing::blocked(state, 0).unwrap_or_default(),
+        pending_buyer: account.pending_buyer.as_deref().map(party),
+        tax_currency: vat::tax_currency(state).unwrap_or_default().to_owned(),
+        exchange_rate_nanos: vat::exchange_rate(state, open_month).map_or(0, |it| it.rate.0),
+        seller_problem: seller_problem.unwrap_or_default(),
+        next_number: super::id_or_empty(caller.sees_hosts().then(|| numbering::next(state))),
+        awaits_number: caller.sees_hosts() && numbering::is_awaited(state),
     }
 }

@@ -10,7 +10,7 @@ use nube_state::subnet::first_id;
 use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
-use super::{id_or_empty, labels, price};
+use super::{id_or_empty, labels};
 use crate::agents::desired::MTU;
 
 /// The billing resource of elastic addresses.
@@ -186,7 +186,7 @@ pub fn address(state: &State, address: &state::Address) -> v1::Address {
         instance_id,
         load_balancer_id,
         target_name,
-        price_nanos_per_hour: price(state, ADDRESS, state.time),
+        price_nanos_per_hour: super::quote(state, address.project).hourly(ADDRESS, 1).0,
         currency: state.prices.currency.clone(),
         created_at_ms: address.created_at.0,
         revision: address.revision,

@@ -93,7 +93,7 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         node_name: node_name(state, home, sees_hosts),
         price_nanos_per_month: match volume.is_lost {
             true => 0,
-            false => monthly_price(state, nube_billing::DISK, volume.size),
+            false => monthly_price(state, volume.project, nube_billing::DISK, volume.size),
         },
         currency: state.prices.currency.clone(),
         labels: labels(state, Kind::Volume, volume.id.0),
@@ -115,7 +115,12 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
         scheduled: backup.is_scheduled,
         image_id: id_or_empty(backup.image),
         disk_use: disk_use(backup.disk_use).into(),
-        price_nanos_per_month: monthly_price(state, nube_billing::SNAPSHOT, backup.stored),
+        price_nanos_per_month: monthly_price(
+            state,
+            backup.project,
+            nube_billing::SNAPSHOT,
+            backup.stored,
+        ),
         currency: state.prices.currency.clone(),
         labels: labels(state, Kind::Backup, backup.id.0),
         created_at_ms: backup.created_at.0,

@@ -20,7 +20,7 @@ use crate::operation::{self, Operation, Status, Work};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::volume::{self, Content, Volume};
-use crate::{backup, budget, project, resource, trust, usage};
+use crate::{backup, budget, project, released, resource, trust, usage};
 
 /// Enough for the largest volume, and small enough for a log entry.
 const PACKS_MAX: usize = 2_048;
@@ -265,6 +265,7 @@ fn plan(
         ));
     }
     budget::admit(state, project)?;
+    released::check(state, project, released::Files::Backups)?;
     operation::check_new(state, project, id)?;
     if usage::newest(state, BackupId(id.0).into()).is_some() {
         return Err(Refusal::IdTaken(id.to_string()));
@@ -445,6 +446,8 @@ pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, pr
     for mut operation in Vec::from_iter(all) {
         if let Work::Backup(job) = &mut operation.work {
             job.files = None;
+            let bytes = job.reserved.0.saturating_mul(1 << 20);
+            released::note(state, operation.project, released::Files::Backups, bytes);
             crate::label::forget(state, Kind::Backup, operation.id.0);
             if job.is_scheduled && job.part_of.is_none() && status == Status::Failed {
                 schedule::failed(state, operation.subject, problem);

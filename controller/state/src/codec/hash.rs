@@ -14,7 +14,7 @@ const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 /// Hash of the state's content, equal on every replica at a given index.
 ///
 /// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
-/// version, restore index, members and join tokens, so that a restored cluster has the hash of its
+/// version, what a restore sets, members and join tokens, so that a restored cluster has the hash of its
 /// backup.
 #[must_use]
 pub fn state_hash(state: &State) -> [u8; 32] {
@@ -24,6 +24,7 @@ pub fn state_hash(state: &State) -> [u8; 32] {
     if let Some(cluster) = &mut meta.cluster {
         cluster.id = [0; 16];
         cluster.restored_at = None;
+        cluster.awaits_invoice_number = false;
         cluster.version = None;
     }
     let mut hasher = blake3::Hasher::new();
@@ -54,6 +55,9 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     // Only if present: controllers of the first releases compare this hash too.
     if let Some(version) = state.cluster.and_then(|cluster| cluster.version) {
         hasher.update(&version.to_be_bytes());
+    }
+    if state.cluster.is_some_and(|it| it.awaits_invoice_number) {
+        hasher.update(&[1]);
     }
     for lanes in [state.members.digest(), state.join_tokens.digest()] {
         for lane in lanes {

@@ -2,8 +2,8 @@
 //! available to the listed projects.
 //!
 //! An offer covers one version, so a caller who may only import a newer one cannot change what
-//! others launch. The permission is checked only at launch: an image cannot be deleted while
-//! instances use it, so they keep their files when the offer ends.
+//! others launch. The permission is checked only at launch, so instances keep their files when the
+//! offer ends or the owner deletes the image.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::IMAGE_SHARES_MAX;
@@ -32,7 +32,7 @@ impl Image {
     #[must_use]
     pub fn is_for(&self, project: ProjectId) -> bool {
         let mut shares = self.shares.iter();
-        self.spec.project == project
+        self.spec.project == project && !self.deleted
             || self.public
             || shares.any(|share| share.project == Some(project))
     }

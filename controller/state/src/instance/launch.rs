@@ -10,7 +10,7 @@ use nube_types::{Name, NetworkId, NodeId, PlacementEpoch, ScalingGroupId};
 use crate::command::{LaunchInstances, NewInstance};
 use crate::image::{self, Image};
 use crate::instance::{
-    self, DesiredState, Instance, InstanceStage, InstanceState, keys, resize, update,
+    self, DesiredState, Instance, InstanceStage, InstanceState, keys, pinned, resize, update,
 };
 use crate::instance_type::{self, InstanceType};
 use crate::isolation::Isolation;
@@ -18,8 +18,8 @@ use crate::node::NodeUse;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{
-    address, budget, eviction, hardware, network, placement, project, resource, security_group,
-    subnet, traffic,
+    address, budget, eviction, hardware, kept, network, placement, project, resource,
+    security_group, subnet, traffic,
 };
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
@@ -58,6 +58,7 @@ fn create(
     check_revision(state, command)?;
     check_count(state, command)?;
     let (image, size) = check_size(state, command, has_root_volume)?;
+    kept::admit(state, command.project, Some(image.id))?;
     let isolation = project::find(state, command.project)?.isolation_of_host(&image)?;
     let count = command.instances.len() as u64;
     project::check(&project::quota_rows(state, command.project, &size, count))?;
@@ -258,9 +259,12 @@ fn check_places(
         if let Some(why) = hardware::lack(node, hardware::oldest(devices)) {
             return Err(stale(why.to_owned()));
         }
-        let used = used
-            .entry(new.node)
-            .or_insert_with(|| state.node_use(new.node));
+        let used = used.entry(new.node).or_insert_with(|| {
+            let (mut used, size) = (state.node_use(new.node), pinned::size(state, command.image));
+            let image = pinned::missing(state, new.node, command.image, size);
+            used.disk.0 = used.disk.0.saturating_add(image.0);
+            used
+        });
         if let Some(why) = node.misfit(used, size.vcpus, size.memory, size.disk) {
             return Err(stale(why));
         }
@@ -320,5 +324,6 @@ fn record(
         key_changes: keys::at_launch(state, command.project, image),
         scaling_group: None,
         hardware: None,
+        pinned: pinned::size(state, command.image),
     }
 }

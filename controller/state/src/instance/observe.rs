@@ -15,7 +15,7 @@ use crate::node::{bounded, bounded_unknown};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
-use crate::{eviction, usage, version};
+use crate::{eviction, overrun, usage, version};
 
 pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Outcome, Refusal> {
     let reference = || command.node.to_string();
@@ -57,13 +57,13 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             .get(&observed.instance)
             .cloned()
             .map(|instance| caught_up(state, instance, observed))
-            .filter(|instance| {
-                instance.node == command.node
-                    && instance.epoch == observed.epoch
-                    && instance.holds_place()
-            });
-        if let Some(instance) = placed {
-            observe(state, instance, observed);
+            .filter(|instance| instance.node == command.node && instance.holds_place());
+        if let Some(mut instance) = placed.filter(|it| observed.epoch <= it.epoch) {
+            if observed.epoch == instance.epoch {
+                observe(state, &mut instance, observed);
+            }
+            overrun::observe(state, &mut instance, observed);
+            instance::store(state, instance);
         }
     }
     if command.full {
@@ -94,19 +94,18 @@ fn caught_up(state: &State, mut instance: Instance, observed: &Observed) -> Inst
     instance
 }
 
-fn observe(state: &mut State, mut instance: Instance, observed: &Observed) {
+fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     let owed = instance.applied_generation < instance.generation;
     let applied = observed.applied_generation.min(instance.generation);
     instance.applied_generation = instance.applied_generation.max(applied);
     let current = observed.applied_generation >= instance.generation;
     match instance.desired {
-        DesiredState::Deleted => see_deleting(&mut instance, observed),
-        DesiredState::Stopped if current => see_stopping(&mut instance, observed, owed),
+        DesiredState::Deleted => see_deleting(instance, observed),
+        DesiredState::Stopped if current => see_stopping(instance, observed, owed),
         // It is still shutting down, or the host has not received the stop yet.
         DesiredState::Stopped => {}
-        DesiredState::Running => see_running(state, &mut instance, observed, current),
+        DesiredState::Running => see_running(state, instance, observed, current),
     }
-    instance::store(state, instance);
 }
 
 fn see_deleting(instance: &mut Instance, observed: &Observed) {
@@ -149,7 +148,12 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             ) =>
         {
             instance.state = InstanceState::Starting;
-            instance.stage = observed.stage;
+            instance.stage = match observed.stage {
+                InstanceStage::Continued if version::of(state) >= version::ACCOUNTING => {
+                    InstanceStage::Boot
+                }
+                stage => stage,
+            };
         }
         InstanceState::Running
             if observed.stage == InstanceStage::Paused && (current || is_up(state, instance)) =>
@@ -166,7 +170,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
                 _ => InstanceStage::Running,
             };
             instance.reason.clear();
-            usage::open(state, instance);
+            usage::open(state, instance, &instance.instance_type.clone());
         }
         InstanceState::Stopped if observed.found_dead => {
             if instance.state == InstanceState::Failed {
@@ -198,7 +202,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
 }
 
 fn is_up(state: &State, instance: &Instance) -> bool {
-    instance.is_metered(state) || instance.is_paused()
+    instance.is_metered(state) && state.overruns.get(&instance.id).is_none() || instance.is_paused()
 }
 
 fn awaits_first_sign(instance: &Instance) -> bool {

@@ -12,7 +12,10 @@ use crate::operation::moves;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::reason::Reason;
 use crate::state::State;
-use crate::{address, budget, label, load_balancer, reference, resource, trust, volume};
+use crate::{
+    address, budget, label, ledger, load_balancer, overrun, reference, resource, trust, version,
+    volume,
+};
 
 pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outcome, Refusal> {
     let id = &command.instance;
@@ -38,7 +41,12 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
                 advice: "delete it and launch another".to_owned(),
             });
         }
-        PowerAction::Start => start(state, instance)?,
+        PowerAction::Start => {
+            if !is_started(&instance) {
+                ledger::check_room(state, instance.project)?;
+            }
+            start(state, instance)?;
+        }
         PowerAction::Stop => {
             moves::keep_stopped(state, instance.id);
             stop(state, instance, command.force, String::new());
@@ -49,12 +57,22 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
     Ok(Outcome::Instances(vec![command.instance]))
 }
 
+fn is_started(instance: &Instance) -> bool {
+    instance.desired == DesiredState::Running && instance.state != InstanceState::Failed
+}
+
 pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Refusal> {
-    let fulfilled = instance.desired == DesiredState::Running;
-    if fulfilled && instance.state != InstanceState::Failed {
+    if is_started(&instance) {
         return Ok(());
     }
-    budget::admit(state, instance.project)?;
+    budget::check_limit(state, instance.project)?;
+    // A host that never gets the stop would keep the guest running with its old size.
+    if instance.next_type.is_some()
+        && instance.state == InstanceState::Stopping
+        && version::of(state) >= version::ACCOUNTING
+    {
+        instance.reboot_count += 1;
+    }
     instance.take_next_type();
     instance.desired = DesiredState::Running;
     instance.generation += 1;
@@ -85,7 +103,7 @@ pub(crate) fn stop(state: &mut State, mut instance: Instance, force: bool, reaso
     if under_way || instance.state == InstanceState::Stopped {
         return;
     }
-    trust::end_run(state, &instance, EndReason::Stopped);
+    overrun::begin(state, &instance, EndReason::Stopped);
     instance.desired = DesiredState::Stopped;
     instance.generation += 1;
     instance.force = force;
@@ -107,8 +125,9 @@ fn reboot(state: &mut State, mut instance: Instance, force: bool) -> Result<(), 
         });
     }
     if instance.next_type.is_some() {
-        // The run of the old type ends here. The new type's starts once the instance is running.
-        trust::end_run(state, &instance, EndReason::Stopped);
+        // The old type's run ends with the old guest. The new type's starts once it is running.
+        ledger::check_room(state, instance.project)?;
+        overrun::begin(state, &instance, EndReason::Stopped);
         instance.take_next_type();
         instance.state = InstanceState::Pending;
         instance.stage = InstanceStage::None;
@@ -124,7 +143,7 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     if instance.desired == DesiredState::Deleted {
         return;
     }
-    trust::end_run(state, &instance, EndReason::DeleteRequested);
+    overrun::begin(state, &instance, EndReason::DeleteRequested);
     instance.desired = DesiredState::Deleted;
     instance.expires_at = None;
     instance.key_changes = None;

@@ -5,18 +5,18 @@
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::hardware::Hardware;
-use nube_types::{ImageId, InstanceId, PlacementEpoch, ProjectId};
+use nube_types::{ImageId, InstanceId, Mib, PlacementEpoch, ProjectId};
 
 use crate::event::Note;
 use crate::image::{DiskFormat, Image};
 use crate::instance::{
-    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, resize,
-    update,
+    self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState, keys, pinned,
+    resize, update,
 };
 use crate::operation::moves;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{hardware, resource, trust, usage, volume};
+use crate::{hardware, kept, ledger, overrun, resource, trust, usage, version, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RebuildInstance {
@@ -105,8 +105,14 @@ pub(crate) fn replace_disk(
         hardware::set(state, &mut instance, image, wanted)?;
     }
     resize::check_room(state, &before, &instance)?;
-    usage::close(state, instance.id, state.time, EndReason::Stopped);
-    instance.image = image;
+    ledger::check_room(state, instance.project)?;
+    kept::admit(state, instance.project, Some(image))?;
+    (instance.image, instance.pinned) = (image, pinned::size(state, image));
+    check_image_fits(state, &before, &instance)?;
+    match version::of(state) >= version::ACCOUNTING {
+        true => overrun::begin(state, &before, EndReason::Stopped),
+        false => usage::close(state, instance.id, state.time, EndReason::Stopped),
+    }
     instance.epoch = PlacementEpoch(epoch);
     instance.generation += 1;
     // The host has applied nothing of this placement yet.
@@ -125,6 +131,22 @@ pub(crate) fn replace_disk(
     let id = instance.id;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))
+}
+
+fn check_image_fits(state: &State, before: &Instance, after: &Instance) -> Result<(), Refusal> {
+    let Mib(image) = pinned::missing(state, after.node, after.image, after.pinned);
+    let growth = after
+        .reserved()
+        .disk
+        .0
+        .saturating_sub(before.reserved().disk.0);
+    match volume::lack(state, after.node, Mib(image.saturating_add(growth))) {
+        Some(why) if image > 0 => Err(Refusal::NoRoom {
+            name: after.name.clone(),
+            why,
+        }),
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn note(state: &State, c: &RebuildInstance) -> Note {

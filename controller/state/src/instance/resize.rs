@@ -41,6 +41,7 @@ impl Instance {
             disk: self.disk,
             // Callers use only the sizes.
             for_containers: false,
+            disk_limits: None,
         };
         match &self.next_type {
             None => own,
@@ -111,6 +112,7 @@ pub(crate) fn note(state: &State, command: &ResizeInstance) -> Note {
 pub(crate) fn resize(state: &mut State, command: &ResizeInstance) -> Result<Outcome, Refusal> {
     let before = instance::living(state, command.project, command.instance)?.clone();
     moves::check_still(state, &before)?;
+    crate::ledger::check_room(state, command.project)?;
     let mut after = before.clone();
     if let Some(disk) = command.disk {
         volume::attach::check_own_disk(state, &before)?;

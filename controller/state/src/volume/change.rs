@@ -12,7 +12,7 @@ use crate::image::{DiskFormat, Image};
 use crate::operation::{self, moves};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
-use crate::{budget, label, ledger, project, reference, resource, usage, volume};
+use crate::{budget, kept, label, ledger, project, reference, resource, usage, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CreateVolume {
@@ -145,6 +145,9 @@ pub(crate) fn create(state: &mut State, command: &CreateVolume) -> Result<Outcom
     let count = volume::of_project(state, project).count();
     resource::check_room("volumes in a project", count, VOLUMES_PER_PROJECT_MAX)?;
     let start = start(state, command)?;
+    if start.source.is_some() {
+        kept::admit(state, project, start.image)?;
+    }
     let size = match (command.size, &start.source) {
         (Some(size), _) => size,
         (None, Some(_)) => start.size_min.max(Mib(*VOLUME_MIB.start())),
@@ -263,6 +266,7 @@ pub(crate) fn delete(
     label::forget(state, Kind::Volume, id.0);
     backup::schedule::forget(state, Origin::Volume(id));
     state.derived.index_volume(&volume, false);
+    state.derived.files.touched.insert(project);
     state.volumes.remove(&id);
     let has_host = state.hosts().any(|it| Some(it.facts.id) == volume.node);
     if volume.backend == Backend::Ceph && !has_host && volume.writer > 0 {

@@ -7,6 +7,8 @@ mod archives;
 mod budgets;
 mod catalog;
 mod clock;
+mod credit_notes;
+mod files;
 #[path = "settings/groups.rs"]
 mod groups;
 #[path = "settings/history.rs"]
@@ -18,8 +20,11 @@ mod invoices;
 mod keys;
 #[path = "settings/labels.rs"]
 mod labels;
+mod memory;
 #[path = "settings/onboarding.rs"]
 mod onboarding;
+mod runs;
+mod vat;
 mod webhooks;
 
 use crate::fixture;
@@ -47,6 +52,13 @@ fn cloud() -> TestCluster {
     cluster
 }
 
+/// With the rules of cluster version 2.
+fn accounted_cloud() -> TestCluster {
+    let mut cluster = cloud();
+    cluster.done(fixture::raise_version(2));
+    cluster
+}
+
 /// At hour 1. Addresses, disks and traffic also cost 1.00 a unit.
 fn priced_cloud() -> TestCluster {
     let mut cluster = cloud();
@@ -69,6 +81,12 @@ impl TestCluster {
     fn at(&mut self, hour: u64) {
         self.now_ms = hour * HOUR_MS;
         self.done(fixture::tick_seen(NODE, at_ms(self.now_ms)));
+    }
+
+    /// Like [`Self::at`], and the operator confirms the gap in time.
+    fn jump(&mut self, hour: u64) {
+        self.at(hour);
+        self.done(Command::ConfirmClock());
     }
 
     fn run(&mut self, id: InstanceId) {

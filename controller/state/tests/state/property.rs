@@ -489,6 +489,7 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
         1 => groups::sequence(),
         1 => storage::sequence(),
         1 => routes::sequence(),
+        1 => Just(fixture::recorded::by_version()[1].clone()),
         1 => Just([billing::closing(), billing::corrections()].concat()),
     ];
     let entry = (step(), request, commands);

@@ -3,11 +3,17 @@
 use crate::fixture;
 use std::collections::BTreeSet;
 
-use nube_state::{Command, InstanceStage, InstanceState, closing, codec, operator, version};
-use nube_types::{InstanceId, NodeId};
+use nube_billing::invoice::InvoiceNumber;
+use nube_billing::party::{Party, Seller};
+use nube_state::instance_type::DiskLimits;
+use nube_state::{
+    AccessRole, Command, InstanceStage, InstanceState, InstanceType, closing, codec, operator,
+    version,
+};
+use nube_types::{AccessKeyId, InstanceId, NodeId, PrincipalId};
 
 use crate::fixture::recorded::record;
-use crate::fixture::{TestCluster, launch_one, observed, raise_version, revoke_operators};
+use crate::fixture::{TestCluster, billing, launch_one, observed, raise_version, revoke_operators};
 
 const NODE: NodeId = NodeId(1);
 const VM: InstanceId = InstanceId(1);
@@ -30,6 +36,45 @@ fn the_commands_of_version_1_are_recorded() {
 }
 
 #[test]
+fn the_commands_of_version_2_are_recorded() {
+    let (principal, key) = (PrincipalId(77), AccessKeyId(77));
+    let seller = Seller {
+        party: Party {
+            endpoint: "9945:PL8567346215".to_owned(),
+            phone: "+48 22 000 00 00".to_owned(),
+            ..billing::resident("PL", "00-001", "PL8567346215")
+        },
+        vat_basis_points: 2_300,
+        iban: "PL61109010140000071219812874".to_owned(),
+        ..Seller::default()
+    };
+    let limited = InstanceType {
+        disk_limits: Some(DiskLimits {
+            iops: 500,
+            mib_per_s: 50,
+        }),
+        ..billing::size("t1.slow")
+    };
+    let abroad = billing::resident("US", "10001", "");
+    let commands = [
+        raise_version(2),
+        fixture::principal(principal, "auditor"),
+        fixture::role(principal, None, Some(AccessRole::Operator)),
+        fixture::access_key(key, principal, None, AccessRole::Operator, None),
+        Command::RevealAwsSecret(key),
+        Command::SetSeller(Box::new(seller)),
+        Command::CreateInstanceType(limited, 1_000_000),
+        Command::RequestBuyer(fixture::PROJECT, Some(Box::new(abroad))),
+        Command::SetExchangeRate(billing::NOVEMBER, billing::cents(425)),
+        Command::SetNextInvoiceNumber(InvoiceNumber(500)),
+    ];
+    record("version_2", &commands);
+    for command in &commands[4..] {
+        assert_eq!(version::needed(command), version::ACCOUNTING);
+    }
+}
+
+#[test]
 fn the_paused_stage_has_its_bytes() {
     let bytes = minicbor::to_vec(InstanceStage::Paused).expect("encodes");
     assert_eq!(bytes, [0x06]);
@@ -45,7 +90,7 @@ fn only_new_entries_need_version_1() {
 
 #[test]
 fn every_billing_command_needs_the_billing_version() {
-    let commands = fixture::billing::all();
+    let commands = billing::all();
     let numbers: BTreeSet<_> = commands.iter().map(Command::number).collect();
     assert_eq!(numbers, (62..=84).collect());
     for command in &commands {

@@ -121,7 +121,13 @@ fn header(report: &Report, period: &str, has_totals: bool) -> Group {
         .add(heading(MARGIN, 48.0, "start", "Cost report", 22))
         .add(note(MARGIN, 70.0, "start", &dates))
         .add(heading(MARGIN, TOP - 24.0, "start", &unit, 14));
-    let mut totals = vec![("Total at list prices", report.total_nanos)];
+    let mut totals = vec![match report.adjustment_nanos {
+        0 => ("Total", report.total_nanos),
+        more => (
+            "Total, after adjustments",
+            report.total_nanos.saturating_add(more),
+        ),
+    }];
     if !report.forecast_days.is_empty() {
         totals.push(("Month's forecast, after adjustments", report.forecast_nanos));
         for (x, fill, text) in [

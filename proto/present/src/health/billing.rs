@@ -1,9 +1,13 @@
-//! Checks that everything billable has a price, and that months close.
+//! Checks that everything billable has a price, that months close, that invoices will be right, and
+//! that the controllers store the files that are paid for.
 
-use nube_proto::v1::{BillingDetails, PriceBook};
+use nube_proto::v1::{Account, BillingDetails, PriceBook, StorageCheck};
 
 use super::Check;
-use crate::text::plural;
+use crate::text::{bytes, plural};
+
+/// A check names this many projects, and counts the rest.
+const NAMED_MAX: usize = 5;
 
 #[must_use]
 pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
@@ -19,6 +23,18 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
     };
     let month = &details.open_month;
     let invoices = match details.closing_blocked.as_str() {
+        cause if details.awaits_number => {
+            let todo = format!(
+                "look up the last number that you sent out; `cloudctl invoice next-number {}` \
+                 is right only if none was issued after the backup",
+                details.next_number
+            );
+            Check::warn("bill", "invoices", cause, todo)
+        }
+        "" if !details.seller_problem.is_empty() => {
+            let todo = "correct it with `cloudctl invoice seller` before the month ends";
+            Check::warn("bill", "invoices", &details.seller_problem, todo)
+        }
         "" if details.seller.is_none() => {
             let found = format!("{month} is open; set `invoice seller` before it ends");
             Check::ok("bill", "invoices", found)
@@ -37,10 +53,81 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
     vec![prices, invoices]
 }
 
+/// Warnings about buyers' details; none if all are in order.
+#[must_use]
+pub fn buyers(accounts: &[Account]) -> Vec<Check> {
+    let check = |name, found: &dyn Fn(&Account) -> Option<String>, todo: &str| {
+        let existing = accounts.iter().filter(|it| !it.deleted);
+        let named = existing.filter_map(|it| Some(format!("{}: {}", it.project_name, found(it)?)));
+        let mut all: Vec<_> = named.collect();
+        let more = all.drain(all.len().min(NAMED_MAX)..).count();
+        all.extend((more > 0).then(|| format!("and {more} more; see `cloudctl credit list`")));
+        (!all.is_empty()).then(|| Check::warn("bill", name, all.join("; "), todo))
+    };
+    let wrong = |it: &Account| Some(it.buyer_problem.clone()).filter(|it| !it.is_empty());
+    let pending = |it: &Account| Some(it.pending_buyer.clone()).filter(|it| !it.is_empty());
+    let approve = "these details lower VAT; `cloudctl invoice buyer --project NAME` shows them, and \
+                   takes --approve or --reject";
+    let correct = "correct them with `cloudctl invoice buyer --project NAME`";
+    let checks = [
+        check("buyers", &wrong, correct),
+        check("approvals", &pending, approve),
+    ];
+    checks.into_iter().flatten().collect()
+}
+
+/// Each controller's address, and how its store compares with the account.
+#[must_use]
+pub fn stored_files(stores: &[(String, StorageCheck)]) -> Option<Check> {
+    let warn = |found: String, todo| Some(Check::warn("bill", "stored files", found, todo));
+    if let Some((address, it)) = stores.iter().find(|(_, it)| it.missing_files > 0) {
+        let (count, size) = (
+            plural(it.missing_files as usize, "file"),
+            bytes(it.missing_bytes),
+        );
+        let todo = "it copies them from other controllers; if this stays, import the images again";
+        return warn(format!("{address} lacks {count} of {size}"), todo);
+    }
+    if let Some((address, it)) = stores.iter().find(|(_, it)| it.foreign_files > 0) {
+        let (count, size) = (
+            plural(it.foreign_files as usize, "file"),
+            bytes(it.foreign_bytes),
+        );
+        let todo = "move what is not named by a digest out of its store's directory `sha256`";
+        return warn(
+            format!("{address} has {count} of {size} that no project has"),
+            todo,
+        );
+    }
+    let (_, it) = stores.iter().max_by_key(|(_, it)| it.unreferenced_bytes)?;
+    let (paid, waiting) = (bytes(it.accounted_bytes), bytes(it.unreferenced_bytes));
+    let found = format!("{paid} in the account, {waiting} await removal");
+    Some(Check::ok("bill", "stored files", found))
+}
+
 #[cfg(test)]
 mod test {
     use super::*;
     use crate::health::{Verdict, worst};
+
+    #[test]
+    fn wrong_buyers_and_missing_files_are_reported() {
+        let mut account = Account {
+            project_name: "acme".to_owned(),
+            ..Account::default()
+        };
+        assert!(buyers(std::slice::from_ref(&account)).is_empty());
+        account.buyer_problem = "it has no street or city".to_owned();
+        assert_eq!(
+            buyers(&[account])[0].found,
+            "acme: it has no street or city"
+        );
+        let verdict = |it| stored_files(&[("one".to_owned(), it)]).map(|it| it.verdict);
+        let mut store = StorageCheck::default();
+        assert_eq!(verdict(store), Some(Verdict::Ok));
+        store.missing_files = 1;
+        assert_eq!(verdict(store), Some(Verdict::Warn));
+    }
 
     #[test]
     fn a_missing_price_and_an_overdue_month_are_reported() {

@@ -3,7 +3,7 @@
 use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLineKind, Party, VatCategory};
 use nube_types::Nanos;
 
-use super::{decimal, describe, quantity, rounded, title};
+use super::{decimal, describe, payment, quantity, rounded, title};
 use crate::text::{escape, money, percent};
 
 /// Description, quantity, unit, unit price and amount.
@@ -46,11 +46,14 @@ impl Document {
         }
         let draft = (invoice.kind() == InvoiceKind::Draft)
             .then_some("This is a draft, not a request for payment. The amounts may change.");
+        let ([_, iban, terms], national) = (payment(invoice), national_vat(invoice));
         let notes = [
             ("", draft.unwrap_or_default()),
             ("Reason: ", invoice.reason.as_str()),
             ("", vat_note(invoice)),
-            ("Payment: ", invoice.payment_terms.as_str()),
+            ("", national.as_str()),
+            ("Payment: ", terms),
+            ("IBAN: ", iban),
         ];
         let amount = format!("Amount ({currency})");
         let header = ["Description", "Quantity", "", "Unit price", amount.as_str()];
@@ -76,6 +79,18 @@ impl Document {
         let heading = format!("{} {}", self.title, self.number);
         heading.trim_end().to_owned()
     }
+}
+
+fn national_vat(invoice: &Invoice) -> String {
+    let (own, national) = (&invoice.currency, &invoice.tax_currency);
+    if national.is_empty() {
+        return String::new();
+    }
+    let (vat, rate) = (
+        money(invoice.national_vat_nanos, 2),
+        money(invoice.exchange_rate_nanos, 2),
+    );
+    format!("VAT in {national}: {vat}, at 1 {own} = {rate} {national}.")
 }
 
 /// Why no VAT is charged; empty if it is.
@@ -109,6 +124,7 @@ fn address(party: &Party) -> Vec<String> {
         ("VAT ID: ", party.vat_id.as_str()),
         ("Registration: ", party.registration.as_str()),
         ("", party.email.as_str()),
+        ("", party.phone.as_str()),
     ])
 }
 
@@ -120,8 +136,8 @@ fn facts(invoice: &Invoice) -> Vec<(&'static str, String)> {
     let period = format!("{} to {}", invoice.first_day, invoice.last_day);
     let project = format!("{} ({})", invoice.project_name, invoice.project_id);
     [
-        ("Date of issue", &invoice.issue_day),
-        ("Due date", &invoice.due_day),
+        ("Date of issue", invoice.issue_day.as_str()),
+        ("Due date", payment(invoice)[0]),
         ("Service period", &period),
         ("Project", &project),
         (corrects, &invoice.corrects),

@@ -14,6 +14,38 @@ const IDENTITY: SystemInfo<'static> = SystemInfo {
     supplement: 0,
 };
 
+/// The characters of a text that a font file cannot draw: all of them if it has no outlines.
+#[must_use]
+pub fn lacking(font: &[u8], text: &str) -> String {
+    let font = Font::new(font).ok();
+    let font = font.filter(|it| it.face.tables().glyf.is_some() || it.face.tables().cff.is_some());
+    let is_lacking = |c: &char| !c.is_control() && !font.as_ref().is_some_and(|it| it.has(*c));
+    text.chars().filter(is_lacking).collect()
+}
+
+/// The same for the built-in font.
+#[must_use]
+pub fn lacking_by_default(text: &str) -> String {
+    let bold = lacking(dejavu::sans::bold(), text);
+    let regular = lacking(dejavu::sans::regular(), text);
+    let is_lacking = |c: &char| bold.contains(*c) || regular.contains(*c);
+    text.chars().filter(is_lacking).collect()
+}
+
+/// Splits a text by the font that draws it: the chosen one, or else the first other that can.
+pub(super) fn runs(fonts: &[Font<'_>], chosen: usize, text: &str) -> Vec<(usize, String)> {
+    let mut runs: Vec<(usize, String)> = Vec::new();
+    for c in text.chars() {
+        let mut order = [chosen].into_iter().chain(0..fonts.len());
+        let font = order.find(|it| fonts[*it].has(c)).unwrap_or(chosen);
+        match runs.last_mut().filter(|run| run.0 == font) {
+            Some(run) => run.1.push(c),
+            None => runs.push((font, c.into())),
+        }
+    }
+    runs
+}
+
 pub(super) struct Font<'a> {
     data: &'a [u8],
     face: Face<'a>,
@@ -34,6 +66,10 @@ impl<'a> Font<'a> {
         })
     }
 
+    fn has(&self, c: char) -> bool {
+        matches!(self.face.glyph_index(c), Some(GlyphId(1..)))
+    }
+
     /// In the unit of `size`.
     pub fn width(&self, text: &str, size: f32) -> f32 {
         let glyphs = text.chars().filter_map(|c| self.face.glyph_index(c));
@@ -46,7 +82,8 @@ impl<'a> Font<'a> {
         for c in text.chars() {
             let Some(GlyphId(glyph @ 1..)) = self.face.glyph_index(c) else {
                 return Err(format!(
-                    "the font has no character {c:?} (U+{:04X}); pass another font with --font",
+                    "no font has the character {c:?} (U+{:04X}); install one that has, such as \
+                     fonts-noto-cjk, or pass it to `cloudctl invoice download` with --font",
                     u32::from(c)
                 ));
             };

@@ -3,7 +3,7 @@
 use std::iter::once;
 
 use super::document::{Document, Row, wrap};
-use super::font::Font;
+use super::font::{Font, runs};
 
 pub(super) const PAGE_WIDTH: f32 = 595.28;
 pub(super) const PAGE_HEIGHT: f32 = 841.89;
@@ -74,7 +74,7 @@ struct Block {
 }
 
 struct Layout<'a> {
-    fonts: &'a [Font<'a>; 2],
+    fonts: &'a [Font<'a>],
     full_pages: Vec<Vec<Mark>>,
     page: Vec<Mark>,
     /// The top of the free space on `page`.
@@ -82,7 +82,7 @@ struct Layout<'a> {
 }
 
 /// Returns the marks of each page.
-pub(super) fn pages(document: &Document, fonts: &[Font<'_>; 2]) -> Vec<Vec<Mark>> {
+pub(super) fn pages(document: &Document, fonts: &[Font<'_>]) -> Vec<Vec<Mark>> {
     let mut layout = Layout {
         fonts,
         full_pages: Vec::new(),
@@ -208,7 +208,9 @@ impl Layout<'_> {
     }
 
     fn width(&self, style: Style, text: &str) -> f32 {
-        self.fonts[style.font].width(text, style.size)
+        let runs = runs(self.fonts, style.font, text).into_iter();
+        runs.map(|(font, text)| self.fonts[font].width(&text, style.size))
+            .sum()
     }
 
     fn block(&self, column: Column, style: Style, text: &str) -> Block {

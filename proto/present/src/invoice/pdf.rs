@@ -4,22 +4,36 @@ use nube_proto::v1::Invoice;
 use pdf_writer::{Content, Name, Pdf, Rect, Ref, Str, TextStr};
 
 use super::document::Document;
-use super::font::Font;
+use super::font::{Font, runs};
 use super::layout::{self, Mark, PAGE_HEIGHT, PAGE_WIDTH, RIGHT};
 
-const FONT_NAMES: [Name<'static>; 2] = [Name(b"Regular"), Name(b"Bold")];
+/// The regular font, the bold one, and then the fallbacks.
+fn font_name(font: usize) -> String {
+    match font {
+        0 => "Regular".to_owned(),
+        1 => "Bold".to_owned(),
+        _ => format!("Fallback{font}"),
+    }
+}
 
-/// The document on A4 pages, in DejaVu Sans or in `font`, a TrueType or OpenType file. The same
-/// arguments give the same bytes. Fails if the font is unusable or lacks a character.
-pub fn pdf(invoice: &Invoice, font: Option<&[u8]>) -> Result<Vec<u8>, String> {
+/// The document on A4 pages, in DejaVu Sans or in `font`. Characters that it lacks come from the
+/// `fallbacks`. All are TrueType or OpenType files. The same arguments give the same bytes. Fails if
+/// a font is unusable, or if none has a character.
+pub fn pdf(
+    invoice: &Invoice,
+    font: Option<&[u8]>,
+    fallbacks: &[Vec<u8>],
+) -> Result<Vec<u8>, String> {
     let document = Document::new(invoice);
-    let mut fonts = [
-        Font::new(font.unwrap_or(dejavu::sans::regular()))?,
-        Font::new(font.unwrap_or(dejavu::sans::bold()))?,
-    ];
+    let own = [dejavu::sans::regular(), dejavu::sans::bold()].map(|it| font.unwrap_or(it));
+    let files = own.into_iter().chain(fallbacks.iter().map(Vec::as_slice));
+    let mut fonts = files.map(Font::new).collect::<Result<Vec<_>, _>>()?;
     let mut pdf = Pdf::new();
     let mut next = Ref::new(1);
-    let [catalog, info, tree, regular, bold] = [(); 5].map(|()| next.bump());
+    let [catalog, info, tree] = [(); 3].map(|()| next.bump());
+    let font_ids: Vec<_> = (0..fonts.len())
+        .map(|it| (font_name(it), next.bump()))
+        .collect();
     pdf.catalog(catalog).pages(tree).lang(TextStr("en"));
     pdf.document_info(info).title(TextStr(&document.heading()));
     let pages = layout::pages(&document, &fonts);
@@ -36,28 +50,32 @@ pub fn pdf(invoice: &Invoice, font: Option<&[u8]>) -> Result<Vec<u8>, String> {
             .contents(contents)
             .resources()
             .fonts()
-            .pair(FONT_NAMES[0], regular)
-            .pair(FONT_NAMES[1], bold);
+            .pairs(
+                font_ids
+                    .iter()
+                    .map(|(name, id)| (Name(name.as_bytes()), *id)),
+            );
     }
-    for (font, id) in fonts.iter().zip([regular, bold]) {
-        font.embed(&mut pdf, id, &mut next)?;
+    for (font, (_, id)) in fonts.iter().zip(&font_ids) {
+        font.embed(&mut pdf, *id, &mut next)?;
     }
     Ok(pdf.finish())
 }
 
-fn draw(marks: &[Mark], fonts: &mut [Font<'_>; 2]) -> Result<Vec<u8>, String> {
+fn draw(marks: &[Mark], fonts: &mut [Font<'_>]) -> Result<Vec<u8>, String> {
     let mut content = Content::new();
     for mark in marks {
         match mark {
             Mark::Text { x, y, style, text } => {
-                let codes = fonts[style.font].encode(text)?;
-                content
-                    .set_fill_gray(style.gray)
-                    .begin_text()
-                    .set_font(FONT_NAMES[style.font], style.size)
-                    .next_line(*x, *y)
-                    .show(Str(&codes))
-                    .end_text();
+                content.set_fill_gray(style.gray).begin_text();
+                for (index, (font, text)) in runs(fonts, style.font, text).into_iter().enumerate() {
+                    content.set_font(Name(font_name(font).as_bytes()), style.size);
+                    if index == 0 {
+                        content.next_line(*x, *y);
+                    }
+                    content.show(Str(&fonts[font].encode(&text)?));
+                }
+                content.end_text();
             }
             Mark::Rule { x, y, gray } => {
                 content

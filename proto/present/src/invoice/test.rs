@@ -115,7 +115,7 @@ fn missing_parties_prevent_only_ubl() {
     let mut invoice = sample();
     (invoice.seller, invoice.buyer) = (None, None);
     assert_has(&text(&invoice), &["INV-000042 Buyer shop Date of issue"]);
-    assert!(pdf(&invoice, None).is_ok());
+    assert!(pdf(&invoice, None, &[]).is_ok());
     let error = ubl(&invoice).expect_err("no parties");
     assert_has(&error, &["cloudctl invoice credit INV-000042 --reissue"]);
     invoice.set_kind(InvoiceKind::Draft);
@@ -125,14 +125,14 @@ fn missing_parties_prevent_only_ubl() {
 #[test]
 fn pdf_is_deterministic_and_maps_glyphs_to_characters() {
     let mut invoice = sample();
-    let bytes = pdf(&invoice, None).expect("a PDF");
+    let bytes = pdf(&invoice, None, &[]).expect("a PDF");
     let parts = ["%PDF-", "+DejaVuSans-Bold", "/ToUnicode", "> <0141>"];
     assert_has(&String::from_utf8_lossy(&bytes), &parts);
     invoice.paid_at_ms = 1;
-    assert_eq!(pdf(&invoice, None), Ok(bytes));
-    assert!(pdf(&invoice, Some(b"no font".as_slice())).is_err());
+    assert_eq!(pdf(&invoice, None, &[]), Ok(bytes));
+    assert!(pdf(&invoice, Some(b"no font".as_slice()), &[]).is_err());
     invoice.reason = "東".into();
-    let error = pdf(&invoice, None).expect_err("no glyph");
+    let error = pdf(&invoice, None, &[]).expect_err("no glyph");
     assert_has(&error, &["'東' (U+6771)", "--font"]);
 }
 
@@ -224,4 +224,64 @@ fn ubl_states_the_rounding_to_whole_units() {
     invoice.lines[0].amount_nanos = 100 * CENT;
     let rounding = "Rounding</cbc:AllowanceChargeReason> <cbc:Amount currencyID=\"JPY\">0.49<";
     assert_has(&ubl(&invoice).expect("UBL"), &[rounding]);
+}
+
+#[test]
+fn i13_the_status_names_what_is_open_and_a_credit_note_asks_for_nothing() {
+    let mut invoice = Invoice {
+        open_nanos: Some(40 * CENT),
+        overdue: true,
+        iban: "DE89370400440532013000".into(),
+        payment_terms: "by transfer".into(),
+        ..sample()
+    };
+    assert_eq!(super::status(&invoice).0, "overdue 2026-11-15, 0.40 open");
+    let asks = |it: &Invoice| {
+        let both = text(it) + &ubl(it).expect("UBL");
+        ["2026-11-15", "DE8937", "by transfer"].map(|part| both.contains(part))
+    };
+    assert_eq!(asks(&invoice), [true; 3]);
+    invoice.set_kind(InvoiceKind::CreditNote);
+    assert_eq!(asks(&invoice), [false; 3]);
+}
+
+#[test]
+fn i4_and_i14_ubl_has_the_national_vat_and_peppols_elements() {
+    let mut invoice = Invoice {
+        tax_currency: "PLN".into(),
+        exchange_rate_nanos: 4_251_200_000,
+        national_vat_nanos: 106 * CENT,
+        iban: "DE89370400440532013000".into(),
+        ..sample()
+    };
+    assert_has(
+        &text(&invoice),
+        &["VAT in PLN: 1.06, at 1 EUR = 4.2512 PLN."],
+    );
+    assert!(!ubl(&invoice).expect("UBL").contains("peppol"));
+    for party in invoice.seller.iter_mut().chain(&mut invoice.buyer) {
+        party.endpoint = "9930:DE136695976".into();
+    }
+    assert_has(
+        &ubl(&invoice).expect("UBL"),
+        &[
+            "<cbc:TaxCurrencyCode>PLN<",
+            "<cbc:TaxAmount currencyID=\"PLN\">1.06<",
+            "<cbc:ProfileID>urn:fdc:peppol.eu:2017:poacc:billing:01:1.0<",
+            "<cbc:EndpointID schemeID=\"9930\">DE136695976<",
+            "<cbc:PaymentMeansCode>58<",
+        ],
+    );
+}
+
+#[test]
+fn i12_a_fallback_font_supplies_what_the_first_lacks() {
+    let invoice = Invoice {
+        reason: "שלום".into(),
+        ..sample()
+    };
+    let serif = dejavu::serif::regular();
+    assert_eq!(super::lacking(serif, "aש"), "ש");
+    assert!(pdf(&invoice, Some(serif), &[]).is_err());
+    assert!(pdf(&invoice, Some(serif), &[dejavu::sans::regular().to_vec()]).is_ok());
 }

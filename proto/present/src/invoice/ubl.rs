@@ -1,5 +1,6 @@
 //! Writes an invoice as EN 16931 in the UBL 2.1 syntax. The schema fixes the order of elements.
-//! Names such as BR-O-02 are rules of that standard.
+//! It is Peppol BIS Billing 3.0 if both parties have endpoints. Names such as BR-O-02 and DE-R-001
+//! are rules of those standards.
 
 use nube_proto::v1::{
     Invoice, InvoiceKind, InvoiceLine, InvoiceLineKind, Party, PriceUnit, VatCategory,
@@ -7,20 +8,22 @@ use nube_proto::v1::{
 use nube_types::Nanos;
 
 use super::document::vat_note;
-use super::{decimal, describe, quantity, rounded};
+use super::{decimal, describe, payment, quantity, rounded};
 use crate::text::{escape, money};
 
 const SCHEMA: &str = "urn:oasis:names:specification:ubl:schema:xsd";
 const CENT: i64 = Nanos::PER_UNIT / 100;
+const PEPPOL: &str = "#compliant#urn:fdc:peppol.eu:2017:poacc:billing:3.0";
+const PEPPOL_PROFILE: &str = "urn:fdc:peppol.eu:2017:poacc:billing:01:1.0";
 
 /// A UBL `Invoice` or `CreditNote`. Fails for a draft, and without the details of both parties.
 pub fn ubl(invoice: &Invoice) -> Result<String, String> {
-    let (root, type_code, due_day) = match invoice.kind() {
+    let (root, type_code) = match invoice.kind() {
         InvoiceKind::Draft => {
             return Err("a draft has no UBL form; wait until its month is invoiced".to_owned());
         }
-        InvoiceKind::CreditNote => ("CreditNote", "381", ""),
-        _ => ("Invoice", "380", invoice.due_day.as_str()),
+        InvoiceKind::CreditNote => ("CreditNote", "381"),
+        _ => ("Invoice", "380"),
     };
     let (Some(seller), Some(buyer)) = (&invoice.seller, &invoice.buyer) else {
         return Err(missing_party(invoice));
@@ -30,36 +33,34 @@ pub fn ubl(invoice: &Invoice) -> Result<String, String> {
         reason if reason.contains('#') => format!("#AAI#{reason}"),
         reason => reason.to_owned(),
     };
+    let (extension, profile) = match seller.endpoint.is_empty() || buyer.endpoint.is_empty() {
+        true => ("", ""),
+        false => (PEPPOL, PEPPOL_PROFILE),
+    };
+    let [due_day, iban, terms] = payment(invoice);
     let mut body = vec![
-        leaf("CustomizationID", "urn:cen.eu:en16931:2017"),
+        leaf(
+            "CustomizationID",
+            &format!("urn:cen.eu:en16931:2017{extension}"),
+        ),
+        leaf("ProfileID", profile),
         leaf("ID", &invoice.number),
         leaf("IssueDate", &invoice.issue_day),
         leaf("DueDate", due_day),
         leaf(&format!("{root}TypeCode"), type_code),
         leaf("Note", &note),
         leaf("DocumentCurrencyCode", &invoice.currency),
+        leaf("TaxCurrencyCode", &invoice.tax_currency),
         leaf("BuyerReference", &invoice.project_name),
-        group(
-            "InvoicePeriod",
-            &[
-                leaf("StartDate", &invoice.first_day),
-                leaf("EndDate", &invoice.last_day),
-            ],
-        ),
-        group(
-            "BillingReference",
-            &[group(
-                "InvoiceDocumentReference",
-                &[leaf("ID", &invoice.corrects)],
-            )],
-        ),
+        references(invoice),
         group("AccountingSupplierParty", &[party(invoice, seller, true)]),
         group("AccountingCustomerParty", &[party(invoice, buyer, false)]),
-        group("PaymentTerms", &[leaf("Note", &invoice.payment_terms)]),
+        payment_means(invoice, seller, iban),
+        group("PaymentTerms", &[leaf("Note", terms)]),
     ];
     let deductions = invoice.lines.iter().filter(|line| line.amount_nanos < 0);
     body.extend(deductions.map(|line| allowance(invoice, line)));
-    body.extend([tax_total(invoice), totals(invoice)]);
+    body.extend([tax_total(invoice), national_tax(invoice), totals(invoice)]);
     let items = invoice.lines.iter().filter(|line| match line.kind() {
         InvoiceLineKind::Usage => line.amount_nanos >= 0,
         _ => line.amount_nanos > 0,
@@ -76,6 +77,59 @@ pub fn ubl(invoice: &Invoice) -> Result<String, String> {
          xmlns:cbc=\"{SCHEMA}:CommonBasicComponents-2\">\n{}</{root}>\n",
         indent(&body)
     ))
+}
+
+fn references(invoice: &Invoice) -> String {
+    let days = [
+        leaf("StartDate", &invoice.first_day),
+        leaf("EndDate", &invoice.last_day),
+    ];
+    let corrected = group("InvoiceDocumentReference", &[leaf("ID", &invoice.corrects)]);
+    group("InvoicePeriod", &days) + &group("BillingReference", &[corrected])
+}
+
+fn payment_means(invoice: &Invoice, seller: &Party, iban: &str) -> String {
+    let code = match (iban, seller.country.as_str()) {
+        // DE-R-001 requires the element; 1 leaves the means open.
+        ("", "DE") if !seller.endpoint.is_empty() => "1",
+        ("", _) => return String::new(),
+        // A SEPA transfer. DK-R-005 allows no other with an IBAN alone.
+        (_, country) if invoice.currency == "EUR" || country == "DK" => "58",
+        _ => "30",
+    };
+    let parts = [
+        leaf("PaymentMeansCode", code),
+        leaf(
+            "PaymentID",
+            if iban.is_empty() { "" } else { &invoice.number },
+        ),
+        group("PayeeFinancialAccount", &[leaf("ID", iban)]),
+    ];
+    group("PaymentMeans", &parts)
+}
+
+/// BT-111.
+fn national_tax(invoice: &Invoice) -> String {
+    if invoice.tax_currency.is_empty() {
+        return String::new();
+    }
+    let vat = money(invoice.national_vat_nanos, 2);
+    let amount = qualified("TaxAmount", ("currencyID", &invoice.tax_currency), &vat);
+    group("TaxTotal", &[amount])
+}
+
+/// DK-R-014 and NL-R-003 require the trade register's scheme.
+fn registration(party: &Party) -> String {
+    let scheme = match party.country.as_str() {
+        _ if party.endpoint.is_empty() || party.registration.is_empty() => None,
+        "DK" => Some("0184"),
+        "NL" => Some("0106"),
+        _ => None,
+    };
+    match scheme {
+        Some(scheme) => qualified("CompanyID", ("schemeID", scheme), &party.registration),
+        None => leaf("CompanyID", &party.registration),
+    }
 }
 
 fn missing_party(invoice: &Invoice) -> String {
@@ -101,7 +155,9 @@ fn party(invoice: &Invoice, party: &Party, is_seller: bool) -> String {
         leaf("PostalZone", &party.postal_code),
         group("Country", &[leaf("IdentificationCode", &party.country)]),
     ];
-    let mut parts = Vec::new();
+    let endpoint = party.endpoint.split_once(':');
+    let endpoint = endpoint.map(|(scheme, id)| qualified("EndpointID", ("schemeID", scheme), id));
+    let mut parts = Vec::from_iter(endpoint);
     if needs_id {
         parts.push(group("PartyIdentification", &[leaf("ID", &party.name)]));
     }
@@ -112,12 +168,22 @@ fn party(invoice: &Invoice, party: &Party, is_seller: bool) -> String {
             &[leaf("CompanyID", &party.vat_id), tax_scheme()],
         ));
     }
-    let entity = [
-        leaf("RegistrationName", &party.name),
-        leaf("CompanyID", &party.registration),
-    ];
+    let entity = [leaf("RegistrationName", &party.name), registration(party)];
     parts.push(group("PartyLegalEntity", &entity));
-    parts.push(group("Contact", &[leaf("ElectronicMail", &party.email)]));
+    // DE-R-005 requires a name with the telephone number.
+    let contact = [
+        leaf(
+            "Name",
+            if party.phone.is_empty() {
+                ""
+            } else {
+                &party.name
+            },
+        ),
+        leaf("Telephone", &party.phone),
+        leaf("ElectronicMail", &party.email),
+    ];
+    parts.push(group("Contact", &contact));
     group("Party", &parts)
 }
 
@@ -250,8 +316,13 @@ fn amount(invoice: &Invoice, name: &str, nanos: i64) -> String {
 }
 
 fn in_currency(invoice: &Invoice, name: &str, number: &str) -> String {
-    let currency = xml_text(&invoice.currency);
-    format!("<cbc:{name} currencyID=\"{currency}\">{number}</cbc:{name}>\n")
+    qualified(name, ("currencyID", &invoice.currency), number)
+}
+
+/// An element with one attribute.
+fn qualified(name: &str, (attribute, value): (&str, &str), text: &str) -> String {
+    let (value, text) = (xml_text(value), xml_text(text));
+    format!("<cbc:{name} {attribute}=\"{value}\">{text}</cbc:{name}>\n")
 }
 
 /// An element with text; nothing if the text is empty.

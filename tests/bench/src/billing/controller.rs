@@ -10,7 +10,9 @@ use anyhow::{Context, anyhow};
 use nube_harness::{Cloud, Size};
 use nube_proto::backup::Writer;
 use nube_proto::v1::invoice_service_client::InvoiceServiceClient;
-use nube_proto::v1::{BackupHeader, BillingDetails, GetBillingDetailsRequest};
+use nube_proto::v1::{
+    BackupHeader, BillingDetails, GetBillingDetailsRequest, SetNextInvoiceNumberRequest,
+};
 use nube_state::{State, codec};
 use nube_types::InstanceId;
 use ring::hkdf;
@@ -74,6 +76,12 @@ impl Controller {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        let request = SetNextInvoiceNumberRequest {
+            request_id: uuid::Uuid::new_v4().to_string(),
+            number: controller.details().await?.next_number,
+        };
+        let mut client = InvoiceServiceClient::new(controller.connect().await?);
+        client.set_next_invoice_number(request).await?;
         Ok(controller)
     }
 

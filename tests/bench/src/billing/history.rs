@@ -60,6 +60,7 @@ impl History {
             vat_basis_points: 1_900,
             payment_days: 14,
             payment_terms: "By bank transfer, quoting the invoice number".to_owned(),
+            iban: String::new(),
         })))?;
         history.add_projects(1..projects + 1)?;
         Ok(history)
@@ -238,8 +239,9 @@ fn party(name: &str) -> Party {
         postal_code: "10115".to_owned(),
         city: "Berlin".to_owned(),
         country: "DE".to_owned(),
-        vat_id: "DE123456789".to_owned(),
+        vat_id: "DE136695976".to_owned(),
         registration: "HRB 12345".to_owned(),
         email: "billing@example.com".to_owned(),
+        ..Party::default()
     }
 }

@@ -37,6 +37,7 @@ impl Rows {
                 subject: self.subject(number),
                 name: name(&format!("job-{number}"))?,
                 labels: Labels::new(),
+                project: Some(self.interval(base, number, 0).project),
             });
             state.take_changes();
         }

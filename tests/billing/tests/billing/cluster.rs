@@ -51,6 +51,9 @@ impl Cluster {
         })?;
         // The backup is older than a day, so no month closes before this.
         cluster.ctl(&["cluster", "confirm-clock", "--yes"])?;
+        let details = cluster.json(&["invoice", "next-number"])?;
+        anyhow::ensure!(details["awaits_number"] == true, "{details:#}");
+        cluster.ctl(&["invoice", "next-number", text(&details["next_number"])])?;
         Ok(cluster)
     }
 

@@ -31,8 +31,8 @@ AgentService: Attach A, FetchBlob A, Session A
 BackupService: CreateBackup m, DeleteBackup m, DeleteBackupSchedule m, GetBackup v, ListBackups v
 BackupService: ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
-BillingService: VerifyBill v
-BudgetService: AddCredit a, GetBudget v, SetBudget p, SetPrepaid a
+BillingService: CheckStorage o, VerifyBill v
+BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
 ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertificates a
 ClusterService: SetNodeCeiling a
@@ -48,7 +48,7 @@ InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeR
 InstanceTypeService: SetInstanceTypeAlias a
 InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingDetails v
 InvoiceService: GetInvoice v, ListInvoices v, SetBuyer p, SetInvoicePaid a, SetSeller a
-InvoiceService: SetVatRate a
+InvoiceService: SetExchangeRate a, SetNextInvoiceNumber a, SetVatRate a
 JoinService: Join *, RenewCertificate AC
 LabelService: GetLabels v, SetLabels m
 LoadBalancerService: CreateLoadBalancer m, DeleteLoadBalancer m, GetLoadBalancer v

@@ -1,6 +1,7 @@
 //! An operator's prices, types and overcommit, and a project's budget and credit, through
 //! `cloudctl`.
 
+mod details;
 mod webhooks;
 
 use std::fs;
@@ -24,7 +25,7 @@ fn up() -> Result<Cloud> {
     cloud.start_with(&["--memory-mib-per-node", "1024", "--vcpus-per-node", "8"])?;
     eventually("the cluster version rises", PATIENCE, || {
         let status = json(&cloud, "cluster status")?;
-        ensure!(status["cluster_version"].as_u64() > Some(0), "{status}");
+        ensure!(status["cluster_version"].as_u64() > Some(1), "{status}");
         Ok(())
     })?;
     ctl(&cloud, "ssh-key generate me")?;

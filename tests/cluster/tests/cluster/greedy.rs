@@ -1,6 +1,6 @@
 //! Noisy neighbor test. One tenant exhausts each per-caller limit in turn. Meanwhile another tenant
-//! authenticates, launches and reads its audit and serial logs, and an operator reads the cluster
-//! status, each over a new connection.
+//! authenticates, launches, backs up and reads its bill and logs, and an operator reads the cluster
+//! status, each over a new connection. The first tenant pays for what it holds.
 //!
 //! Latencies are printed but not checked: a starved caller gets an error or no response at all.
 
@@ -262,9 +262,29 @@ async fn timed<T>(
 }
 
 /// Column heads for the other callers' latencies.
-const STEPS: [&str; 5] = ["LOG IN", "LAUNCH", "AUDIT", "GUEST'S LOG", "OPERATOR"];
+const STEPS: [&str; 7] = [
+    "LOG IN",
+    "LAUNCH",
+    "AUDIT",
+    "GUEST'S LOG",
+    "OPERATOR",
+    "BACKUP",
+    "BILL",
+];
 
-async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec<Duration>> {
+/// Runs `cloudctl` in a project, beside other futures.
+async fn ctl(cloud: &Cloud, project: &str, line: &str) -> anyhow::Result<String> {
+    let line = format!("--project {project} {line}");
+    let mut command = cloud.command(&Vec::from_iter(line.split(' ')))?;
+    tokio::task::spawn_blocking(move || nube_harness::run(&mut command)?.ok()).await?
+}
+
+async fn others(
+    cloud: &Cloud,
+    quiet: &Api,
+    operator: &Api,
+    round: usize,
+) -> anyhow::Result<Vec<Duration>> {
     let name = format!("vm-{round}");
     let log_in = async {
         let request = quiet.request(v1::WhoAmIRequest {})?;
@@ -315,7 +335,57 @@ async fn others(quiet: &Api, operator: &Api, round: usize) -> anyhow::Result<Vec
         timed(STEPS[2], audit).await?,
         timed(STEPS[3], log).await?,
         timed(STEPS[4], look).await?,
+        timed(STEPS[5], ctl(cloud, "quiet", "backup create own")).await?,
+        timed(STEPS[6], ctl(cloud, "quiet", "bill")).await?,
     ])
+}
+
+/// Fills the queues for starts, builds, copies and backups, and keeps a file of a deleted image.
+async fn hoard(cloud: &Cloud) -> anyhow::Result<()> {
+    let greedy = async |line: &str| ctl(cloud, "greedy", line).await;
+    let image = nube_harness::image("micro-container")?;
+    greedy(&format!("image import {}", image.display())).await?;
+    greedy("launch micro-container --name box --count 16 --wait running").await?;
+    let file = cloud.scratch().join("large.raw");
+    std::fs::write(&file, vec![7; 32 << 20])?;
+    greedy(&format!(
+        "image import {} --user root --format raw --firmware bios",
+        file.display()
+    ))
+    .await?;
+    greedy("volume create hoard --image large --data-only").await?;
+    greedy("image delete large").await?;
+    for number in 1..=16 {
+        greedy(&format!("backup create box-{number} --no-wait")).await?;
+    }
+    greedy("launch micro --name many --count 3").await.map(drop)
+}
+
+async fn everything_is_billed(cloud: &Cloud) -> anyhow::Result<()> {
+    let count = |kind: &str, runs: &serde_json::Value| {
+        let all = runs["intervals"].as_array().into_iter().flatten();
+        let open = all.filter(|it| it["ended_at_ms"] == "0");
+        open.filter(|it| {
+            it["resource_id"]
+                .as_str()
+                .is_some_and(|id| id.starts_with(kind))
+        })
+        .count()
+    };
+    let billed = || {
+        let runs = cloud.json(&["--project", "greedy", "bill", "usage"])?;
+        let counts = ["i-", "vol-", "bak-", "kept-"].map(|kind| count(kind, &runs));
+        anyhow::ensure!(counts == [20, 1, 16, 1], "{counts:?}: {runs:#}");
+        Ok(())
+    };
+    tokio::task::block_in_place(|| nube_harness::eventually("all is billed", 5 * SERVED, billed))
+}
+
+fn millis(times: &[Duration]) -> Vec<String> {
+    times
+        .iter()
+        .map(|it| format!("{} ms", it.as_millis()))
+        .collect()
 }
 
 fn row(what: &str, share: &str, got: &str, waited: &[String]) {
@@ -327,14 +397,19 @@ fn row(what: &str, share: &str, got: &str, waited: &[String]) {
 #[ignore = "suite faults"]
 fn a_greedy_tenant_does_not_starve_others() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let cloud = Cloud::up(Size {
+    let cloud = Cloud::empty(Size {
         controllers: 1,
         nodes: 1,
     })?;
+    cloud.start_with(&["--memory-mib-per-node", "6144", "--vcpus-per-node", "8"])?;
+    cloud.ctl(&["node", "overcommit", "node-1", "--disk", "1000"])?;
     let (greedy, quiet) = (tenant(&cloud, "greedy")?, tenant(&cloud, "quiet")?);
     let operator = Api::operator(&cloud)?;
     row("POOL", "SHARE", "GREEDY ONE GOT", &STEPS.map(str::to_owned));
     tokio::runtime::Runtime::new()?.block_on(async {
+        hoard(&cloud).await?;
+        let waited = others(&cloud, &quiet, &operator, POOLS.len()).await?;
+        row("starts, backups", "its turn", "", &millis(&waited));
         for (round, pool) in POOLS.iter().enumerate() {
             let taking = take_all(pool, &greedy);
             // These calls hold nothing after they return, so the other callers run concurrently.
@@ -344,20 +419,17 @@ fn a_greedy_tenant_does_not_starve_others() -> anyhow::Result<()> {
             );
             let (taken, waited) = if lasts {
                 let taken = taking.await?;
-                let waited = others(&quiet, &operator, round).await?;
+                let waited = others(&cloud, &quiet, &operator, round).await?;
                 (taken, waited)
             } else {
-                tokio::try_join!(taking, others(&quiet, &operator, round))?
+                tokio::try_join!(taking, others(&cloud, &quiet, &operator, round))?
             };
             let got = format!("{} of {}", taken.len(), pool.tries);
-            let waited: Vec<_> = waited
-                .iter()
-                .map(|t| format!("{} ms", t.as_millis()))
-                .collect();
-            row(pool.what, pool.share, &got, &waited);
+            row(pool.what, pool.share, &got, &millis(&waited));
             let all = taken.len() == pool.tries && (lasts || pool.what == REQUESTS);
             anyhow::ensure!(!all, "{}: the limit was not enforced", pool.what);
         }
-        Ok(())
+        everything_is_billed(&cloud).await?;
+        cloud.verify_bill()
     })
 }

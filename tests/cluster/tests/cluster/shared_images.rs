@@ -107,8 +107,25 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
     cloud.ctl(&bee(&["start", "web"]))?;
     let web = wait_for(&cloud, "INSTANCE_STATE_RUNNING", "")?;
     cloud.ctl(&bee(&["clone", "web", "copy", "--wait", "running"]))?;
-    let said = cloud.try_ctl(&["image", "delete", "micro"])?.refused(1)?;
-    assert!(said.contains("1 instances of other projects"), "{said}");
+    // From the owner's delete on, the remaining user pays.
+    let billed = |args: &[&str]| -> anyhow::Result<Vec<String>> {
+        let runs = cloud.json(args)?["intervals"].take();
+        let runs = runs.as_array().context("intervals")?.iter();
+        let open = runs.filter(|it| it["resource"] == "image" && it["ended_at_ms"] == "0");
+        Ok(open.map(|it| it["size_mib"].to_string()).collect())
+    };
+    let (owners, users) = (["bill", "usage"], bee(&["bill", "usage"]));
+    let before = [billed(&owners)?, billed(&users)?];
+    cloud.ctl(&["image", "delete", "micro"])?;
+    let after = [billed(&owners)?, billed(&users)?];
+    assert!(
+        before[0].len() == 1 && after[0].is_empty(),
+        "{before:?} {after:?}"
+    );
+    assert!(
+        after[1].len() == 1 && after[1] != before[1],
+        "{before:?} {after:?}"
+    );
 
     // The replacement host has not cached the image, and must be allowed to download it.
     let host = web["node_name"].as_str().context("a host")?;

@@ -2,6 +2,7 @@
 //! images that `tests/run` builds.
 
 mod access;
+mod accounting;
 mod api_guide;
 mod application;
 mod backups;

@@ -110,6 +110,7 @@ impl World {
         self.follow_roster(agent);
         self.hub(agent, HubInput::Tick);
         self.storage_tick(agent);
+        self.check_runs(agent);
     }
 
     pub(crate) fn agent_wake(&mut self, agent: usize, life: u64, at_ms: u64) {

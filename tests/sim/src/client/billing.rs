@@ -40,7 +40,7 @@ pub fn draw(
     match random.random_range(0..100) {
         0..=3 => catalog(random, state, project, fresh),
         4..=10 => Some(limit(random, state, project)),
-        11..=12 => Some(details(random, project)),
+        11..=12 => Some(details(random, state, project)),
         13..=15 => webhook(random, state, project, fresh),
         16..=21 => invoice(random, state),
         _ => None,
@@ -108,6 +108,7 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
                 memory: Mib(1_024),
                 disk: Mib(1_024),
                 for_containers: false,
+                disk_limits: None,
             };
             Command::CreateInstanceType(size, CENT_PER_SECOND)
         }
@@ -155,21 +156,29 @@ fn limit(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
     }
 }
 
-fn details(random: &mut StdRng, project: ProjectId) -> Command {
+fn details(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
     let country = ["DE", "PL", "US"][random.random_range(0..3)];
     let party = Party {
         name: "Łódź Example".to_owned(),
+        street: ["", "Example Street 1"][usize::from(random.random_bool(0.9))].to_owned(),
+        city: "Example City".to_owned(),
         country: country.to_owned(),
         vat_id: format!("{country}123456789"),
         ..Party::default()
     };
-    match random.random_range(0..3) {
+    match random.random_range(0..6) {
         0 => Command::SetSeller(Box::new(Seller {
             party,
             vat_basis_points: 1_900,
             ..Seller::default()
         })),
         1 => Command::SetBuyer(project, Box::new(party)),
+        2 => Command::RequestBuyer(project, random.random_bool(0.8).then(|| Box::new(party))),
+        3 => Command::SetExchangeRate(books::first_open(state), cents(random, 500)),
+        4 => {
+            let next = nube_state::invoice::numbering::next(state).0 + random.random_range(0..3);
+            Command::SetNextInvoiceNumber(nube_billing::invoice::InvoiceNumber(next))
+        }
         _ => Command::SetVatRate(project, random.random_bool(0.7).then_some(2_300)),
     }
 }

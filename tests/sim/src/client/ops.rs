@@ -328,7 +328,7 @@ pub(super) fn launch(
     (pack, replace, options): (bool, bool, Option<LaunchOptions>),
 ) -> Made {
     let size = state.instance_types.get(&TYPE.to_owned());
-    let image = state.images.iter().find(|i| i.spec.project == owner);
+    let image = nube_state::image::of_project(state, owner).next();
     let (Some(size), Some(image)) = (size, image) else {
         return Made::Refused("a launch without an image");
     };
@@ -397,7 +397,10 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
     let fresh = |prefix: &str, known: &Known| format!("{prefix}{}-{}", client.id, known.names);
     let project = known.projects[random.random_range(0..known.projects.len())];
     let state = check.reference.state();
-    if !state.images.iter().any(|i| i.spec.project == project) {
+    if nube_state::image::of_project(state, project)
+        .next()
+        .is_none()
+    {
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
     }

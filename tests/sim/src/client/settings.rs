@@ -53,6 +53,7 @@ pub fn draw(
             fingerprint: key?.fingerprint.clone(),
         }),
         23 => onboard(random, fresh),
+        27 => Command::RevealAwsSecret(state.access_keys.iter().choose(random)?.id),
         24..=26 => {
             let key = state.access_keys.iter().choose(random)?;
             let mut session = Session::new(state, key, random.random());
@@ -95,7 +96,7 @@ fn resource(
     key: Option<&SshKey>,
 ) -> Option<(Kind, u64)> {
     let network = network::default_of(state, project)?.id.0;
-    let image = state.images.iter().find(|it| it.spec.project == project);
+    let image = nube_state::image::of_project(state, project).next();
     Some(match random.random_range(0..6) {
         0 => (Kind::Project, project.0),
         1 => (Kind::SecurityGroup, project.0),

@@ -126,7 +126,7 @@ fn any_backup(random: &mut StdRng, state: &State, project: ProjectId) -> Option<
 }
 
 fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
-    let image = state.images.iter().find(|it| it.spec.project == project);
+    let image = nube_state::image::of_project(state, project).next();
     let (image, backup) = match random.random_range(0..3) {
         0 => (image.map(|it| it.id), None),
         1 => (None, any_backup(random, state, project)),

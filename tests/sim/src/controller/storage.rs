@@ -6,6 +6,7 @@ use nube_scheduler::Request;
 use nube_state::backup::job::{self, Files};
 use nube_state::backup::{self, Origin};
 use nube_state::{Blob, Command, DiskUse, Operation, State, apply, operation};
+use nube_types::queue::Rotation;
 use nube_types::{NodeId, OperationId};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -34,7 +35,7 @@ impl World {
     pub(crate) fn operate(&mut self, at: usize) {
         let (state, random) = (&self.controllers[at].state, &mut self.random);
         let mut commands = backups::due(state, || OperationId(random.random()));
-        commands.extend(moves::next(state, &Alike));
+        commands.extend(moves::next(state, &Alike, &mut Rotation::default()));
         for operation in operation::running(state).filter(|it| backups::can_run(state, it)) {
             let fails = random.random_bool(0.05) && self.scenario.faults.failing_verbs;
             let starts_again = random.random_bool(0.1) && !self.calm;

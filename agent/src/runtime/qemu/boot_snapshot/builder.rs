@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::turns::{Need, Turns};
 use super::{
     BootSnapshot, BootSnapshots, Key, StartMode, anonymous, file, ids, key, memory_file, seal,
 };
@@ -54,7 +55,7 @@ const END_DEADLINE: Duration = Duration::from_secs(20);
 pub struct SnapshotBuilder {
     config: Settings,
     cgroups: Cgroups,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) turns: Arc<Turns>,
     /// No guest is waiting for the current build.
     is_ahead: Arc<AtomicBool>,
     stop: CancellationToken,
@@ -69,44 +70,53 @@ impl SnapshotBuilder {
         Self {
             config,
             cgroups,
-            turn: Arc::default(),
+            turns: Arc::default(),
             is_ahead: Arc::default(),
             stop,
         }
     }
 
     /// Starts building this guest's snapshot in the background, unless that is in progress or
-    /// impossible. `is_ahead` if no guest needs it yet, so that it gets only idle CPU time.
+    /// impossible. `is_ahead` if no guest needs it yet, so that it gets only idle CPU time. The
+    /// build goes on while any caller keeps the result.
+    #[must_use]
     pub fn order(
         &self,
         snapshots: &Arc<BootSnapshots>,
         record: &Record,
         limits: Limits,
         is_ahead: bool,
-    ) {
+    ) -> Option<Need> {
         if !is_ahead && self.is_ahead.swap(false, Ordering::Relaxed) {
             // A launch may be waiting for that build, or behind it. It may have ended meanwhile.
             drop(self.cgroups.boost(CGROUP, false));
         }
-        let Some(key) = key(&self.config, &record.spec) else {
-            return;
+        let key = key(&self.config, &record.spec)?;
+        let (need, unneeded) = self.turns.need(&key);
+        let Some(unneeded) = unneeded else {
+            return Some(need);
         };
         if !snapshots.has_space_for(&record.spec) || !snapshots.begin(&key) {
-            return;
+            return None;
         }
         let (builder, snapshots, record) = (self.clone(), Arc::clone(snapshots), record.clone());
         tokio::spawn(async move {
-            let _turn = builder.turn.lock().await;
-            builder.is_ahead.store(is_ahead, Ordering::Relaxed);
-            tokio::select! {
-                () = builder.stop.cancelled() => {}
-                () = builder.work(&snapshots, &key, &record, limits) => {}
+            let turn = builder.turns.take(record.spec.project, &key);
+            if let Some(_turn) = unneeded.run_until_cancelled(turn).await.flatten() {
+                builder.is_ahead.store(is_ahead, Ordering::Relaxed);
+                tokio::select! {
+                    () = builder.stop.cancelled() => {}
+                    () = unneeded.cancelled() => tracing::info!("no guest needs a boot snapshot any more"),
+                    () = builder.work(&snapshots, &key, &record, limits) => {}
+                }
+                if let Err(error) = builder.remove_cgroup().await {
+                    tracing::warn!(%error, "cannot remove the snapshot builder's cgroup");
+                }
             }
-            if let Err(error) = builder.remove_cgroup().await {
-                tracing::warn!(%error, "cannot remove the snapshot builder's cgroup");
-            }
+            builder.turns.forget(&key);
             snapshots.end(&key);
         });
+        Some(need)
     }
 
     /// Waits for the VM to exit, which takes CPU time that an idle cgroup may not get.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_types::InstanceId;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{BootSnapshots, Key, is_disk_untouched, key};
 use crate::guest::{GuestSpec, ImageFiles};
@@ -25,7 +25,8 @@ impl Qemu {
     pub(crate) async fn warm(&self, spec: &GuestSpec, files: &ImageFiles) {
         if let Some(key) = key(&self.host.config, spec) {
             let record = Record::new(self.host.config.uid_base, spec, files);
-            self.builder
+            let _need = self
+                .builder
                 .order(&self.snapshots, &record, self.limits(spec), true);
             self.snapshots.done(&key).await;
         }
@@ -58,10 +59,15 @@ impl Qemu {
         if matches!(found, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance).await {
             return;
         }
-        self.builder
+        let _need = self
+            .builder
             .order(&self.snapshots, &record, self.limits(spec), false);
-        // After a timeout the guest boots.
-        let _ = timeout(WAIT_MAX, self.snapshots.done(&key)).await;
+        // In the last two cases the guest boots.
+        tokio::select! {
+            () = self.snapshots.done(&key) => {}
+            () = self.builder.turns.taken_by_another(spec.project, &key) => {}
+            () = sleep(WAIT_MAX) => {}
+        }
     }
 }
 

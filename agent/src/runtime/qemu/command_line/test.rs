@@ -54,6 +54,8 @@ fn spec() -> GuestSpec {
         cold: false,
         without_token: false,
         requires_kvm: false,
+        project: None,
+        disk_limits: None,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

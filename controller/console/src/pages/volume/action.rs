@@ -51,19 +51,19 @@ fn size_mib(visit: &Visit) -> Result<u64> {
     Ok(size.map_or(0, |it| it.0))
 }
 
-/// The list price of disk space, before any free amount, tier or discount.
+/// The project's price of disk space, before any free amount or tier.
 pub async fn price(visit: &Visit) -> Result<Part> {
     let book = launch::prices(visit).await?;
     let current = book.versions.first();
     let disk = current.and_then(|now| now.prices.iter().find(|it| it.resource == "disk"));
-    let (nanos, currency) = (disk.map_or(0, |it| it.price_nanos), &book.currency);
+    let (listed, currency) = (disk.map_or(0, |it| it.price_nanos), &book.currency);
+    let mut discounts = current.iter().flat_map(|it| &it.discounts);
+    let own = discounts.find(|it| it.project == visit.who.project_name);
+    let nanos = listed - listed.saturating_mul(own.map_or(0, |it| it.basis_points.into())) / 10_000;
     let hour = format!("{} {currency} per GiB and hour", money(nanos, 4));
     let month = amount(nanos.saturating_mul(730));
     let month = format!("{month} {currency} per GiB and month");
-    Ok(Part::facts([(
-        "List price",
-        Value::from(month).detail(hour),
-    )]))
+    Ok(Part::facts([("Price", Value::from(month).detail(hour))]))
 }
 
 /// The fields of a new volume. With a `source`, the size is optional.

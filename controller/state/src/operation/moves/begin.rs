@@ -116,7 +116,10 @@ pub fn check<'a>(state: &'a State, command: &MoveInstance) -> Result<&'a Instanc
     }
     match command.by_operator {
         true => resource::check_id::<Operation>(state, &command.operation)?,
-        false => operation::check_new(state, command.project, command.operation)?,
+        false => {
+            operation::check_new(state, command.project, command.operation)?;
+            crate::ledger::check_room(state, command.project)?;
+        }
     }
     Ok(instance)
 }
@@ -175,7 +178,7 @@ pub struct Load<'a> {
     pub instance: Option<&'a Instance>,
     pub volumes: Vec<&'a Volume>,
     pub is_live: bool,
-    /// vCPUs, memory and disk.
+    /// vCPUs, memory, and disk with the image.
     pub size: (u32, Mib, Mib),
 }
 
@@ -197,11 +200,12 @@ pub fn load<'a>(state: &'a State, operation: &Operation) -> Load<'a> {
     let (vcpus, memory, disk) =
         own.map_or((0, Mib(0), Mib(0)), |it| (it.vcpus, it.memory, it.disk));
     let local: u64 = volumes.iter().map(|it| it.local_size().0).sum();
+    let image = instance.and_then(|it| it.pinned).unwrap_or_default();
     Load {
         instance,
         volumes,
         is_live: is_running_vm && operation.as_move().is_some_and(|it| it.is_live),
-        size: (vcpus, memory, Mib(disk.0 + local)),
+        size: (vcpus, memory, Mib((disk.0 + local).saturating_add(image.0))),
     }
 }
 

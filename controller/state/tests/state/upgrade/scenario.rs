@@ -426,7 +426,8 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     loss(&mut teller);
     networks(&mut teller);
     weeks(&mut teller);
-    for command in fixture::recorded::all() {
+    let [older, newer] = fixture::recorded::by_version();
+    for command in older {
         teller.ask(command);
     }
     money(&mut teller);
@@ -440,5 +441,6 @@ pub fn entries() -> Vec<(u64, Envelope)> {
     let passing = NodeId(77);
     teller.tell(fixture::node(passing, 1));
     teller.ask(fixture::remove_node(passing, true));
+    newer.into_iter().for_each(|command| teller.ask(command));
     teller.entries
 }

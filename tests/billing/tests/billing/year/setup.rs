@@ -28,8 +28,8 @@ const fn tenant(id: u64, name: &'static str, buyer: [&'static str; 3]) -> Tenant
     Tenant { id, name, buyer }
 }
 
-pub const DOMESTIC: Tenant = tenant(0x11, "domestic", ["Köln", "DE", "DE987654321"]);
-pub const POLISH: Tenant = tenant(0x12, "polish", ["Łódź", "PL", "PL1234567890"]);
+pub const DOMESTIC: Tenant = tenant(0x11, "domestic", ["Köln", "DE", "DE811907980"]);
+pub const POLISH: Tenant = tenant(0x12, "polish", ["Łódź", "PL", "PL8567346215"]);
 pub const OVERSEAS: Tenant = tenant(0x13, "overseas", ["Toronto", "CA", ""]);
 pub const DEPARTED: Tenant = tenant(0x14, "departed", ["Lyon", "FR", ""]);
 pub const PREPAID: Tenant = tenant(0x15, "prepaid", ["Bonn", "DE", ""]);
@@ -47,6 +47,13 @@ fn party(name: &str, [city, country, vat_id]: [&str; 3]) -> Party {
         city: city.to_owned(),
         country: country.to_owned(),
         vat_id: vat_id.to_owned(),
+        email: "billing@example.com".to_owned(),
+        phone: "+49 30 23125 000".to_owned(),
+        endpoint: match country {
+            _ if vat_id.is_empty() => String::new(),
+            "PL" => format!("9945:{vat_id}"),
+            _ => format!("9930:{vat_id}"),
+        },
         ..Party::default()
     }
 }
@@ -96,10 +103,11 @@ impl Year {
         };
         let version = version::MAX;
         let seller = Seller {
-            party: party("Example Hosting GmbH", ["München", "DE", "DE123456789"]),
+            party: party("Example Hosting GmbH", ["München", "DE", "DE136695976"]),
             vat_basis_points: 1900,
             payment_days: 14,
             payment_terms: "By bank transfer, quoting the invoice number".to_owned(),
+            iban: "DE89370400440532013000".to_owned(),
         };
         for command in [
             Command::InitCluster(init),

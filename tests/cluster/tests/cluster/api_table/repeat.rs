@@ -297,13 +297,21 @@ const CALLS: &[(&str, &str)] = &[
     ("BudgetService/SetPrepaid", r#"{"prepaid": true}"#),
     (
         "InvoiceService/SetSeller",
-        r#"{"seller": {"party": {"name": "Example Hosting", "country": "DE"}}}"#,
+        r#"{"seller": {"party": {"name": "Example Hosting", "country": "PL", "vat_id": "PL8567346215"}}}"#,
     ),
     (
         "InvoiceService/SetBuyer",
         r#"{"buyer": {"name": "Example Shop", "country": "PL"}}"#,
     ),
     ("InvoiceService/SetVatRate", r#"{"basis_points": 1900}"#),
+    (
+        "InvoiceService/SetExchangeRate",
+        r#"{"month": "$month", "rate_nanos": "4250000000"}"#,
+    ),
+    (
+        "InvoiceService/SetNextInvoiceNumber",
+        r#"{"number": "INV-000007"}"#,
+    ),
     ("InvoiceService/CloseMonth", r#"{"month": "2020-01"}"#),
     (
         "InvoiceService/CreditInvoice",
@@ -467,7 +475,7 @@ fn simplest(method: &MethodDescriptor) -> String {
 fn placeholders(
     cloud: &Cloud,
     receiver: &TcpListener,
-) -> anyhow::Result<[(&'static str, String); 3]> {
+) -> anyhow::Result<[(&'static str, String); 4]> {
     let mut image = cloud.json(&["image", "show", "micro"])?;
     image["name"] = "copy".into();
     let book = cloud.json(&["price", "show"])?;
@@ -475,6 +483,7 @@ fn placeholders(
         serde_json::json!({"minimum_seconds": 30, "prices": book["versions"][0]["prices"]});
     Ok([
         ("$image", image.to_string()),
+        ("$month", nube_harness::shell("date -u +%Y-%m")?),
         ("$prices", prices.to_string()),
         ("$receiver", receiver.local_addr()?.to_string()),
     ])

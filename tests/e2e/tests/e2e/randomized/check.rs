@@ -194,6 +194,16 @@ pub fn everything(world: &mut World) -> Result<()> {
     for it in &world.model.guests {
         guest(world, it)?;
     }
+    for Guest { id, .. } in &world.model.guests {
+        until(&format!("{id} is billed exactly while it executes"), || {
+            let is_billed = crate::accounting::run_ends(|it| world.json(it), id)?.contains(&0);
+            ensure!(
+                is_billed == crate::accounting::executes(id),
+                "billed: {is_billed}"
+            );
+            Ok(())
+        })?;
+    }
     lists(world)?;
     paths(world)?;
     until("the hosts have what the state has", || {

@@ -6,6 +6,7 @@ use rand::Rng;
 
 use super::model::{Disk, Guest, KEYS, SUBNETS};
 use super::world::{Played, World, or_skip};
+use crate::accounting::{SLOW_BUTTON, stop_is_billed};
 
 fn shared_image(is_vm: bool) -> &'static str {
     match is_vm {
@@ -95,6 +96,17 @@ pub fn power(world: &mut World) -> Result<Played> {
     };
     if !guest.is_running {
         world.refused(&format!("reboot {}", guest.name), "start it instead")?;
+    }
+    if verb == "stop" {
+        let name = &guest.name;
+        if guest.disk.is_vm && world.chance(50) {
+            world.ok(&format!("exec {name} -- sh -ec '{SLOW_BUTTON}' 5"))?;
+        }
+        stop_is_billed(
+            |it| world.json(it),
+            &guest.id,
+            || world.ok(&format!("stop {name}")),
+        )?;
     }
     world.ok(&format!("{verb} {} --wait --wait-timeout 150", guest.name))?;
     world.model.guest(&guest.id).is_running = verb != "stop";

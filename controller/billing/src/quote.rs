@@ -1,0 +1,59 @@
+//! What a resource will cost a project, by the rules that `statement` applies to its invoice.
+
+use nube_types::{Nanos, ProjectId};
+
+use crate::invoice::scale;
+use crate::price::{HOURS_PER_MONTH, PriceVersion};
+use crate::round::{Unit, price_of};
+use crate::terms::BASIS_POINTS;
+
+/// The prices of one project under one version.
+#[derive(Debug, Clone, Copy)]
+pub struct Quote<'a> {
+    pub version: Option<&'a PriceVersion>,
+    pub project: ProjectId,
+}
+
+impl Quote<'_> {
+    fn price(self, resource: &str) -> u64 {
+        let price = self.version.and_then(|it| it.entries.get(resource));
+        price.copied().unwrap_or_default()
+    }
+
+    fn discounted(self, amount: Nanos) -> Nanos {
+        let discount = self.version.map_or(0, |it| it.discount(self.project));
+        scale(amount, BASIS_POINTS - discount, BASIS_POINTS)
+    }
+
+    /// `size` is MiB of storage, or else a number of instances or addresses.
+    #[must_use]
+    pub fn hourly(self, resource: &str, size: u64) -> Nanos {
+        let quantity = size.saturating_mul(3_600);
+        self.discounted(price_of(quantity, self.price(resource), Unit::of(resource)).amount)
+    }
+
+    /// For [`HOURS_PER_MONTH`] hours. Allowances and tiers belong to the whole project, so they
+    /// count only for something new, on top of the size that is `held` already.
+    #[must_use]
+    pub fn monthly(self, resource: &str, size: u64, held: Option<u64>) -> Nanos {
+        let Some(terms) = self.version.map(|it| it.terms(resource)) else {
+            return Nanos(0);
+        };
+        let (price, unit) = (self.price(resource), Unit::of(resource));
+        let quantity = |size: u64| size.saturating_mul(HOURS_PER_MONTH * 3_600);
+        let cost = |(price, quantity)| price_of(quantity, price, unit).amount;
+        let listed = match held {
+            Some(held) => terms
+                .split(price, unit, quantity(held), quantity(size))
+                .map(cost)
+                .sum(),
+            None => cost((price, quantity(size))),
+        };
+        self.discounted(
+            match i64::try_from(terms.monthly_cap.saturating_mul(size)) {
+                Ok(cap @ 1..) => listed.min(Nanos(cap)),
+                _ => listed,
+            },
+        )
+    }
+}

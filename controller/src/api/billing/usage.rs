@@ -1,0 +1,85 @@
+//! Pages of a project's usage intervals. A page reads only the archive files that reach into it.
+
+use std::collections::BTreeMap;
+
+use nube_billing::Subject;
+use nube_proto::v1;
+use nube_state::archive::{self, Archive};
+use nube_state::ledger::Ledger;
+use nube_types::{ProjectId, TimestampMs};
+use tonic::Status;
+
+use crate::archive::Reader;
+use crate::wire::convert::billing as convert;
+use crate::wire::{field, page};
+
+pub fn page(
+    reader: &Reader<'_>,
+    project: ProjectId,
+    asked: &v1::ListUsageRequest,
+) -> Result<v1::ListUsageResponse, Status> {
+    let (state, size) = (reader.state, field::page_size(asked.page_size)?);
+    let after = page::after(&asked.page_token)?.map(|RunKey(subject, run)| (subject, run));
+    // One more than the page, to know whether another follows.
+    let live = Ledger::live(state, project)
+        .live_after(after)
+        .take(size + 1);
+    let mut runs: BTreeMap<_, _> = live.map(|it| ((it.subject, it.run), it.clone())).collect();
+    let floor = (project, after.unwrap_or((Subject::FIRST, 0)));
+    let reaches = |it: &&Archive| it.runs.is_none_or(|(_, last)| last > floor);
+    let files = archive::usage_since(state, TimestampMs(0)).filter(|it| it.invoices.is_none());
+    let mut files: Vec<_> = files.filter(reaches).filter(|it| it.has(project)).collect();
+    files.sort_by_key(|it| it.runs);
+    for file in files {
+        let last = runs.keys().nth(size).map(|key| (project, *key));
+        if file
+            .runs
+            .zip(last)
+            .is_some_and(|((first, _), last)| first > last)
+        {
+            break;
+        }
+        let rows = reader
+            .contents(file)?
+            .usage
+            .remove(&project)
+            .unwrap_or_default();
+        let keyed = rows
+            .intervals
+            .into_iter()
+            .map(|it| ((it.subject, it.run), it));
+        runs.extend(keyed.filter(|(key, _)| Some(*key) > after));
+    }
+    let key = |it: &nube_billing::UsageInterval| RunKey(it.subject, it.run);
+    let (page, next_page_token) = page::cut(runs.values(), key, asked.page_size, "")?;
+    Ok(v1::ListUsageResponse {
+        intervals: page
+            .into_iter()
+            .map(|it| convert::interval(state, it))
+            .collect(),
+        next_page_token,
+        as_of_ms: state.time.0,
+        revision: state.index,
+    })
+}
+
+/// A ledger row as a page token.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RunKey(Subject, u32);
+
+impl std::fmt::Display for RunKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.0, self.1)
+    }
+}
+
+impl std::str::FromStr for RunKey {
+    type Err = ();
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (subject, run) = text.split_once('/').ok_or(())?;
+        Ok(Self(
+            subject.parse().map_err(|_| ())?,
+            run.parse().map_err(|_| ())?,
+        ))
+    }
+}

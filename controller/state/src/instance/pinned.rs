@@ -1,0 +1,42 @@
+//! A host keeps the image of each of its instances, also of stopped ones. The image is reserved on
+//! its disk, once for all of them.
+
+use nube_types::{ImageId, Mib, NodeId};
+
+use crate::instance::Instance;
+use crate::state::{Derived, State};
+use crate::table::tally;
+use crate::version;
+
+/// The value of [`Instance::pinned`] for a new disk of this image.
+#[must_use]
+pub fn size(state: &State, image: ImageId) -> Option<Mib> {
+    let image = state.images.get(&image);
+    let image = image.filter(|_| version::of(state) >= version::ACCOUNTING)?;
+    // A container's archive is also unpacked.
+    let unpacked = image
+        .is_for_containers()
+        .then_some(image.spec.virtual_size_bytes);
+    let sizes = image.blobs().map(|it| it.size_bytes).chain(unpacked);
+    Some(Mib(sizes.fold(0, u64::saturating_add).div_ceil(1 << 20)))
+}
+
+/// What the node must reserve for one more instance of the image.
+pub(crate) fn missing(state: &State, node: NodeId, image: ImageId, size: Option<Mib>) -> Mib {
+    let is_missing = |size: &Mib| !state.derived.pinned.contains_key(&(node, image, *size));
+    size.filter(is_missing).unwrap_or_default()
+}
+
+impl Derived {
+    pub(crate) fn pin(&mut self, instance: &Instance, is_added: bool) {
+        if let Some(size) = instance.pinned
+            && tally(
+                &mut self.pinned,
+                (instance.node, instance.image, size),
+                is_added,
+            )
+        {
+            self.count_disk(instance.node, size, is_added);
+        }
+    }
+}

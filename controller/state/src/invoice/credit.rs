@@ -1,0 +1,175 @@
+//! Credit notes, and invoices that replace a credited one. The credit notes of an invoice add up to
+//! it: its net amount, its VAT, and the credit that it used.
+
+use minicbor::{Decode, Encode};
+use nube_billing::invoice::{Correction, Credit, Credited, Document, InvoiceNumber, Line};
+use nube_billing::party;
+use nube_billing::statement::{Charge, Item};
+use nube_types::Nanos;
+
+use super::{Invoice, append, find, issue, numbering};
+use crate::event::Note;
+use crate::outcome::{Kind, Outcome, Refusal};
+use crate::state::State;
+use crate::{account, budget, version};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CreditInvoice {
+    #[n(0)]
+    pub number: InvoiceNumber,
+    /// Net; `None` for all that is left.
+    #[n(1)]
+    pub amount: Option<Nanos>,
+    #[n(2)]
+    pub reason: String,
+    /// Also issue the invoice again, with today's details.
+    #[n(3)]
+    pub reissue: bool,
+}
+
+/// The credit notes of an invoice in memory, or else its replacements.
+fn corrections<'a>(
+    state: &'a State,
+    invoice: &Document,
+    is_credit_note: bool,
+) -> impl Iterator<Item = &'a Document> + use<'a> {
+    let (project, of) = (invoice.project, invoice.number);
+    let later = state
+        .derived
+        .invoiced
+        .range((project, of.0)..=(project, u64::MAX));
+    let later = later.filter_map(|(_, number)| Some(&state.invoices.get(number)?.document));
+    later.filter(move |it| {
+        let corrects = it.corrects.as_ref();
+        corrects.is_some_and(|it| (it.of, it.is_credit_note) == (of, is_credit_note))
+    })
+}
+
+fn credited(state: &State, invoice: &Document) -> Credited {
+    corrections(state, invoice, true).fold(Credited::default(), Credited::with)
+}
+
+/// What its credit notes take off an invoice's amount due.
+#[must_use]
+pub fn credited_due(state: &State, invoice: &Invoice) -> Nanos {
+    match invoice.archived_credit {
+        Some(amount) => amount,
+        None if invoice.credited.0 == 0 => Nanos(0),
+        None => credited(state, &invoice.document).due(),
+    }
+}
+
+enum Plan {
+    Whole,
+    Part(Nanos),
+    /// It is credited in full already.
+    ReissueOnly,
+}
+
+fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
+    let Invoice {
+        document, credited, ..
+    } = find(state, command.number)?;
+    party::check_text("reason", &command.reason).map_err(account::broken)?;
+    if let Some(amount) = command.amount {
+        account::check_amount(state, amount)?;
+    }
+    if numbering::is_awaited(state) {
+        let why = format!("cannot be credited yet: {}", numbering::AWAITED);
+        return Err(Refusal::blocked(Kind::Invoice, command.number, why));
+    }
+    let (number, left) = (command.number, document.net().saturating_sub(*credited));
+    let amount = command.amount.unwrap_or(left);
+    let is_whole = credited.0 == 0 && amount == left;
+    // An invoice that granted credit has paid can be credited once, although its total is zero.
+    let is_settled = left.0 == 0 && corrections(state, document, true).next().is_some();
+    let may_reissue = command.reissue && version::of(state) >= version::ACCOUNTING;
+    let (field, rule) = if command.reason.is_empty() {
+        let rule = "required: it is printed on the credit note";
+        ("reason", rule.to_owned())
+    } else if document.is_credit_note() {
+        let rule = format!("{number} is a credit note; name an invoice");
+        ("number", rule)
+    } else if is_settled && may_reissue && command.amount.is_none() {
+        match corrections(state, document, false).next() {
+            None => return Ok(Plan::ReissueOnly),
+            Some(it) => ("number", format!("{} replaces {number} already", it.number)),
+        }
+    } else if is_settled {
+        ("number", format!("{number} is already credited in full"))
+    } else if !(0..=left.0).contains(&amount.0) {
+        let (amount, left) = (amount.text(2), left.text(2));
+        let rule = format!("{amount} is not within the net amount left of {number}, {left}");
+        ("amount_nanos", rule)
+    } else if is_whole {
+        return Ok(Plan::Whole);
+    } else if command.reissue {
+        ("reissue", "only a whole invoice can be reissued".to_owned())
+    } else {
+        return Ok(Plan::Part(amount));
+    };
+    Err(Refusal::invalid(field, rule))
+}
+
+fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
+    if version::of(state) >= version::ACCOUNTING {
+        return invoice.part(credited(state, invoice), amount);
+    }
+    let (charge, exact) = (Charge::Correction, amount);
+    let item = Item { charge, exact };
+    Document {
+        lines: vec![Line { item, amount }],
+        prepaid: Nanos(0),
+        ..invoice.clone()
+    }
+}
+
+/// Returns the number of the first new document.
+pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outcome, Refusal> {
+    let plan = check(state, command)?;
+    let invoice = find(state, command.number)?.clone();
+    let (original, first) = (&invoice.document, numbering::next(state));
+    budget::act_and_waive(state, original.project);
+    let correction = |is_credit_note| Correction {
+        of: command.number,
+        reason: command.reason.clone(),
+        is_credit_note,
+    };
+    let note = match plan {
+        Plan::Whole => Some(original.clone()),
+        Plan::Part(amount) => Some(part(state, original, amount)),
+        Plan::ReissueOnly => None,
+    };
+    // A payment may have been refunded since an earlier credit note.
+    let paid_at = invoice.paid_at.filter(|_| note.is_some());
+    if let Some(mut note) = note {
+        (note.issued, note.corrects) = (state.time.into(), Some(correction(true)));
+        let mut account = account::of(state, original.project);
+        let Credit { paid, granted } = note.credit_used();
+        account.credit.paid = account.credit.paid.saturating_add(paid);
+        account.credit.granted = account.credit.granted.saturating_add(granted);
+        state.accounts.put(account);
+        state.invoices.update(&command.number.0, |invoice| {
+            invoice.credited = invoice.credited.saturating_add(note.net());
+        });
+        append(state, note);
+    }
+    if command.reissue {
+        // What the tenant has already paid must not be taken from newer credit as well.
+        let credit = match paid_at {
+            Some(_) => original.credit_used(),
+            None => account::of(state, original.project).credit,
+        };
+        let (period, items) = ((original.project, original.month), original.items());
+        issue(state, period, &items, credit, Some(correction(false)));
+        state.invoices.update(&numbering::last(state), |again| {
+            again.paid_at = paid_at.filter(|_| again.document.due() == original.due());
+        });
+    }
+    budget::review(state, original.project);
+    Ok(Outcome::Made(first.0))
+}
+
+pub(crate) fn note(state: &State, command: &CreditInvoice) -> Note {
+    super::note("invoice.credit", state, command.number).detail(&command.reason)
+}

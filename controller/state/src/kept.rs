@@ -1,0 +1,216 @@
+//! The account of stored files. Images, snapshots and backups are billed for their own files. Any
+//! other file that a project still needs is one of its kept files: the layer of a clone, the base
+//! below a layer, the source of a volume, or an image or snapshot that was deleted while in use.
+//! They are billed at the price of images, and count against the quota of images.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::{OrdMap, OrdSet};
+use nube_billing::{EndReason, Subject};
+use nube_types::{ImageId, ProjectId, VolumeId};
+
+use crate::image::{self, Image};
+use crate::outcome::Refusal;
+use crate::project::{self, QuotaRow};
+use crate::state::State;
+use crate::table::tally;
+use crate::volume::{self, Source, Volume, mark};
+use crate::{Backup, backup, snapshot, usage, version};
+
+type Digest = [u8; 32];
+
+/// What has a file. Those that pay for it sort first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    Payer(ImageId),
+    Image(ImageId),
+    Volume(VolumeId),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Index {
+    /// Undeleted images by owner.
+    pub(crate) images: OrdSet<(ProjectId, ImageId)>,
+    /// Without the files of backups, which only their own project can need.
+    holders: OrdSet<(Digest, Holder)>,
+    /// How many of a project's instances, volumes and backups refer to an image.
+    uses: OrdMap<(ProjectId, ImageId), u32>,
+    users: OrdSet<(ImageId, ProjectId)>,
+    /// Uses that the current entry has begun or ended; empty between entries.
+    changed: OrdSet<(ImageId, ProjectId)>,
+    /// Projects whose kept files the current entry may have changed; empty between entries.
+    pub(crate) touched: OrdSet<ProjectId>,
+}
+
+impl Index {
+    /// Adds the images. `Derived` adds their users.
+    pub(crate) fn rebuild(&mut self, state: &State) {
+        state
+            .images
+            .iter()
+            .for_each(|it| self.index_image(it, true));
+        self.changed.clear();
+    }
+
+    fn index_image(&mut self, image: &Image, is_present: bool) {
+        let owned = (!image.deleted).then_some((image.spec.project, image.id));
+        mark(&mut self.images, owned, is_present);
+        let paid = image.own_blobs().filter(|_| image.is_billed());
+        let paid = paid.map(|it| (it.sha256, Holder::Payer(image.id)));
+        let all = image.blobs().map(|it| (it.sha256, Holder::Image(image.id)));
+        for entry in paid.chain(all) {
+            mark(&mut self.holders, Some(entry), is_present);
+        }
+    }
+
+    pub(crate) fn index_volume(&mut self, volume: &Volume, is_present: bool) {
+        if let Some(image) = volume.image {
+            self.count_use(volume.project, image, is_present);
+        }
+        if matches!(volume.source, Some(Source::Image { .. })) {
+            for file in volume.blobs() {
+                let entry = (file.sha256, Holder::Volume(volume.id));
+                mark(&mut self.holders, Some(entry), is_present);
+            }
+        }
+    }
+
+    pub(crate) fn count_use(&mut self, project: ProjectId, image: ImageId, is_added: bool) {
+        if tally(&mut self.uses, (project, image), is_added) {
+            mark(&mut self.users, Some((image, project)), is_added);
+            // A changed record is removed and added again, which cancels out.
+            if self.changed.remove(&(image, project)).is_none() {
+                self.changed.insert((image, project));
+            }
+        }
+    }
+
+    fn holders(&self, file: Digest) -> impl Iterator<Item = Holder> {
+        let all = self.holders.range((file, Holder::Payer(ImageId(0)))..);
+        all.take_while(move |it| it.0 == file).map(|it| it.1)
+    }
+
+    fn is_paid(&self, file: Digest) -> bool {
+        matches!(self.holders(file).next(), Some(Holder::Payer(_)))
+    }
+
+    /// Whether an image or the source of a volume has it.
+    pub(crate) fn is_held(&self, file: Digest) -> bool {
+        self.holders(file).next().is_some()
+    }
+
+    /// The projects with instances, volumes or backups of an image.
+    pub(crate) fn users(&self, image: ImageId) -> impl Iterator<Item = ProjectId> {
+        let all = (image, ProjectId(0))..=(image, ProjectId(u64::MAX));
+        self.users.range(all).map(|it| it.1)
+    }
+}
+
+/// Called when an image is added or removed.
+pub(crate) fn index_image(state: &mut State, image: &Image, is_present: bool) {
+    let was = state.derived.files.clone();
+    state.derived.files.index_image(image, is_present);
+    let files = &state.derived.files;
+    let mut touched: Vec<_> = files.users(image.id).collect();
+    touched.push(image.spec.project);
+    let digests = image.blobs().map(|it| it.sha256);
+    for file in digests.filter(|it| was.is_paid(*it) != files.is_paid(*it)) {
+        for holder in files.holders(file) {
+            match holder {
+                Holder::Payer(id) | Holder::Image(id) => {
+                    touched.extend(files.users(id));
+                    touched.extend(state.images.get(&id).map(|it| it.spec.project));
+                }
+                Holder::Volume(id) => touched.extend(state.volumes.get(&id).map(|it| it.project)),
+            }
+        }
+    }
+    state.derived.files.touched.extend(touched);
+}
+
+/// The project's kept files and their sizes.
+#[must_use]
+pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
+    let index = &state.derived.files;
+    let is_snapshot = |it: &&Image| snapshot::of_image(state, it.id).is_some();
+    let own = || image::of_project(state, project);
+    let used = index
+        .uses
+        .range((project, ImageId(0))..=(project, ImageId(u64::MAX)));
+    let used = used.filter_map(|((_, id), _)| state.images.get(id));
+    let images = used.chain(own().filter(|it| it.is_billed() || is_snapshot(it)));
+    let sources = volume::of_project(state, project).flat_map(Volume::blobs);
+    let needed = images.flat_map(Image::blobs).chain(sources);
+    let unpaid = needed.filter(|it| !index.is_paid(it.sha256));
+    let mut kept: BTreeMap<_, _> = unpaid.map(|it| (it.sha256, it.size_bytes)).collect();
+    if !kept.is_empty() {
+        let snapshots = own().filter(is_snapshot).flat_map(Image::own_blobs);
+        let backups = backup::of_project(state, project).flat_map(Backup::blobs);
+        for file in snapshots.chain(backups) {
+            kept.remove(&file.sha256);
+        }
+    }
+    kept
+}
+
+/// The size of the project's kept files, as they are billed.
+pub(crate) fn mib(state: &State, project: ProjectId) -> u64 {
+    let sizes = files(state, project).into_values();
+    sizes.fold(0, u64::saturating_add).div_ceil(1 << 20)
+}
+
+/// The same as of the last entry.
+#[must_use]
+pub fn metered_mib(state: &State, project: ProjectId) -> u64 {
+    let open = usage::newest(state, Subject::Kept(project)).filter(|it| it.is_open());
+    open.map_or(0, |run| run.size)
+}
+
+/// Refuses a first use of an image, or a new source without one, while the kept files alone exceed
+/// the quota. They can, because the owner of a shared image may delete it at any time.
+pub(crate) fn admit(
+    state: &State,
+    project: ProjectId,
+    image: Option<ImageId>,
+) -> Result<(), Refusal> {
+    if image.is_some_and(|it| state.derived.files.uses.contains_key(&(project, it))) {
+        return Ok(());
+    }
+    project::check(&[QuotaRow {
+        resource: "image_mib",
+        limit: project::find(state, project)?.quota.image_mib_max(),
+        used: metered_mib(state, project),
+        asked: 0,
+    }])
+}
+
+/// Starts to bill what was free before cluster version 2.
+pub(crate) fn review_all(state: &mut State) {
+    let all = state.projects.iter().map(|it| it.id);
+    state.derived.files.touched.extend(all);
+}
+
+/// Ends each entry: meters the kept files, and removes deleted images that have lost their last user.
+pub(crate) fn settle(state: &mut State) {
+    let mut touched = BTreeSet::new();
+    for (id, project) in std::mem::take(&mut state.derived.files.changed) {
+        let image = state.images.get(&id);
+        if !image.is_some_and(|it| it.is_billed() && it.spec.layer.is_none()) {
+            touched.insert(project);
+        }
+        if image.is_some_and(|it| it.deleted) && state.derived.files.users(id).next().is_none() {
+            image::forget(state, id);
+        }
+    }
+    touched.extend(std::mem::take(&mut state.derived.files.touched));
+    if version::of(state) < version::ACCOUNTING {
+        return;
+    }
+    for project in touched {
+        let subject = Subject::Kept(project);
+        match mib(state, project) {
+            0 => usage::close(state, subject, state.time, EndReason::DeleteRequested),
+            size => usage::hold(state, subject, project, nube_billing::IMAGE, size),
+        }
+    }
+}

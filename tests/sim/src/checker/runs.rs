@@ -1,0 +1,100 @@
+//! Compares the meter with what hosts really do (D12): a guest that executes is billed, for up to 30
+//! seconds after a stop or delete, and a guest that has ended is not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nube_agent::session::hub::TICK_MS;
+use nube_state::operation::moves;
+use nube_state::{DesiredState, Instance, State, version};
+use nube_types::limits::STOP_GRACE_MS;
+use nube_types::{InstanceId, TimestampMs};
+
+use super::hold;
+use crate::world::World;
+
+/// For so many ticks in a row, an agent whose reports are acknowledged may differ from the meter.
+const TICKS_MAX: u32 = 8;
+
+#[derive(Default)]
+pub struct Runs {
+    /// By agent: the time of its last tick, and its instances.
+    hosts: BTreeMap<usize, (u64, BTreeMap<InstanceId, Watched>)>,
+    liars: BTreeSet<usize>,
+}
+
+#[derive(Clone, Copy)]
+struct Watched {
+    /// When it was last seen with the desired state `running`.
+    wanted_at: TimestampMs,
+    wrong_ticks: u32,
+}
+
+/// Lost hosts, moves and spending limits have rules of their own.
+fn follows_its_host(state: &State, instance: &Instance) -> bool {
+    let account = state.accounts.get(&instance.project);
+    let node = state.nodes.get(&instance.node);
+    version::of(state) >= version::ACCOUNTING
+        && node.is_some_and(|it| it.reachable && !it.trust.gone)
+        && !account.is_some_and(|it| it.budget.is_some() || it.is_prepaid)
+        && moves::of_instance(state, instance.id).is_none()
+}
+
+impl World {
+    /// Call after each tick of an agent.
+    pub(crate) fn check_runs(&mut self, agent: usize) {
+        let (known, runs) = (&self.agents[agent], &mut self.check.runs);
+        runs.liars.extend(known.lies.then_some(agent));
+        let (ticked_ms, mut before) = runs.hosts.remove(&agent).unwrap_or_default();
+        if self.now_ms - ticked_ms > 2 * TICK_MS || runs.liars.contains(&agent) {
+            before.clear();
+        }
+        let hub = known.process.as_ref().map(|it| &it.hub);
+        // An agent reports only what its journal has taken.
+        let faults = &self.scenario.faults;
+        let is_heard = hub.is_some_and(|it| it.leader().is_some() && !it.awaits_acknowledgement())
+            && (self.calm || !(faults.failing_verbs || faults.full_host_disks));
+        let (state, mut now) = (self.check.reference.state(), BTreeMap::new());
+        for instance in state
+            .instances_on(known.node)
+            .filter(|it| follows_its_host(state, it))
+        {
+            let (id, is_wanted) = (instance.id, instance.desired == DesiredState::Running);
+            let last = before.get(&id);
+            let Some(wanted_at) = is_wanted
+                .then_some(state.time)
+                .or(last.map(|it| it.wanted_at))
+            else {
+                continue;
+            };
+            let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
+            let executes =
+                guest.is_some_and(|it| it.executes()) && !known.host.paused.contains(&id);
+            let is_metered = instance.is_metered(state);
+            let is_wrong = match executes {
+                true => !is_metered && state.time.since_ms(wanted_at) < STOP_GRACE_MS,
+                // A guest that reboots stays `running`.
+                false => is_metered && !is_wanted,
+            };
+            let wrong_ticks = match is_wrong && is_heard {
+                true => last.map_or(0, |it| it.wrong_ticks) + 1,
+                false => 0,
+            };
+            hold("D12", wrong_ticks <= TICKS_MAX, || {
+                format!("{id} executes: {executes}, is metered: {is_metered}; {instance:?}")
+            });
+            if executes && is_metered && !is_wanted {
+                self.check
+                    .marks
+                    .hit("a guest was billed while it shut down");
+            }
+            now.insert(
+                id,
+                Watched {
+                    wanted_at,
+                    wrong_ticks,
+                },
+            );
+        }
+        runs.hosts.insert(agent, (self.now_ms, now));
+    }
+}
