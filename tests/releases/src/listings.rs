@@ -199,8 +199,20 @@ fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) 
         _ if path.ends_with(".mtu") && *recorded == 1450 && *current == 1370 => {}
         // One hour after its deletion, an instance's name disappears from the bill.
         _ if is_billed_name(path) && recorded == "gone" && current == "" => {}
+        _ if is_corrected_quote(path, recorded, current) => {}
         _ => found.push(format!("{path} was {recorded}, is {current}")),
     }
+}
+
+/// 0.2.0 quoted list prices. The scenario has a discount of 10%, and caps `n1.large` at 45 a month.
+fn is_corrected_quote(path: &str, recorded: &Value, current: &Value) -> bool {
+    let is_quote =
+        path.ends_with(".price_nanos_per_hour") || path.ends_with(".price_nanos_per_month");
+    let (Ok(listed), Ok(quoted)) = (number(recorded), number(current)) else {
+        return false;
+    };
+    let is_capped = (listed, quoted) == (58_400_000_000, 45_000_000_000);
+    is_quote && (is_capped || (listed * 9).abs_diff(quoted * 10) < 10)
 }
 
 /// The least that a field of an open line can become. Its amount may include the rest of a minimum

@@ -483,7 +483,10 @@ fn placeholders(
         serde_json::json!({"minimum_seconds": 30, "prices": book["versions"][0]["prices"]});
     Ok([
         ("$image", image.to_string()),
-        ("$month", nube_harness::shell("date -u +%Y-%m")?),
+        (
+            "$month",
+            nube_harness::shell("date -u +%Y-%m")?.trim().to_owned(),
+        ),
         ("$prices", prices.to_string()),
         ("$receiver", receiver.local_addr()?.to_string()),
     ])
