@@ -1,5 +1,6 @@
 //! A web server that injects faults and records the requested ranges.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,22 +35,23 @@ pub fn serve(file: Vec<u8>, fault: Fault) -> (String, Asked) {
     let seen = Arc::clone(&asked);
     std::thread::spawn(move || {
         for (number, stream) in listener.incoming().flatten().enumerate() {
-            let range = answer(stream, &file, fault, number);
+            let range = range_of(&stream).expect("a request");
             let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-            seen.push(range.ok().flatten());
+            seen.push(range.clone());
+            drop(seen);
+            // The client hangs up on a response whose headers it refuses.
+            match answer(stream, range.as_deref(), &file, fault, number) {
+                Err(error) if [BrokenPipe, ConnectionReset].contains(&error.kind()) => {}
+                sent => sent.expect("a response"),
+            }
         }
     });
     (format!("http://{address}/disk.raw"), asked)
 }
 
-fn answer(
-    mut stream: TcpStream,
-    file: &[u8],
-    fault: Fault,
-    number: usize,
-) -> std::io::Result<Option<String>> {
+fn range_of(stream: &TcpStream) -> std::io::Result<Option<String>> {
     let mut range = None;
-    for line in BufReader::new(stream.try_clone()?).lines() {
+    for line in BufReader::new(stream).lines() {
         let line = line?;
         if line.is_empty() {
             break;
@@ -60,7 +62,17 @@ fn answer(
             range = Some(value.to_owned());
         }
     }
-    let start = range.as_deref().and_then(|range| {
+    Ok(range)
+}
+
+fn answer(
+    mut stream: TcpStream,
+    range: Option<&str>,
+    file: &[u8],
+    fault: Fault,
+    number: usize,
+) -> std::io::Result<()> {
+    let start = range.and_then(|range| {
         let from = range.strip_prefix("bytes=")?.strip_suffix('-')?;
         from.parse::<usize>().ok()
     });
@@ -101,6 +113,5 @@ fn answer(
     }
     write!(stream, "ETag: \"{tag}\"\r\nConnection: close\r\n\r\n")?;
     let cut = fault != Fault::None && number == 0;
-    stream.write_all(if cut { &rest[..rest.len() / 2] } else { rest })?;
-    Ok(range)
+    stream.write_all(if cut { &rest[..rest.len() / 2] } else { rest })
 }
