@@ -16,7 +16,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_source_info(true).include_imports(true);
     let descriptors = compiler.open_files(files()?)?.file_descriptor_set();
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("mutations.rs"), mutations(&descriptors))?;
+    std::fs::write(out.join("mutations.rs"), mutations(&compiler)?)?;
+    std::fs::write(out.join("rpc.rs"), rpcs(&compiler))?;
     std::fs::write(out.join("messages.rs"), messages(&descriptors))?;
     std::fs::write(out.join("callers.rs"), callers(&compiler)?)?;
     std::fs::write(out.join("watched.rs"), watched(&compiler)?)?;
@@ -146,27 +147,73 @@ fn messages(descriptors: &FileDescriptorSet) -> String {
     )
 }
 
-/// Generates an implementation of `Mutation` for each message that carries a request
-/// id.
-fn mutations(descriptors: &FileDescriptorSet) -> String {
+/// Implements `Mutation` for each message that has a request id.
+fn mutations(compiler: &Compiler) -> Result<String, String> {
+    let pool = compiler.descriptor_pool();
+    let option = pool.get_extension_by_name("nube.v1.labels_of");
+    let option = option.ok_or("caller.proto has no option `labels_of`")?;
     let mut code = String::new();
-    for file in &descriptors.file {
-        let module = module(file);
-        for message in &file.message_type {
-            if message
-                .field
-                .iter()
-                .any(|field| field.name() == "request_id")
-            {
-                code += &format!(
-                    "impl Mutation for {module}::{} {{
-                        fn take_request_id(&mut self) -> String {{
-                            std::mem::take(&mut self.request_id)
-                        }}
-                    }}\n",
-                    message.name()
-                );
+    let messages = pool.all_messages();
+    for message in messages.filter(|it| it.get_field_by_name("request_id").is_some()) {
+        let mut labels = String::new();
+        for field in message.fields() {
+            let options = field.options();
+            let kind = options.get_extension(&option);
+            if let Some(kind) = kind.as_str().filter(|it| !it.is_empty()) {
+                labels += &format!("({kind:?}, &mut self.{}),", field.name());
             }
+        }
+        code += &format!(
+            "impl Mutation for {}::{} {{
+                fn request_id(&mut self) -> &mut String {{ &mut self.request_id }}
+                fn labels(&mut self) -> Vec<(&'static str, &mut Labels)> {{ vec![{labels}] }}
+            }}\n",
+            module(message.parent_file().file_descriptor_proto()),
+            message.name()
+        );
+    }
+    Ok(code)
+}
+
+/// Implements `Rpc` for each unary method of the public API, and `Paged` for those with pages.
+fn rpcs(compiler: &Compiler) -> String {
+    let (pool, mut code) = (compiler.descriptor_pool(), String::new());
+    let services = pool.services().filter(|it| it.package_name() == "nube.v1");
+    let methods = services.flat_map(|it| it.methods().collect::<Vec<_>>());
+    for method in methods.filter(|it| !it.is_client_streaming() && !it.is_server_streaming()) {
+        let (name, input, output) = (method.name(), method.input(), method.output());
+        let (request, response) = (input.name(), output.name());
+        let (own, message) = if request == format!("{name}Request") {
+            (format!("v1::{request}"), "self")
+        } else {
+            code += &format!("pub struct {name}(pub v1::{request});\n");
+            (name.to_owned(), "&mut self.0")
+        };
+        code += &format!(
+            "impl Rpc for {own} {{
+                const PATH: &str = \"/{}/{name}\";
+                type Request = v1::{request};
+                type Response = v1::{response};
+                fn message(&mut self) -> &mut Self::Request {{ {message} }}
+            }}\n",
+            method.parent_service().full_name()
+        );
+        let list = output.fields().find(|it| it.is_list());
+        let is_paged = ["page_size", "page_token"].map(|it| input.get_field_by_name(it).is_some());
+        if let (Some(list), [true, true]) = (list, is_paged) {
+            let (kind, list) = (list.kind(), list.name());
+            let item = kind.as_message().map(|it| it.name()).unwrap_or_default();
+            code += &format!(
+                "impl Paged for {own} {{
+                    type Item = v1::{item};
+                    fn set_page(&mut self, size: u32, token: String) {{
+                        (self.page_size, self.page_token) = (size, token);
+                    }}
+                    fn page(it: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String) {{
+                        (&mut it.{list}, &mut it.next_page_token)
+                    }}
+                }}\n"
+            );
         }
     }
     code

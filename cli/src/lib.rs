@@ -8,9 +8,6 @@
 //! Prices, placement and refusals come from the controllers. Logic that another client would
 //! need belongs in `nube_client` or `nube_present`.
 
-#[macro_use(call, pages)]
-extern crate nube_client;
-
 mod args;
 mod client;
 mod commands;

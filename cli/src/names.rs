@@ -21,7 +21,7 @@ pub async fn of(global: &Global, kind: &str) -> Vec<String> {
     let (Some(list), Ok(client)) = (List::of(kind), crate::client::open(&global)) else {
         return Vec::new();
     };
-    let names = client.call("list", |link| list.names(link, NAMES_MAX));
+    let names = client.retry("list", |link| list.names(link, NAMES_MAX));
     let names = tokio::time::timeout(PATIENCE, names).await;
     names.ok().and_then(Result::ok).unwrap_or_default()
 }

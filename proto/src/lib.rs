@@ -10,6 +10,7 @@ pub mod hardware;
 pub mod host;
 pub mod image;
 pub mod machine;
+pub mod rpc;
 mod unary;
 
 /// The public API.
@@ -34,15 +35,6 @@ pub mod peer {
     }
 }
 
-/// A message that asks for a change. Its request id makes it safe to send it again.
-pub trait Mutation: prost::Message {
-    /// Takes the request id out of the message. What is left are the parameters, which
-    /// must be equal in a repeated request.
-    fn take_request_id(&mut self) -> String;
-}
-
-// `build.rs` implements `Mutation` for each message that has a `request_id`.
-include!(concat!(env!("OUT_DIR"), "/mutations.rs"));
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 include!(concat!(env!("OUT_DIR"), "/callers.rs"));
 include!(concat!(env!("OUT_DIR"), "/watched.rs"));

@@ -66,6 +66,19 @@ where
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
 }
 
+/// Calls the method at `path` with an encoded request.
+pub async fn send<T>(link: T, path: &'static str, request: Bytes) -> Result<Response<Bytes>, Status>
+where
+    T: GrpcService<Body, Error: Into<StdError>>,
+    T::ResponseBody: HttpBody<Error: Into<StdError>> + Send + 'static,
+{
+    let mut grpc = client::Grpc::new(link);
+    let not_ready = |error: T::Error| Status::unknown(format!("not ready: {}", error.into()));
+    grpc.ready().await.map_err(not_ready)?;
+    let path = http::uri::PathAndQuery::from_static(path);
+    grpc.unary(Request::new(request), path, Raw).await
+}
+
 type Reply = BoxFuture<Response<Bytes>, Status>;
 
 pub struct Method(Box<dyn FnMut(Request<Bytes>) -> Reply + Send>);

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::{escape, role, scope, time};
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
     CreateAccessKeyResponse, DeleteAccessKeyRequest, ListAccessKeysRequest, ListAccessKeysResponse,
@@ -25,7 +24,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Create(args) => create(app, &client, args).await,
         Verb::List => {
             let request = ListAccessKeysRequest::default();
-            let all = pages!(client, "list access keys", AccessKeyServiceClient.list_access_keys(request) -> access_keys);
+            let all = client.all("list access keys", request).await?;
             let table = |style| table(style, &all.access_keys, now_ms());
             app.output.message(&all, table)
         }
@@ -36,11 +35,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                     request_id: client.request_id(),
                     access_key,
                 };
-                confirmed.access_keys.push(call!(
-                    client,
-                    "confirm access key",
-                    AccessKeyServiceClient.confirm_access_key(request)
-                )?);
+                confirmed
+                    .access_keys
+                    .push(client.call("confirm access key", request).await?);
             }
             let table = |style| table(style, &confirmed.access_keys, now_ms());
             app.output.message(&confirmed, table)
@@ -50,11 +47,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 access_key: access_key.clone(),
             };
-            let done = call!(
-                client,
-                "delete access key",
-                AccessKeyServiceClient.delete_access_key(request)
-            )?;
+            let done = client.call("delete access key", request).await?;
             let key = escape(&access_key);
             app.output.message(&done, |_| {
                 format!("deleted {key}: refused from now on, its open streams end within 5 s\n")
@@ -79,11 +72,7 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
         role: role as i32,
         ttl_seconds: args.ttl.as_secs(),
     };
-    let made: CreateAccessKeyResponse = call!(
-        client,
-        "create access key",
-        AccessKeyServiceClient.create_access_key(request)
-    )?;
+    let made: CreateAccessKeyResponse = client.call("create access key", request).await?;
     let key = made.access_key.clone().unwrap_or_default();
     if made.token.is_empty() {
         let text = "the answer with the secret was lost, and it is not stored";

@@ -5,7 +5,6 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{escape, money, or_dash, time};
-use nube_proto::v1::address_service_client::AddressServiceClient;
 use nube_proto::v1::{
     AddAddressPoolRequest, Address, AddressPool, AllocateAddressRequest, AssociateAddressRequest,
     DisassociateAddressRequest, GetAddressRequest, ListAddressPoolsRequest, ListAddressesRequest,
@@ -23,30 +22,26 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let held = match verb {
         Verb::Allocate { name } => {
             let name = name.unwrap_or_default();
-            let request = AllocateAddressRequest { request_id, name };
-            call!(
-                client,
-                "allocate address",
-                AddressServiceClient.allocate_address(request)
-            )?
+            let request = AllocateAddressRequest {
+                request_id,
+                name,
+                ..Default::default()
+            };
+            client.call("allocate address", request).await?
         }
         Verb::List(filter) => {
             let request = ListAddressesRequest {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list addresses", AddressServiceClient.list_addresses(request) -> addresses);
+            let all = client.all("list addresses", request).await?;
             return app
                 .output
                 .message(&all, |style| table(style, &all.addresses));
         }
         Verb::Show { address } => {
             let request = GetAddressRequest { address };
-            call!(
-                client,
-                "show address",
-                AddressServiceClient.get_address(request)
-            )?
+            client.call("show address", request).await?
         }
         Verb::Associate {
             address,
@@ -59,22 +54,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 instance,
                 r#move: take,
             };
-            call!(
-                client,
-                "associate address",
-                AddressServiceClient.associate_address(request)
-            )?
+            client.call("associate address", request).await?
         }
         Verb::Disassociate { address } => {
             let request = DisassociateAddressRequest {
                 request_id,
                 address,
             };
-            call!(
-                client,
-                "disassociate address",
-                AddressServiceClient.disassociate_address(request)
-            )?
+            client.call("disassociate address", request).await?
         }
         Verb::Release { address } => return release(app, &client, address).await,
         Verb::Pool(verb) => return pool(app, &client, verb).await,
@@ -88,11 +75,7 @@ async fn release(app: &App, client: &Client, address: String) -> Result<()> {
         request_id: client.request_id(),
         address,
     };
-    let done = call!(
-        client,
-        "release address",
-        AddressServiceClient.release_address(request)
-    )?;
+    let done = client.call("release address", request).await?;
     app.output.message(&done, |_| say)
 }
 
@@ -105,11 +88,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
         }
         Pool::List => {
             let request = ListAddressPoolsRequest {};
-            let all = call!(
-                client,
-                "list address pools",
-                AddressServiceClient.list_address_pools(request)
-            )?;
+            let all = client.call("list address pools", request).await?;
             app.output
                 .message(&all, |style| pool_table(style, &all.pools))
         }
@@ -119,11 +98,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
                 request_id: client.request_id(),
                 cidr,
             };
-            let done = call!(
-                client,
-                "remove address pool",
-                AddressServiceClient.remove_address_pool(request)
-            )?;
+            let done = client.call("remove address pool", request).await?;
             app.output.message(&done, |_| say)
         }
     }
@@ -135,11 +110,7 @@ pub async fn add_pool(client: &Client, cidr: String) -> Result<AddressPool> {
         request_id: client.request_id(),
         cidr,
     };
-    call!(
-        client,
-        "add address pool",
-        AddressServiceClient.add_address_pool(request)
-    )
+    client.call("add address pool", request).await
 }
 
 fn table(style: Style, addresses: &[Address]) -> String {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nube_client::Client;
 use nube_client::error::{Exit, Result};
 use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
-use nube_proto::v1::backup_service_client::BackupServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     Backup, BackupSchedule, BackupSource, CreateBackupRequest, DeleteBackupRequest,
     DeleteBackupScheduleRequest, GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest,
@@ -69,11 +69,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 backup: backup.name,
             };
-            let done = call!(
-                client,
-                "delete backup",
-                BackupServiceClient.delete_backup(request)
-            )?;
+            let done = client.call("delete backup", request).await?;
             app.output.message(&done, |_| say)
         }
         Verb::Schedule {
@@ -85,7 +81,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Unschedule(source) => unschedule(app, &client, source.into()).await,
         Verb::Schedules => {
             let request = ListBackupSchedulesRequest::default();
-            let all = pages!(client, "list backup schedules", BackupServiceClient.list_backup_schedules(request) -> schedules);
+            let all = client.all("list backup schedules", request).await?;
             app.output
                 .message(&all, |style| schedules(style, &all.schedules))
         }
@@ -106,12 +102,9 @@ pub async fn create(
         source: Some(source),
         name: take.name.unwrap_or_default(),
         all_disks,
+        ..Default::default()
     };
-    let mut one = [call!(
-        client,
-        "back up",
-        BackupServiceClient.create_backup(request)
-    )?];
+    let mut one = [client.call("back up", request).await?];
     if !instance.is_empty() && !all_disks {
         volume::warn_of_left_out(client, &instance, "backup").await;
     }
@@ -147,11 +140,7 @@ fn parts(backup: &Backup) -> String {
 
 async fn get(client: &Client, backup: String) -> Result<Backup> {
     let request = GetBackupRequest { backup };
-    call!(
-        client,
-        "show backup",
-        BackupServiceClient.get_backup(request)
-    )
+    client.call("show backup", request).await
 }
 
 async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) -> Result<()> {
@@ -159,8 +148,7 @@ async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) 
         labels,
         ..Default::default()
     };
-    let mut all =
-        pages!(client, "list backups", BackupServiceClient.list_backups(request) -> backups);
+    let mut all = client.all("list backups", request).await?;
     if source != BackupSource::default() {
         let was_its = |backup: &Backup| was_named(backup, &source);
         let ids = match disk_ids(client, &source).await {
@@ -202,12 +190,9 @@ async fn verify(app: &App, client: &Client, backup: String) -> Result<()> {
     let track = progress.track(&backup);
     track.doing("verifying");
     let request = GetBackupRequest { backup };
-    let attempt = |link| {
-        let request = request.clone();
-        async move { BackupServiceClient::new(link).verify_backup(request).await }
-    };
     let backup = client
-        .call_slow("verify backup", VERIFY_MAX, attempt)
+        .slow(VERIFY_MAX)
+        .call("verify backup", rpc::VerifyBackup(request))
         .await?;
     drop(track);
     let say = format!("backup {} is intact\n", escape(&backup.name));
@@ -230,11 +215,7 @@ async fn schedule(
         keep,
         all_disks,
     };
-    let set = call!(
-        client,
-        "schedule backups",
-        BackupServiceClient.set_backup_schedule(request)
-    )?;
+    let set = client.call("schedule backups", request).await?;
     if !instance.is_empty() && !all_disks {
         volume::warn_of_left_out(client, &instance, "schedule").await;
     }
@@ -248,11 +229,7 @@ async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<
         request_id: client.request_id(),
         source: Some(source),
     };
-    let done = call!(
-        client,
-        "end backup schedule",
-        BackupServiceClient.delete_backup_schedule(request)
-    )?;
+    let done = client.call("end backup schedule", request).await?;
     let say = format!("{disk} has no backup schedule now; its backups stay\n");
     app.output.message(&done, |_| say)
 }

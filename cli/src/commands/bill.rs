@@ -6,10 +6,7 @@ mod view;
 
 use nube_client::Client;
 use nube_client::error::{Exit, Result};
-use nube_proto::v1::billing_service_client::BillingServiceClient;
-use nube_proto::v1::{
-    Bill, ExplainBillLineRequest, GetBillRequest, ListUsageRequest, ListUsageResponse,
-};
+use nube_proto::v1::{Bill, ExplainBillLineRequest, GetBillRequest, ListUsageRequest};
 
 use self::args::{Bill as Args, BillVerb};
 use super::App;
@@ -45,7 +42,9 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
         }
         Some(BillVerb::Verify) => return verify(app, &client).await,
         Some(BillVerb::Usage) => {
-            let usage = usage_all(&client).await?;
+            let usage = client
+                .all("bill usage", ListUsageRequest::default())
+                .await?;
             let csv = || view::usage_csv(&usage);
             let table = |style| view::usage(style, &usage);
             app.output.spreadsheet(&usage, csv, table)?;
@@ -56,24 +55,12 @@ pub async fn run(app: &App, args: Args) -> Result<u8> {
 
 /// An empty request returns the current month so far.
 pub async fn get(client: &Client, request: GetBillRequest) -> Result<Bill> {
-    let get = |channel| {
-        let request = request.clone();
-        async move { BillingServiceClient::new(channel).get_bill(request).await }
-    };
-    client.call("bill", get).await
+    client.call("bill", request).await
 }
 
 async fn explain(app: &App, client: &Client, line_id: String) -> Result<()> {
     let request = ExplainBillLineRequest { line_id };
-    let explain = |channel| {
-        let request = request.clone();
-        async move {
-            BillingServiceClient::new(channel)
-                .explain_bill_line(request)
-                .await
-        }
-    };
-    let explanation = client.call("bill explain", explain).await?;
+    let explanation = client.call("bill explain", request).await?;
     app.output
         .message(&explanation, |style| view::explanation(style, &explanation))
 }
@@ -89,26 +76,4 @@ async fn verify(app: &App, client: &Client) -> Result<u8> {
         output::progress::warn("the bill is not exact");
     }
     Ok(Exit::Failed.code())
-}
-
-async fn usage_all(client: &Client) -> Result<ListUsageResponse> {
-    let mut merged = ListUsageResponse::default();
-    loop {
-        let request = ListUsageRequest {
-            page_size: nube_types::limits::PAGE_SIZE_MAX,
-            page_token: std::mem::take(&mut merged.next_page_token),
-        };
-        let list = |channel| {
-            let request = request.clone();
-            async move { BillingServiceClient::new(channel).list_usage(request).await }
-        };
-        let page = client.call("bill usage", list).await?;
-        merged.intervals.extend(page.intervals);
-        merged.as_of_ms = page.as_of_ms;
-        merged.revision = page.revision;
-        merged.next_page_token = page.next_page_token;
-        if merged.next_page_token.is_empty() {
-            return Ok(merged);
-        }
-    }
 }

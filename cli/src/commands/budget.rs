@@ -5,7 +5,6 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::budget::{in_force, or_warnings, runway, threshold};
-use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
 use nube_proto::v1::{
     AddCreditRequest, Budget, BudgetAction, BudgetThreshold, GetBudgetRequest,
     ListAccountsResponse, SetBudgetRequest, SetPrepaidRequest,
@@ -72,7 +71,7 @@ pub async fn credit(app: &App, verb: Credit) -> Result<()> {
             note: args.note.unwrap_or_default(),
             deleted_project_id: deleted.unwrap_or_default(),
         };
-        call!(client, "credit", Service.add_credit(request))
+        client.call("credit", request).await
     };
     let budget = match verb {
         Credit::Show => get(&client).await?,
@@ -91,19 +90,19 @@ pub async fn credit(app: &App, verb: Credit) -> Result<()> {
                 request_id,
                 prepaid,
             };
-            call!(client, "credit", Service.set_prepaid(request))?
+            client.call("credit", request).await?
         }
     };
     app.output.message(&budget, |style| view(style, &budget))
 }
 
 async fn get(client: &Client) -> Result<Budget> {
-    call!(client, "budget", Service.get_budget(GetBudgetRequest {}))
+    client.call("budget", GetBudgetRequest {}).await
 }
 
 async fn set(client: &Client, mut request: SetBudgetRequest) -> Result<Budget> {
     request.request_id = client.request_id();
-    call!(client, "budget", Service.set_budget(request))
+    client.call("budget", request).await
 }
 
 fn table(style: Style, all: &ListAccountsResponse) -> String {

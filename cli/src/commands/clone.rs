@@ -4,7 +4,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_present::text::escape;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{CloneInstanceRequest, Instance, InstanceKind};
 
 use super::{App, identity, image, launch};
@@ -20,16 +19,12 @@ pub async fn run(app: &App, args: Clone) -> Result<()> {
         count: args.count,
         instance_type: args.instance_type.unwrap_or_default(),
         incremental: true,
+        ..Default::default()
     };
-    let clone = |channel| {
-        let request = request.clone();
-        async move {
-            InstanceServiceClient::new(channel)
-                .clone_instance(request)
-                .await
-        }
-    };
-    let answer = client.call_slow("clone", COPY_ATTEMPT_MAX, clone).await?;
+    let answer = client
+        .slow(COPY_ATTEMPT_MAX)
+        .call("clone", request.clone())
+        .await?;
     super::volume::warn_of_left_out(&client, &request.instance, "clone").await;
     if let Some(text) = answer.instances.first().and_then(launch::no_key) {
         crate::output::progress::warn(&text);

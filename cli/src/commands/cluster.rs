@@ -54,12 +54,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::TransferLeader { member } => {
             let client = app.client()?;
             let request = TransferLeadershipRequest { member_id: member };
-            let transfer = |channel| async move {
-                ClusterServiceClient::new(channel)
-                    .transfer_leadership(request)
-                    .await
-            };
-            let done = client.call("transfer leadership", transfer).await?;
+            let done = client.call("transfer leadership", request).await?;
             let say = |_| format!("controller {member} leads\n");
             app.output.message(&done, say)
         }
@@ -80,22 +75,15 @@ async fn confirm_clock(app: &App, confirm: Confirm) -> Result<()> {
     let request = ConfirmClockRequest {
         request_id: client.request_id(),
     };
-    let done = call!(
-        client,
-        "confirm clock",
-        ClusterServiceClient.confirm_clock(request)
-    )?;
+    let done = client.call("confirm clock", request).await?;
     app.output
         .message(&done, |_| format!("cluster time {now} is confirmed\n"))
 }
 
 pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
-    let get = |channel| async move {
-        ClusterServiceClient::new(channel)
-            .get_cluster(GetClusterRequest { stale })
-            .await
-    };
-    client.call("cluster status", get).await
+    client
+        .call("cluster status", GetClusterRequest { stale })
+        .await
 }
 
 /// Whether the cluster is about to raise its version, as a new one does after its first entry.

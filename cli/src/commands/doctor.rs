@@ -1,6 +1,6 @@
 //! `doctor`: checks this host and the cluster, and suggests fixes.
 //!
-//! `nube_client::survey` and `machine` collect facts about the controllers and this host. Pure
+//! `nube_report::survey` and `machine` collect facts about the controllers and this host. Pure
 //! functions in `nube_present::health` and `host` turn them into checks.
 
 pub mod args;
@@ -58,11 +58,12 @@ pub fn view(style: Style, checks: &[Check]) -> String {
 #[cfg(test)]
 mod test;
 
+use nube_client::Client;
 use nube_client::error::Result;
-use nube_client::{Client, survey};
 use nube_os::firewall::FORWARDING;
 use nube_present::health::{Check, Verdict};
 use nube_present::text::{escape, plural};
+use nube_report::survey;
 
 use self::args::Doctor;
 use super::App;

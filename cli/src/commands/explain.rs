@@ -5,7 +5,7 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::placement::{chosen, fitting, host_name};
 use nube_present::text::{escape, or_dash};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{GetInstanceRequest, PlacementExplanation};
 
 use super::App;
@@ -26,11 +26,7 @@ pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanati
         with_user_data_state: false,
         with_boot_state: false,
     };
-    call!(
-        client,
-        "explain",
-        InstanceServiceClient.explain_instance(request)
-    )
+    client.call("explain", rpc::ExplainInstance(request)).await
 }
 
 pub fn view(style: Style, placement: &PlacementExplanation) -> String {

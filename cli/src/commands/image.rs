@@ -14,7 +14,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::image::{boot, consistency, sharing};
 use nube_present::text::{amount_mib, enum_word, escape, mib, money, or_dash, time};
-use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, GetImageRequest, Image,
     ListImagesRequest, ListImagesResponse, UserDataSupport,
@@ -110,21 +109,14 @@ pub async fn create(
         name,
         instance,
         version,
+        ..Default::default()
     };
-    let create = |channel| {
-        let request = request.clone();
-        async move { ImageServiceClient::new(channel).create_image(request).await }
-    };
-    client.call_slow("create image", CREATE_MAX, create).await
+    client.slow(CREATE_MAX).call("create image", request).await
 }
 
 pub async fn get(client: &Client, image: String) -> Result<Image> {
     let request = GetImageRequest { image };
-    let get = |channel| {
-        let request = request.clone();
-        async move { ImageServiceClient::new(channel).get_image(request).await }
-    };
-    client.call("show image", get).await
+    client.call("show image", request).await
 }
 
 async fn list_all(client: &Client, labels: Labels) -> Result<ListImagesResponse> {
@@ -132,7 +124,7 @@ async fn list_all(client: &Client, labels: Labels) -> Result<ListImagesResponse>
         labels,
         ..Default::default()
     };
-    Ok(pages!(client, "list images", ImageServiceClient.list_images(request) -> images))
+    client.all("list images", request).await
 }
 
 async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -> Result<()> {
@@ -141,11 +133,7 @@ async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -
         image: image.clone(),
         all_versions,
     };
-    let delete = |channel| {
-        let request = request.clone();
-        async move { ImageServiceClient::new(channel).delete_image(request).await }
-    };
-    let done = client.call("delete image", delete).await?;
+    let done = client.call("delete image", request).await?;
     let say = |_| format!("deleted {}\n", escape(&image));
     app.output.message(&done, say)
 }

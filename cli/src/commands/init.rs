@@ -11,10 +11,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_os::process::quietly;
 use nube_proto::v1::{JoinRole, Node, NodeCeiling, NodeState};
 use nube_types::Name;
@@ -41,7 +42,6 @@ const PARTS: [(&str, &str); 3] = [
 const BEYOND: &str = "203.0.113.1:9";
 /// The agent may spend a minute on its KVM probe.
 const READY: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(300);
 
 fn home(name: &str) -> PathBuf {
     Path::new(HOME).join(name)
@@ -251,7 +251,7 @@ async fn own_node(client: &Client) -> Result<Option<Node>> {
 }
 
 async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
-    let begun = Instant::now();
+    let mut waiter = Waiter::new(READY);
     loop {
         let error = match poll().await {
             Ok(Some(found)) => return Ok(found),
@@ -266,10 +266,9 @@ async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) ->
             Err(error) if error.exit() == Exit::Unavailable => error,
             Err(error) => return Err(error),
         };
-        if begun.elapsed() > READY {
+        if !waiter.again().await {
             return Err(service.explain(error));
         }
-        tokio::time::sleep(POLL).await;
     }
 }
 

@@ -9,8 +9,7 @@ use nube_client::instance::{PowerAction, ask};
 use nube_client::{Client, wait};
 use nube_present::instance::{is_paused, key_state, size_line, state_line, user_data_line};
 use nube_present::text::{age, enum_word, escape, kind_word, mib, money, or_dash, time};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeInstanceRequest, GetInstanceRequest, HostFailurePolicy, Instance, InstanceState,
     ListInstancesRequest, ListInstancesResponse, ListVolumesRequest, SshKeyState, Volume,
@@ -30,8 +29,7 @@ pub async fn list(app: &App, args: List) -> Result<()> {
         state: args.state.unwrap_or_default().into(),
         ..Default::default()
     };
-    let mut all =
-        pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances);
+    let mut all = client.all("list", request).await?;
     sort(&mut all.instances, args.sort);
     let table = |style| list_table(style, &all.instances, now_ms());
     app.output.message(&all, table)
@@ -60,7 +58,7 @@ pub async fn list_all(
         include_deleted,
         ..Default::default()
     };
-    Ok(pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances))
+    client.all("list", request).await
 }
 
 pub async fn show(app: &App, args: Show) -> Result<()> {
@@ -73,7 +71,7 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
     if args.user_data {
         return user_data(app, &client, request).await;
     }
-    let instance = call!(client, "show", InstanceServiceClient.get_instance(request))?;
+    let instance = client.call("show", request).await?;
     let volumes = match app.output.for_people() && !instance.volume_ids.is_empty() {
         true => volumes_of(&client, &instance).await?,
         false => Vec::new(),
@@ -84,7 +82,7 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
 
 /// A pipe gets the exact bytes, and a terminal no control characters.
 async fn user_data(app: &App, client: &Client, request: GetInstanceRequest) -> Result<()> {
-    let got = call!(client, "show", InstanceServiceClient.get_user_data(request))?;
+    let got = client.call("show", rpc::GetUserData(request)).await?;
     if app.output.for_people() && !app.output.style().terminal {
         return print_bytes(&got.data);
     }
@@ -99,10 +97,7 @@ async fn volumes_of(client: &Client, instance: &Instance) -> Result<Vec<Volume>>
         instance: instance.id.clone(),
         ..Default::default()
     };
-    Ok(
-        pages!(client, "list volumes", VolumeServiceClient.list_volumes(request) -> volumes)
-            .volumes,
-    )
+    Ok(client.all("list volumes", request).await?.volumes)
 }
 
 pub async fn get(client: &Client, name: &str) -> Result<Instance> {
@@ -111,15 +106,7 @@ pub async fn get(client: &Client, name: &str) -> Result<Instance> {
         with_user_data_state: false,
         with_boot_state: false,
     };
-    let get = |channel| {
-        let request = request.clone();
-        async move {
-            InstanceServiceClient::new(channel)
-                .get_instance(request)
-                .await
-        }
-    };
-    client.call("show", get).await
+    client.call("show", request).await
 }
 
 /// `start`, `stop`, `reboot`, `delete`: one mutation per name.

@@ -5,7 +5,6 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{escape, kind_word, mib, money};
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient as Service;
 use nube_proto::v1::{
     CreateInstanceTypeRequest, InstanceKind, InstanceType, ListInstanceTypesRequest,
     SetInstanceTypeAliasRequest, SetInstanceTypeRetiredRequest,
@@ -24,7 +23,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = ListInstanceTypesRequest {
                 include_retired: all,
             };
-            let all = call!(client, "list types", Service.list_instance_types(request))?;
+            let all = client.call("list types", request).await?;
             let table = |style| table(style, &all.instance_types);
             return app.output.message(&all, table);
         }
@@ -44,7 +43,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 disk_iops: args.disk_iops.unwrap_or_default(),
                 disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),
             };
-            call!(client, "create type", Service.create_instance_type(request))?
+            client.call("create type", request).await?
         }
         Verb::Alias { alias, name } => return set_alias(app, &client, alias, name).await,
         Verb::Unalias { alias } => return set_alias(app, &client, alias, String::new()).await,
@@ -54,7 +53,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 name,
                 retired,
             };
-            call!(client, "type", Service.set_instance_type_retired(request))?
+            client.call("type", request).await?
         }
     };
     let table = |style| table(style, std::slice::from_ref(&size));
@@ -72,7 +71,7 @@ async fn set_alias(app: &App, client: &Client, alias: String, name: String) -> R
         alias,
         name,
     };
-    let done = call!(client, "alias", Service.set_instance_type_alias(request))?;
+    let done = client.call("alias", request).await?;
     app.output.message(&done, |_| escape(&text))
 }
 

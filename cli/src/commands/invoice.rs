@@ -9,7 +9,6 @@ use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
 use nube_present::text::{escape, or_dash, time};
 use nube_present::{invoice as document, json};
-use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
 use nube_proto::v1::{
     CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest, GetInvoiceRequest, Invoice,
     InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetInvoicePaidRequest,
@@ -48,7 +47,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 number,
                 paid: !undo,
             };
-            let invoice = call!(client, "invoice", Service.set_invoice_paid(request))?;
+            let invoice = client.call("invoice", request).await?;
             let table = |style| table(style, std::slice::from_ref(&invoice));
             app.output.message(&invoice, table)
         }
@@ -58,7 +57,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 escape(&month)
             );
             let request = CloseMonthRequest { request_id, month };
-            let details = call!(client, "invoice", Service.close_month(request))?;
+            let details = client.call("invoice", request).await?;
             app.output.message(&details, |_| text)
         }
         Verb::Seller(args) => details::seller(app, &client, args).await,
@@ -83,7 +82,7 @@ pub async fn list(
         all_projects,
         ..ListInvoicesRequest::default()
     };
-    Ok(pages!(client, "list invoices", Service.list_invoices(request) -> invoices))
+    client.all("list invoices", request).await
 }
 
 async fn get(client: &Client, invoice: String) -> Result<Invoice> {
@@ -92,7 +91,7 @@ async fn get(client: &Client, invoice: String) -> Result<Invoice> {
         Some(subject) if subject.kind == "invoice" => error.hint("see `cloudctl invoice list`"),
         _ => error,
     };
-    call!(client, "invoice", Service.get_invoice(request)).map_err(hint)
+    client.call("invoice", request).await.map_err(hint)
 }
 
 async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
@@ -108,7 +107,7 @@ async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
         reason: args.reason,
         reissue: args.reissue,
     };
-    let new = call!(client, "credit", Service.credit_invoice(request))?;
+    let new = client.call("credit", request).await?;
     app.output
         .message(&new, |style| table(style, &new.invoices))
 }
@@ -120,7 +119,7 @@ async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
             invoice,
             page_token,
         };
-        call!(client, "invoice", Service.export_invoice_usage(request))
+        client.call("invoice", request).await
     };
     let mut all = page(String::new()).await?;
     while !all.next_page_token.is_empty() {
@@ -147,7 +146,7 @@ async fn download(client: &Client, args: Download) -> Result<()> {
                 |path: &PathBuf| std::fs::read(path).context(format!("`{}`", path.display()));
             let font = args.font.as_ref().map(read).transpose()?;
             (
-                nube_client::invoice::pdf(invoice.clone(), font).await?,
+                nube_report::invoice::pdf(invoice.clone(), font).await?,
                 ".pdf",
             )
         }

@@ -2,7 +2,6 @@
 
 use clap::{Args, ValueEnum};
 use nube_client::error::{Error, Result};
-use nube_proto::v1::label_service_client::LabelServiceClient;
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
 use nube_types::{Labels, label};
 
@@ -70,7 +69,7 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
     let (kind, resource) = (kind.get_name().replace('-', "_"), args.resource);
     let now = if args.edits.is_empty() {
         let request = GetLabelsRequest { kind, resource };
-        call!(client, "label", LabelServiceClient.get_labels(request))?
+        client.call("label", request).await?
     } else {
         let (labels, remove) = merge(args.edits)?;
         let request = SetLabelsRequest {
@@ -81,7 +80,7 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
             remove,
             if_revision: args.if_revision.unwrap_or_default(),
         };
-        call!(client, "label", LabelServiceClient.set_labels(request))?
+        client.call("label", request).await?
     };
     app.output.message(&now, |style| {
         let mut table = Table::new(style, &["KEY", "VALUE"]);

@@ -13,8 +13,6 @@ use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::text::{money, plural};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::subnet_service_client::SubnetServiceClient;
 use nube_proto::v1::{
     DiskFormat, GetSubnetRequest, HostFailurePolicy, Instance, InstanceKind, InstanceStage,
     InstanceState, IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse,
@@ -42,15 +40,11 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
         Some(source) => relaunch::prepare(&client, source, &mut request).await?,
         None => Vec::new(),
     };
-    let launch = |channel| {
-        let request = request.clone();
-        async move {
-            InstanceServiceClient::new(channel)
-                .launch_instances(request)
-                .await
-        }
-    };
-    let answer = match client.call_slow("launch", LAUNCH_ATTEMPT_MAX, launch).await {
+    let answer = match client
+        .slow(LAUNCH_ATTEMPT_MAX)
+        .call("launch", request)
+        .await
+    {
         Ok(answer) => answer,
         Err(error) if restored.is_empty() => return Err(suggest(error)),
         Err(error) => {
@@ -83,12 +77,7 @@ async fn unroutable(client: &Client, new: &Instance) -> Option<String> {
         network: new.network_id.clone(),
     };
     // The launch has succeeded, so a failure here must not fail the command.
-    let subnet = call!(
-        client,
-        "show subnet",
-        SubnetServiceClient.get_subnet(request)
-    )
-    .ok()?;
+    let subnet = client.call("show subnet", request).await.ok()?;
     (!subnet.has_internet).then(|| {
         format!(
             "{address} is billed but unreachable, because subnet `{}` has no route to the internet; \

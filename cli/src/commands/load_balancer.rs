@@ -6,7 +6,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::load_balancer::{health_check, healthy, listeners};
 use nube_present::text::{escape, or_dash, time};
-use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
     ListLoadBalancersRequest, LoadBalancer, SetTargetDrainingRequest,
@@ -22,28 +21,20 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let balancer = match verb {
         Verb::Create(args) => {
             let request = request(&client, args);
-            call!(
-                client,
-                "create load balancer",
-                LoadBalancerServiceClient.create_load_balancer(request)
-            )?
+            client.call("create load balancer", request).await?
         }
         Verb::List(filter) => {
             let request = ListLoadBalancersRequest {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list load balancers", LoadBalancerServiceClient.list_load_balancers(request) -> load_balancers);
+            let all = client.all("list load balancers", request).await?;
             let balancers = &all.load_balancers;
             return app.output.message(&all, |style| table(style, balancers));
         }
         Verb::Show { load_balancer } => {
             let request = GetLoadBalancerRequest { load_balancer };
-            call!(
-                client,
-                "show load balancer",
-                LoadBalancerServiceClient.get_load_balancer(request)
-            )?
+            client.call("show load balancer", request).await?
         }
         Verb::Drain(target) => drain(&client, target, true).await?,
         Verb::Undrain(target) => drain(&client, target, false).await?,
@@ -53,11 +44,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 load_balancer,
             };
-            let done = call!(
-                client,
-                "delete load balancer",
-                LoadBalancerServiceClient.delete_load_balancer(request)
-            )?;
+            let done = client.call("delete load balancer", request).await?;
             return app.output.message(&done, |_| say);
         }
     };
@@ -78,6 +65,7 @@ fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
             threshold: args.health_threshold.unwrap_or_default(),
         }),
         elastic_address: args.address.unwrap_or_default(),
+        ..Default::default()
     }
 }
 
@@ -88,11 +76,7 @@ async fn drain(client: &Client, target: Target, draining: bool) -> Result<LoadBa
         instance: target.instance,
         draining,
     };
-    call!(
-        client,
-        "drain target",
-        LoadBalancerServiceClient.set_target_draining(request)
-    )
+    client.call("drain target", request).await
 }
 
 fn table(style: Style, balancers: &[LoadBalancer]) -> String {

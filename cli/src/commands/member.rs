@@ -3,7 +3,7 @@
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{shell_word, time};
-use nube_proto::v1::cluster_service_client::ClusterServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeMemberRequest, CreateJoinTokenRequest, CreateJoinTokenResponse, JoinRole, NodeCeiling,
 };
@@ -34,11 +34,7 @@ pub async fn token(
         name: name.to_owned(),
         ceiling,
     };
-    call!(
-        client,
-        "make a join token",
-        ClusterServiceClient.create_join_token(request)
-    )
+    client.call("make a join token", request).await
 }
 
 fn view(token: &CreateJoinTokenResponse, role: JoinRole) -> String {
@@ -66,30 +62,18 @@ fn change(client: &Client, member_id: u64) -> ChangeMemberRequest {
 
 pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     let request = change(client, member);
-    let remove = |channel| {
-        let request = request.clone();
-        async move {
-            ClusterServiceClient::new(channel)
-                .remove_member(request)
-                .await
-        }
-    };
-    let done = client.call("remove member", remove).await?;
+    let done = client
+        .call("remove member", rpc::RemoveMember(request))
+        .await?;
     let say = |_| format!("member {member} is removed; its directory may be deleted\n");
     app.output.message(&done, say)
 }
 
 pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {
     let request = change(client, member);
-    let promote = |channel| {
-        let request = request.clone();
-        async move {
-            ClusterServiceClient::new(channel)
-                .promote_member(request)
-                .await
-        }
-    };
-    let done = client.call("promote member", promote).await?;
+    let done = client
+        .call("promote member", rpc::PromoteMember(request))
+        .await?;
     app.output
         .message(&done, |_| format!("member {member} votes\n"))
 }

@@ -3,7 +3,6 @@
 use clap::Args;
 use nube_client::error::Result;
 use nube_client::{Client, wait};
-use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::{DesiredState, EvacuateNodeRequest, InstanceState, MoveInstanceRequest};
 
 use super::operation::{self, Wait};
@@ -45,11 +44,7 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
         node: args.to.unwrap_or_default(),
         cold: args.cold,
     };
-    let mut begun = [call!(
-        client,
-        "move",
-        OperationServiceClient.move_instance(request)
-    )?];
+    let mut begun = [client.call("move", request).await?];
     operation::follow_all(&client, &mut begun, args.wait).await?;
     if !args.wait.no_wait && !begun[0].live {
         await_restart(&client, &begun[0].resource_id).await?;
@@ -79,11 +74,7 @@ pub async fn evacuate(
         node,
         cold,
     };
-    let mut answer = call!(
-        client,
-        "evacuate",
-        OperationServiceClient.evacuate_node(request)
-    )?;
+    let mut answer = client.call("evacuate", request).await?;
     operation::follow_all(client, &mut answer.operations, wait).await?;
     app.output
         .message(&answer, |style| match answer.operations.as_slice() {

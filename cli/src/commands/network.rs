@@ -8,7 +8,6 @@ use nube_client::Client;
 use nube_client::error::{Context, Result};
 use nube_present::network::ranges;
 use nube_present::text::{escape, time};
-use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
     CreateNetworkRequest, DeleteNetworkRequest, GetNetworkMapRequest, GetNetworkRequest,
     ListNetworksRequest, Network, SetInternetGatewayRequest,
@@ -35,12 +34,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 cidr: cidr.unwrap_or_default(),
                 isolated: isolated || without_subnet,
                 without_subnet,
+                ..Default::default()
             };
-            let made = call!(
-                client,
-                "create network",
-                NetworkServiceClient.create_network(request)
-            )?;
+            let made = client.call("create network", request).await?;
             app.output.message(&made, |style| details(style, &made))
         }
         Verb::List(filter) => {
@@ -48,17 +44,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list networks", NetworkServiceClient.list_networks(request) -> networks);
+            let all = client.all("list networks", request).await?;
             app.output
                 .message(&all, |style| table(style, &all.networks))
         }
         Verb::Show { network } => {
             let request = GetNetworkRequest { network };
-            let one = call!(
-                client,
-                "show network",
-                NetworkServiceClient.get_network(request)
-            )?;
+            let one = client.call("show network", request).await?;
             app.output.message(&one, |style| details(style, &one))
         }
         Verb::AttachGateway { network } => gateway(app, &client, network, true).await,
@@ -69,11 +61,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 network: network.clone(),
             };
-            let done = call!(
-                client,
-                "delete network",
-                NetworkServiceClient.delete_network(request)
-            )?;
+            let done = client.call("delete network", request).await?;
             let say = |_| format!("deleted network {}\n", escape(&network));
             app.output.message(&done, say)
         }
@@ -86,11 +74,7 @@ async fn gateway(app: &App, client: &Client, network: String, attached: bool) ->
         network,
         attached,
     };
-    let now = call!(
-        client,
-        "change the gateway",
-        NetworkServiceClient.set_internet_gateway(request)
-    )?;
+    let now = client.call("change the gateway", request).await?;
     app.output.message(&now, |style| details(style, &now))
 }
 
@@ -103,11 +87,7 @@ async fn map(
     let request = GetNetworkMapRequest {
         network: network.unwrap_or_default(),
     };
-    let map = call!(
-        client,
-        "map networks",
-        NetworkServiceClient.get_network_map(request)
-    )?;
+    let map = client.call("map networks", request).await?;
     match svg {
         None => app
             .output

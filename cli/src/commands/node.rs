@@ -7,8 +7,7 @@ use nube_client::error::{Error, Result};
 use nube_present::health::Verdict;
 use nube_present::node::vcpus;
 use nube_present::text::{enum_word, escape, gib_of, or_dash};
-use nube_proto::v1::cluster_service_client::ClusterServiceClient;
-use nube_proto::v1::node_service_client::NodeServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
     NodeCeiling, RemoveNodeRequest, SetNodeCeilingRequest, SetNodeLabelsRequest,
@@ -57,11 +56,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 vcpu_percent: cpu.unwrap_or_default(),
                 disk_percent: disk.unwrap_or_default(),
             };
-            call!(
-                client,
-                "overcommit",
-                NodeServiceClient.set_node_overcommit(request)
-            )?
+            client.call("overcommit", request).await?
         }
         Verb::Label { node, labels } => label(&client, node, labels).await?,
     };
@@ -91,43 +86,17 @@ async fn set_ceiling(app: &App, client: &Client, node: String, to: args::Ceiling
         node,
         ceiling: Some(ceiling),
     };
-    let done = call!(
-        client,
-        "change ceiling",
-        ClusterServiceClient.set_node_ceiling(request)
-    )?;
+    let done = client.call("change ceiling", request).await?;
     app.output.message(&done, |_| say)
 }
 
-/// Fetches and merges all pages.
 pub async fn list_all(client: &Client) -> Result<ListNodesResponse> {
-    let mut merged = ListNodesResponse::default();
-    loop {
-        let request = ListNodesRequest {
-            page_size: nube_types::limits::PAGE_SIZE_MAX,
-            page_token: std::mem::take(&mut merged.next_page_token),
-        };
-        let list = |channel| {
-            let request = request.clone();
-            async move { NodeServiceClient::new(channel).list_nodes(request).await }
-        };
-        let page = client.call("list nodes", list).await?;
-        merged.nodes.extend(page.nodes);
-        merged.revision = page.revision;
-        merged.next_page_token = page.next_page_token;
-        if merged.next_page_token.is_empty() {
-            return Ok(merged);
-        }
-    }
+    client.all("list nodes", ListNodesRequest::default()).await
 }
 
 pub async fn get(client: &Client, node: String) -> Result<Node> {
     let request = GetNodeRequest { node };
-    let get = |channel| {
-        let request = request.clone();
-        async move { NodeServiceClient::new(channel).get_node(request).await }
-    };
-    client.call("show node", get).await
+    client.call("show node", request).await
 }
 
 async fn change(client: &Client, node: String, drain: bool) -> Result<Node> {
@@ -135,19 +104,10 @@ async fn change(client: &Client, node: String, drain: bool) -> Result<Node> {
         request_id: client.request_id(),
         node,
     };
-    let change = |channel| {
-        let request = request.clone();
-        async move {
-            let mut client = NodeServiceClient::new(channel);
-            match drain {
-                true => client.drain_node(request).await,
-                false => client.uncordon_node(request).await,
-            }
-        }
-    };
-    client
-        .call(if drain { "drain" } else { "uncordon" }, change)
-        .await
+    match drain {
+        true => client.call("drain", rpc::DrainNode(request)).await,
+        false => client.call("uncordon", rpc::UncordonNode(request)).await,
+    }
 }
 
 async fn remove(
@@ -165,11 +125,7 @@ async fn remove(
         node: node.id,
         force,
     };
-    let done = call!(
-        client,
-        "remove node",
-        NodeServiceClient.remove_node(request)
-    )?;
+    let done = client.call("remove node", request).await?;
     let name = escape(&node.name);
     let say = |_| format!("removed host {name}; its key is revoked\n");
     app.output.message(&done, say)
@@ -183,7 +139,7 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
         labels,
         remove,
     };
-    call!(client, "label", NodeServiceClient.set_node_labels(request))
+    client.call("label", request).await
 }
 
 pub fn state_value(node: &Node) -> Value {

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_present::operation::{copied, hosts, is_running, stage, summary};
 use nube_present::text::{age, enum_word, or_dash, time};
-use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::{
     CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationState,
     OperationStep,
@@ -19,7 +19,6 @@ use crate::output::now_ms;
 use crate::output::progress::{Progress, Track};
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-const POLL: Duration = Duration::from_millis(250);
 /// A step that lasts prints a line this often.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
@@ -73,7 +72,7 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
                 all_projects,
                 ..Default::default()
             };
-            let mut all = pages!(client, "list operations", OperationServiceClient.list_operations(request) -> operations);
+            let mut all = client.all("list operations", request).await?;
             all.operations.sort_by_key(|one| one.created_at_ms);
             return app
                 .output
@@ -95,11 +94,7 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
                 request_id: client.request_id(),
                 operation: id,
             };
-            call!(
-                client,
-                "cancel operation",
-                OperationServiceClient.cancel_operation(request)
-            )?
+            client.call("cancel operation", request).await?
         }
     };
     app.output.message(&operation, |_| details(&operation))
@@ -108,11 +103,7 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
 pub async fn get(client: &Client, id: &str) -> Result<Operation> {
     let operation = id.to_owned();
     let request = GetOperationRequest { operation };
-    call!(
-        client,
-        "show operation",
-        OperationServiceClient.get_operation(request)
-    )
+    client.call("show operation", request).await
 }
 
 /// Updates the operations until all have ended, so that one failure does not hide another.
@@ -121,7 +112,8 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
     if wait.no_wait {
         return Ok(());
     }
-    let (progress, begun) = (Progress::new(), Instant::now());
+    let limit = wait.wait_timeout.unwrap_or(Duration::MAX);
+    let (progress, mut waiter) = (Progress::new(), Waiter::new(limit));
     let mut reports: Vec<_> = all.iter().map(|one| Report::new(&progress, one)).collect();
     loop {
         for (report, one) in reports.iter_mut().zip(&*all) {
@@ -130,7 +122,7 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
         let Some(first) = all.iter().find(|one| is_running(one)) else {
             return outcome(all);
         };
-        if let Some(limit) = wait.wait_timeout.filter(|limit| begun.elapsed() >= *limit) {
+        if !waiter.again().await {
             let text = format!(
                 "{} has not ended after {} s",
                 subject(first),
@@ -139,7 +131,6 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
             let hint = format!("it continues: `cloudctl operation wait {}`", first.id);
             return Err(Error::new(Exit::Unavailable, text).hint(hint));
         }
-        tokio::time::sleep(POLL).await;
         for one in all.iter_mut().filter(|one| is_running(one)) {
             *one = get(client, &one.id).await?;
         }

@@ -2,7 +2,6 @@
 
 use nube_client::error::Result;
 use nube_present::text::escape;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{ExplainPathRequest, PathExplanation};
 
 use super::App;
@@ -23,11 +22,7 @@ pub async fn run(app: &App, args: ExplainPath) -> Result<()> {
             .unwrap_or_default(),
         port: args.port.unwrap_or_default(),
     };
-    let answer = call!(
-        client,
-        "explain path",
-        NetworkServiceClient.explain_path(request)
-    )?;
+    let answer = client.call("explain path", request).await?;
     app.output.message(&answer, |style| view(style, &answer))
 }
 

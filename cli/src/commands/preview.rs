@@ -3,7 +3,7 @@
 
 use nube_client::error::{Exit, Result};
 use nube_present::text::{amount_mib, escape, money, plural, time};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{HostFailurePolicy, LaunchPreview, QuotaLeft};
 
 use super::{App, explain, launch};
@@ -20,11 +20,7 @@ pub async fn run(app: &App, args: Launch) -> Result<u8> {
     let client = app.client()?;
     let request = launch::checked_request(&client, args).await?;
     let policy = request.on_host_failure();
-    let preview = call!(
-        client,
-        "preview",
-        InstanceServiceClient.preview_launch(request)
-    )?;
+    let preview = client.call("preview", rpc::PreviewLaunch(request)).await?;
     let again = again(std::env::args(), preview.revision);
     app.output
         .message(&preview, |style| view(style, &preview, policy, &again))?;

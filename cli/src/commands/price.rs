@@ -3,13 +3,13 @@
 pub mod args;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_client::wait::Waiter;
 use nube_present::price_book;
 use nube_present::text::{amount, escape, time};
-use nube_proto::v1::price_service_client::PriceServiceClient as Service;
 use nube_proto::v1::{
     ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, PreviewPricesRequest, PriceBook,
     PricePreview, PriceVersion,
@@ -37,7 +37,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             if dry_run {
                 let version = Some(version);
                 let request = PreviewPricesRequest { currency, version };
-                let preview = call!(client, "price", Service.preview_prices(request))?;
+                let preview = client.call("price", request).await?;
                 return app
                     .output
                     .message(&preview, |style| changes(style, &preview));
@@ -47,14 +47,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Cancel => {
             let request_id = client.request_id();
             let request = CancelPricesRequest { request_id };
-            call!(client, "price", Service.cancel_prices(request))?
+            client.call("price", request).await?
         }
     };
     app.output.message(&book, |_| schedule(&book))
 }
 
 pub async fn get(client: &Client) -> Result<PriceBook> {
-    call!(client, "price", Service.get_prices(GetPricesRequest {}))
+    client.call("price", GetPricesRequest {}).await
 }
 
 fn read(file: &Path, effective: Option<u64>) -> Result<(String, PriceVersion)> {
@@ -71,7 +71,7 @@ async fn apply(client: &Client, currency: String, version: PriceVersion) -> Resu
         currency,
         version: Some(version),
     };
-    call!(client, "price", Service.apply_prices(request))
+    client.call("price", request).await
 }
 
 /// Sets the currency of a new cluster, and keeps the numbers of its prices.
@@ -89,12 +89,10 @@ pub async fn set_currency(client: &Client, currency: Option<&str>) -> Result<()>
         effective_from_ms: 0,
         ..book.versions.pop().unwrap_or_default()
     };
-    let begun = Instant::now();
+    let mut waiter = Waiter::new(PATIENCE);
     loop {
         match apply(client, currency.to_owned(), version.clone()).await {
-            Err(error) if error.reason() == "UPGRADE_PENDING" && begun.elapsed() < PATIENCE => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            Err(error) if error.reason() == "UPGRADE_PENDING" && waiter.again().await => {}
             other => return other.map(drop),
         }
     }

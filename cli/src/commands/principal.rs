@@ -5,8 +5,6 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::{enum_word, escape, or_dash, role, time};
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
-use nube_proto::v1::principal_service_client::PrincipalServiceClient;
 use nube_proto::v1::{
     AccessRole, CreatePrincipalRequest, DeletePrincipalRequest, GetPrincipalRequest,
     ListPrincipalsRequest, Principal, PrincipalKind, RoleBinding, SetRoleRequest, WhoAmIRequest,
@@ -31,26 +29,18 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 name,
                 kind: kind as i32,
             };
-            call!(
-                client,
-                "create principal",
-                PrincipalServiceClient.create_principal(request)
-            )?
+            client.call("create principal", request).await?
         }
         Verb::List => {
             let request = ListPrincipalsRequest::default();
-            let all = pages!(client, "list principals", PrincipalServiceClient.list_principals(request) -> principals);
+            let all = client.all("list principals", request).await?;
             return app
                 .output
                 .message(&all, |style| table(style, &all.principals));
         }
         Verb::Show { name } => {
             let request = GetPrincipalRequest { principal: name };
-            call!(
-                client,
-                "show principal",
-                PrincipalServiceClient.get_principal(request)
-            )?
+            client.call("show principal", request).await?
         }
         Verb::Role {
             name,
@@ -63,18 +53,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 project: place(app, &client, cluster).await?,
                 role: access_role(role) as i32,
             };
-            call!(client, "set role", PrincipalServiceClient.set_role(request))?
+            client.call("set role", request).await?
         }
         Verb::Delete { name } => {
             let request = DeletePrincipalRequest {
                 request_id: client.request_id(),
                 principal: name.clone(),
             };
-            let done = call!(
-                client,
-                "delete principal",
-                PrincipalServiceClient.delete_principal(request)
-            )?;
+            let done = client.call("delete principal", request).await?;
             let name = escape(&name);
             let say = |_| format!("deleted {name}; its access keys are refused from now on\n");
             return app.output.message(&done, say);
@@ -94,7 +80,7 @@ pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> 
         return Ok(project.to_owned());
     }
     let request = WhoAmIRequest {};
-    let me = call!(client, "whoami", AccessKeyServiceClient.who_am_i(request))?;
+    let me = client.call("whoami", request).await?;
     match me.project_id.as_str() {
         "" => Err(Error::usage("you have no default project").hint("--project NAME, or --cluster")),
         project => Ok(project.to_owned()),

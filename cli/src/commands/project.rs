@@ -6,7 +6,6 @@ use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
 use nube_present::quota::{Usage, usage};
 use nube_present::text::{escape, gib_of, shell_word, time};
-use nube_proto::v1::project_service_client::ProjectServiceClient;
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
     ListProjectsRequest, OnboardProjectRequest, Project, Quota, SetProjectIsolationRequest,
@@ -34,7 +33,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list projects", ProjectServiceClient.list_projects(request) -> projects);
+            let all = client.all("list projects", request).await?;
             app.output
                 .message(&all, |style| table(style, &all.projects))
         }
@@ -87,11 +86,7 @@ async fn delete(
         request_id: client.request_id(),
         project: project.id.clone(),
     };
-    let done = call!(
-        client,
-        "delete project",
-        ProjectServiceClient.delete_project(request)
-    )?;
+    let done = client.call("delete project", request).await?;
     let name = escape(&project.name);
     let left = credit.map(|it| {
         format!(
@@ -118,11 +113,7 @@ async fn credit_left(client: &Client, project: &Project) -> Result<Option<String
 
 async fn get(client: &Client, project: String) -> Result<Project> {
     let request = GetProjectRequest { project };
-    call!(
-        client,
-        "show project",
-        ProjectServiceClient.get_project(request)
-    )
+    client.call("show project", request).await
 }
 
 async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project> {
@@ -135,12 +126,9 @@ async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project>
         request_id: client.request_id(),
         name,
         quota: whole,
+        ..Default::default()
     };
-    let project = call!(
-        client,
-        "create project",
-        ProjectServiceClient.create_project(request)
-    )?;
+    let project = client.call("create project", request).await?;
     match partial {
         true => set(client, &project, flags).await,
         false => Ok(project),
@@ -165,12 +153,9 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
         user: args.user,
         quota,
         ttl_seconds: args.ttl.as_secs(),
+        ..Default::default()
     };
-    let mut made = call!(
-        client,
-        "onboard",
-        ProjectServiceClient.onboard_project(request)
-    )?;
+    let mut made = client.call("onboard", request).await?;
     let project = made.project.clone().unwrap_or_default();
     if !args.endpoints.is_empty() {
         made.controllers = args.endpoints;
@@ -206,11 +191,7 @@ async fn set(client: &Client, project: &Project, flags: &Flags) -> Result<Projec
         project: project.id.clone(),
         quota: flags.over(Some(&project.quota.unwrap_or_default())),
     };
-    call!(
-        client,
-        "set quota",
-        ProjectServiceClient.set_project_quota(request)
-    )
+    client.call("set quota", request).await
 }
 
 async fn set_isolation(
@@ -230,11 +211,7 @@ async fn set_isolation(
         isolation_min: min.into(),
         binding,
     };
-    call!(
-        client,
-        "set isolation",
-        ProjectServiceClient.set_project_isolation(request)
-    )
+    client.call("set isolation", request).await
 }
 
 impl Flags {

@@ -2,7 +2,6 @@
 
 use nube_client::error::Result;
 use nube_present::text::{escape, mib, money};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse};
 
 use super::App;
@@ -16,13 +15,10 @@ pub async fn run(app: &App, args: Resize) -> Result<()> {
         instance: args.instance,
         instance_type: args.instance_type.unwrap_or_default(),
         disk_mib: args.disk.unwrap_or_default(),
+        ..Default::default()
     };
     let asked = request.disk_mib > 0;
-    let done = call!(
-        client,
-        "resize",
-        InstanceServiceClient.resize_instance(request)
-    )?;
+    let done = client.call("resize", request).await?;
     app.output.message(&done, |_| text(&done, asked))
 }
 

@@ -5,7 +5,6 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_present::text::{escape, or_dash};
-use nube_proto::v1::route_service_client::RouteServiceClient as Service;
 use nube_proto::v1::{
     AttachGatewayRequest, CreateGatewayRequest, CreateRouteTableRequest, DeleteGatewayRequest,
     DeleteRouteTableRequest, Gateway, ListGatewaysRequest, ListGatewaysResponse,
@@ -23,8 +22,11 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
     let request_id = client.request_id();
     let now = match verb {
         GatewayVerb::Create => {
-            let request = CreateGatewayRequest { request_id };
-            call!(client, "create gateway", Service.create_gateway(request))?
+            let request = CreateGatewayRequest {
+                request_id,
+                ..Default::default()
+            };
+            client.call("create gateway", request).await?
         }
         GatewayVerb::List => {
             let all = gateways(&client).await?;
@@ -38,7 +40,7 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
                 gateway,
                 network,
             };
-            call!(client, "attach gateway", Service.attach_gateway(request))?
+            client.call("attach gateway", request).await?
         }
         GatewayVerb::Detach { gateway } => {
             let request = AttachGatewayRequest {
@@ -46,7 +48,7 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
                 gateway,
                 network: String::new(),
             };
-            call!(client, "detach gateway", Service.attach_gateway(request))?
+            client.call("detach gateway", request).await?
         }
         GatewayVerb::Delete { gateway } => {
             let text = format!("deleted gateway {}\n", escape(&gateway));
@@ -54,7 +56,7 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
                 request_id,
                 gateway,
             };
-            let done = call!(client, "delete gateway", Service.delete_gateway(request))?;
+            let done = client.call("delete gateway", request).await?;
             return app.output.message(&done, |_| text);
         }
     };
@@ -71,12 +73,9 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
             let request = CreateRouteTableRequest {
                 request_id: client.request_id(),
                 network: place.network.unwrap_or_default(),
+                ..Default::default()
             };
-            call!(
-                client,
-                "create route table",
-                Service.create_route_table(request)
-            )?
+            client.call("create route table", request).await?
         }
         TableVerb::List => {
             let all = tables(&client).await?;
@@ -106,11 +105,7 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
                 request_id: client.request_id(),
                 route_table: table,
             };
-            let done = call!(
-                client,
-                "delete route table",
-                Service.delete_route_table(request)
-            )?;
+            let done = client.call("delete route table", request).await?;
             return app.output.message(&done, |_| text);
         }
     };
@@ -120,12 +115,12 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
 
 async fn gateways(client: &Client) -> Result<ListGatewaysResponse> {
     let request = ListGatewaysRequest::default();
-    Ok(pages!(client, "list gateways", Service.list_gateways(request) -> gateways))
+    client.all("list gateways", request).await
 }
 
 async fn tables(client: &Client) -> Result<ListRouteTablesResponse> {
     let request = ListRouteTablesRequest::default();
-    Ok(pages!(client, "list route tables", Service.list_route_tables(request) -> route_tables))
+    client.all("list route tables", request).await
 }
 
 async fn find(client: &Client, id: &str) -> Result<RouteTable> {
@@ -154,11 +149,7 @@ async fn set_route(client: &Client, route_table: String, gateway: String) -> Res
         route_table,
         gateway,
     };
-    call!(
-        client,
-        "change the route",
-        Service.set_default_route(request)
-    )
+    client.call("change the route", request).await
 }
 
 async fn associate(
@@ -173,11 +164,7 @@ async fn associate(
         network,
         route_table,
     };
-    call!(
-        client,
-        "change the route table",
-        Service.set_subnet_route_table(request)
-    )
+    client.call("change the route table", request).await
 }
 
 fn gateway_rows(style: Style, gateways: &[Gateway]) -> String {

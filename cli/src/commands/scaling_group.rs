@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_present::scaling_group::{cpu_target, member_count, member_state, state, summary, timing};
 use nube_present::text::{age, escape, mib, or_dash, plural, time};
-use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
 use nube_proto::v1::{
     CreateScalingGroupRequest, DeleteScalingGroupRequest, GetScalingGroupRequest,
     ListScalingGroupMembersRequest, ListScalingGroupsRequest, ScalingGroup, ScalingGroupMember,
@@ -24,8 +24,6 @@ use crate::output::now_ms;
 use crate::output::progress::Progress;
 use crate::output::table::{Fields, Style, Table};
 
-/// The leader takes a step twice per second.
-const POLL: Duration = Duration::from_millis(250);
 /// A blocked group tries every 10 seconds, and members that were just deleted free their quota.
 const BLOCKED_MAX: Duration = Duration::from_secs(12);
 
@@ -45,7 +43,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list scaling groups", ScalingGroupServiceClient.list_scaling_groups(request) -> scaling_groups);
+            let all = client.all("list scaling groups", request).await?;
             app.output
                 .message(&all, |style| table(style, &all.scaling_groups))
         }
@@ -54,7 +52,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 scaling_group: group.name,
                 ..Default::default()
             };
-            let all = pages!(client, "list members", ScalingGroupServiceClient.list_scaling_group_members(request) -> members);
+            let all = client.all("list members", request).await?;
             app.output
                 .message(&all, |style| members(style, &all.members, now_ms()))
         }
@@ -64,11 +62,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 async fn get(client: &Client, name: &str) -> Result<ScalingGroup> {
     let scaling_group = name.to_owned();
     let request = GetScalingGroupRequest { scaling_group };
-    call!(
-        client,
-        "show scaling group",
-        ScalingGroupServiceClient.get_scaling_group(request)
-    )
+    client.call("show scaling group", request).await
 }
 
 fn policy(args: Policy) -> ScalingPolicy {
@@ -91,12 +85,9 @@ async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
         desired: args.size,
         policy: Some(policy(args.policy)),
         load_balancer: args.load_balancer.unwrap_or_default(),
+        ..Default::default()
     };
-    let group = call!(
-        client,
-        "create scaling group",
-        ScalingGroupServiceClient.create_scaling_group(request)
-    )?;
+    let group = client.call("create scaling group", request).await?;
     finish(app, client, group, args.wait).await
 }
 
@@ -113,11 +104,7 @@ async fn update(app: &App, client: &Client, args: Update) -> Result<()> {
         ssh_keys: args.ssh_keys,
         if_revision: args.if_revision.unwrap_or_default(),
     };
-    let group = call!(
-        client,
-        "update scaling group",
-        ScalingGroupServiceClient.update_scaling_group(request)
-    )?;
+    let group = client.call("update scaling group", request).await?;
     finish(app, client, group, args.wait).await
 }
 
@@ -130,11 +117,7 @@ pub async fn scale(app: &App, args: Scale) -> Result<()> {
         desired: Some(args.size),
         ..Default::default()
     };
-    let group = call!(
-        client,
-        "scale",
-        ScalingGroupServiceClient.update_scaling_group(request)
-    )?;
+    let group = client.call("scale", request).await?;
     finish(app, &client, group, args.wait).await
 }
 
@@ -153,20 +136,16 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
         request_id: client.request_id(),
         scaling_group: group.id,
     };
-    let done = call!(
-        client,
-        "delete scaling group",
-        ScalingGroupServiceClient.delete_scaling_group(request)
-    )?;
+    let done = client.call("delete scaling group", request).await?;
     let say = format!("deleted {} and its {members}\n", escape(&group.name));
     app.output.message(&done, |_| say)
 }
 
 /// Waits until the group is steady, and prints it.
 async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait) -> Result<()> {
-    let (progress, begun) = (Progress::new(), Instant::now());
+    let (progress, mut waiter) = (Progress::new(), Waiter::new(wait.wait_timeout));
     let track = progress.track(&group.name);
-    let (mut shown, mut unblocked_at) = (String::new(), begun);
+    let (mut shown, mut unblocked_at) = (String::new(), Instant::now());
     while !wait.no_wait && group.state() != ScalingGroupState::Steady {
         let (name, problem) = (&group.name, &group.problem);
         let line = match problem.as_str() {
@@ -187,7 +166,7 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
                 let text = format!("`{name}` cannot launch a member: {problem}");
                 return Err(Error::new(Exit::NoCapacity, text).hint("the group keeps trying"));
             }
-            _ if begun.elapsed() >= wait.wait_timeout => {
+            _ if !waiter.again().await => {
                 let seconds = wait.wait_timeout.as_secs();
                 let text = format!("`{name}` is still changing after {seconds} s");
                 return Err(Error::new(Exit::Unavailable, text).detail(shown).hint(look));
@@ -195,7 +174,6 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
             ScalingGroupState::Blocked => {}
             _ => unblocked_at = Instant::now(),
         }
-        tokio::time::sleep(POLL).await;
         group = get(client, &group.id).await?;
     }
     app.output

@@ -7,7 +7,6 @@ use nube_client::error::Result;
 use nube_client::security_group::{add_rules, get, remove_rule};
 use nube_present::security_group::{peer, ports, protocol, rules};
 use nube_present::text::{enum_word, escape, or_dash, time};
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
     SecurityGroup, SetInstanceSecurityGroupsRequest, TrafficDirection,
@@ -31,19 +30,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 name,
                 network: network.unwrap_or_default(),
                 description: description.unwrap_or_default(),
+                ..Default::default()
             };
-            call!(
-                client,
-                "create security group",
-                SecurityGroupServiceClient.create_security_group(request)
-            )?
+            client.call("create security group", request).await?
         }
         Verb::List(filter) => {
             let request = ListSecurityGroupsRequest {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list security groups", SecurityGroupServiceClient.list_security_groups(request) -> security_groups);
+            let all = client.all("list security groups", request).await?;
             let groups = &all.security_groups;
             return app.output.message(&all, |style| table(style, groups));
         }
@@ -59,11 +55,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 security_group: group.clone(),
             };
-            let done = call!(
-                client,
-                "delete security group",
-                SecurityGroupServiceClient.delete_security_group(request)
-            )?;
+            let done = client.call("delete security group", request).await?;
             let say = |_| format!("deleted security group {}\n", escape(&group));
             return app.output.message(&done, say);
         }
@@ -103,11 +95,7 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
         instance: now.id,
         security_groups: groups,
     };
-    let now = call!(
-        client,
-        "set security groups",
-        SecurityGroupServiceClient.set_instance_security_groups(request)
-    )?;
+    let now = client.call("set security groups", request).await?;
     let say = |_| {
         let line = format!("{} has {}", now.name, now.security_groups.join(", "));
         format!("{}\n", escape(&line))

@@ -9,7 +9,6 @@ use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::image::{consistency, file_mib};
 use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
-use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use nube_proto::v1::{
     CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, DiskUse, GetSnapshotRequest,
     Instance, InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
@@ -42,18 +41,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = pages!(client, "list snapshots", SnapshotServiceClient.list_snapshots(request) -> snapshots);
+            let all = client.all("list snapshots", request).await?;
             return app
                 .output
                 .message(&all, |style| table(style, &all.snapshots));
         }
         Verb::Show { snapshot } => {
             let request = GetSnapshotRequest { snapshot };
-            call!(
-                client,
-                "show snapshot",
-                SnapshotServiceClient.get_snapshot(request)
-            )?
+            client.call("show snapshot", request).await?
         }
         Verb::Delete { snapshot } => return delete(app, &client, snapshot).await,
     };
@@ -66,17 +61,11 @@ async fn create(client: &Client, name: String, instance: String) -> Result<Snaps
         name,
         instance,
         incremental: true,
-    };
-    let create = |channel| {
-        let request = request.clone();
-        async move {
-            SnapshotServiceClient::new(channel)
-                .create_snapshot(request)
-                .await
-        }
+        ..Default::default()
     };
     client
-        .call_slow("create snapshot", COPY_ATTEMPT_MAX, create)
+        .slow(COPY_ATTEMPT_MAX)
+        .call("create snapshot", request)
         .await
 }
 
@@ -85,16 +74,9 @@ async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
         request_id: client.request_id(),
         snapshot,
     };
-    let restore = |channel| {
-        let request = request.clone();
-        async move {
-            SnapshotServiceClient::new(channel)
-                .restore_snapshot(request)
-                .await
-        }
-    };
     client
-        .call_slow("restore snapshot", COPY_ATTEMPT_MAX, restore)
+        .slow(COPY_ATTEMPT_MAX)
+        .call("restore snapshot", request)
         .await
 }
 
@@ -123,11 +105,7 @@ async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
         request_id: client.request_id(),
         snapshot,
     };
-    let done = call!(
-        client,
-        "delete snapshot",
-        SnapshotServiceClient.delete_snapshot(request)
-    )?;
+    let done = client.call("delete snapshot", request).await?;
     app.output.message(&done, |_| say)
 }
 

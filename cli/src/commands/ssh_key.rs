@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
 use nube_present::text::{escape, time};
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{
     DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
     GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
@@ -89,16 +88,9 @@ async fn import(
         name,
         public_key,
         allow_duplicate,
+        ..Default::default()
     };
-    let import = |channel| {
-        let request = request.clone();
-        async move {
-            SshKeyServiceClient::new(channel)
-                .import_ssh_key(request)
-                .await
-        }
-    };
-    client.call("import ssh key", import).await
+    client.call("import ssh key", request).await
 }
 
 async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
@@ -108,16 +100,9 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     let request = GenerateSshKeyRequest {
         request_id: client.request_id(),
         name,
+        ..Default::default()
     };
-    let generate = |channel| {
-        let request = request.clone();
-        async move {
-            SshKeyServiceClient::new(channel)
-                .generate_ssh_key(request)
-                .await
-        }
-    };
-    let made: GenerateSshKeyResponse = client.call("generate ssh key", generate).await?;
+    let made: GenerateSshKeyResponse = client.call("generate ssh key", request).await?;
     let key = made.ssh_key.clone().unwrap_or_default();
     if made.private_key.is_empty() {
         let text = "the answer with the private key was lost, and it is not stored";
@@ -177,16 +162,12 @@ async fn list_all(client: &Client, labels: Labels) -> Result<ListSshKeysResponse
         labels,
         ..Default::default()
     };
-    Ok(pages!(client, "list ssh keys", SshKeyServiceClient.list_ssh_keys(request) -> ssh_keys))
+    client.all("list ssh keys", request).await
 }
 
 async fn get(client: &Client, ssh_key: String) -> Result<SshKey> {
     let request = GetSshKeyRequest { ssh_key };
-    let get = |channel| {
-        let request = request.clone();
-        async move { SshKeyServiceClient::new(channel).get_ssh_key(request).await }
-    };
-    client.call("show ssh key", get).await
+    client.call("show ssh key", request).await
 }
 
 async fn remove(client: &Client, ssh_key: String) -> Result<DeleteSshKeyResponse> {
@@ -194,11 +175,7 @@ async fn remove(client: &Client, ssh_key: String) -> Result<DeleteSshKeyResponse
         request_id: client.request_id(),
         ssh_key,
     };
-    call!(
-        client,
-        "delete ssh key",
-        SshKeyServiceClient.delete_ssh_key(request)
-    )
+    client.call("delete ssh key", request).await
 }
 
 async fn delete(app: &App, ssh_key: String) -> Result<()> {

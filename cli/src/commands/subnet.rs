@@ -4,7 +4,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::network::internet;
 use nube_present::text::{escape, or_dash, time};
-use nube_proto::v1::subnet_service_client::SubnetServiceClient as Service;
 use nube_proto::v1::{
     CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest,
     SetSubnetPublicAddressesRequest, Subnet,
@@ -36,12 +35,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 cidr,
                 zone: zone.unwrap_or_default(),
                 public_addresses,
+                ..Default::default()
             };
-            one(&call!(
-                client,
-                "create subnet",
-                Service.create_subnet(request)
-            )?)
+            one(&client.call("create subnet", request).await?)
         }
         Verb::Update {
             subnet,
@@ -55,18 +51,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 network: place.network.unwrap_or_default(),
                 public_addresses,
             };
-            one(&call!(
-                client,
-                "update subnet",
-                Service.set_subnet_public_addresses(request)
-            )?)
+            one(&client.call("update subnet", request).await?)
         }
         Verb::List { place, filter } => {
             let request = ListSubnetsRequest {
                 labels: filter.labels(),
                 network: place.network.unwrap_or_default(),
             };
-            let all = call!(client, "list subnets", Service.list_subnets(request))?;
+            let all = client.call("list subnets", request).await?;
             app.output.message(&all, |style| table(style, &all.subnets))
         }
         Verb::Show { subnet, place } => {
@@ -74,7 +66,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 subnet,
                 network: place.network.unwrap_or_default(),
             };
-            one(&call!(client, "show subnet", Service.get_subnet(request))?)
+            one(&client.call("show subnet", request).await?)
         }
         Verb::Delete { subnet, place } => delete(app, &client, subnet, place).await,
     }
@@ -86,7 +78,7 @@ async fn delete(app: &App, client: &Client, subnet: String, place: Place) -> Res
         subnet: subnet.clone(),
         network: place.network.unwrap_or_default(),
     };
-    let done = call!(client, "delete subnet", Service.delete_subnet(request))?;
+    let done = client.call("delete subnet", request).await?;
     let say = |_| format!("deleted subnet {}\n", escape(&subnet));
     app.output.message(&done, say)
 }

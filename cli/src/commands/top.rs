@@ -8,7 +8,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::metrics::percent;
 use nube_present::text::{amount_mib, escape};
-use nube_proto::v1::metrics_service_client::MetricsServiceClient;
 use nube_proto::v1::{
     GetInstanceMetricsRequest, InstanceMetrics, ListInstanceMetricsRequest, MetricsSample,
 };
@@ -73,11 +72,7 @@ pub async fn run(app: &App, args: Top) -> Result<()> {
                 let request = GetInstanceMetricsRequest {
                     instance: name.clone(),
                 };
-                let one = call!(
-                    client,
-                    "top",
-                    MetricsServiceClient.get_instance_metrics(request)
-                )?;
+                let one = client.call("top", request).await?;
                 clear()?;
                 app.output.message(&one, |style| history(style, &one))?;
             }
@@ -104,8 +99,7 @@ async fn list(
         labels,
         ..Default::default()
     };
-    let mut all =
-        pages!(client, "top", MetricsServiceClient.list_instance_metrics(request) -> instances);
+    let mut all = client.all("top", request).await?;
     all.instances.sort_by_cached_key(|it| {
         let now = it.current.unwrap_or_default();
         let size = match order {

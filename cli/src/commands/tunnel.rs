@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nube_client::error::{Context, Error, Exit, Result, reason_of};
+use nube_client::wait::Waiter;
 use nube_client::{Client, Link};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
@@ -82,7 +83,7 @@ pub async fn open(
             }
         }
     };
-    client.call_slow("tunnel", wait + WAY_MAX, attempt).await
+    client.slow(wait + WAY_MAX).retry("tunnel", attempt).await
 }
 
 async fn open_once(
@@ -155,7 +156,7 @@ pub async fn splice<W: AsyncWrite + Unpin>(
 
 /// Returns when the guest's SSH server is ready for a login.
 pub async fn wait_for_ssh(client: &Client, instance: &Instance, track: &Track<'_>) -> Result<()> {
-    let mut boot = Boot::default();
+    let (mut boot, mut waiter) = (Boot::default(), Waiter::endless());
     loop {
         match ssh_answers(client, instance).await {
             Ok(true) => return Ok(()),
@@ -169,7 +170,7 @@ pub async fn wait_for_ssh(client: &Client, instance: &Instance, track: &Track<'_
             // this loop, not a single failure.
             Err(_) => {}
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        waiter.again().await;
     }
 }
 

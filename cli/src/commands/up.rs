@@ -16,7 +16,6 @@ use std::fs::File;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use nube_proto::v1::{ListDifferencesResponse, NodeState};
 use serde::Deserialize;
@@ -29,6 +28,7 @@ use crate::args::Global;
 use crate::output::progress::{Progress, Track, warn};
 use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_present::text::shell_word;
 
 pub use self::down::run as down;
@@ -310,8 +310,7 @@ async fn ready(
     args: &Up,
     track: &Track<'_>,
 ) -> Result<Client> {
-    const POLL: Duration = Duration::from_millis(200);
-    let begun = Instant::now();
+    let mut waiter = Waiter::new(args.ready_timeout);
     // Use this cluster's file even if the environment selects another cluster.
     let config = Some(dir.join("client.toml"));
     let client = crate::client::open(&Global {
@@ -326,9 +325,7 @@ async fn ready(
         let seen = not_ready(&client, cluster).await;
         match seen {
             Ok(None) => break,
-            Ok(Some(_)) | Err(_) if begun.elapsed() < args.ready_timeout => {
-                tokio::time::sleep(POLL).await;
-            }
+            Ok(Some(_)) | Err(_) if waiter.again().await => {}
             Ok(Some(lacks)) => {
                 return Err(Error::new(
                     Exit::Unavailable,

@@ -7,7 +7,6 @@ use clap::{ArgGroup, Args};
 use nube_client::error::Result;
 use nube_present::expiry::Expiry;
 use nube_present::text::escape;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     DesiredState, LaunchInstancesResponse, RebuildInstanceRequest, UpdateInstanceRequest,
 };
@@ -151,11 +150,7 @@ async fn send(
     app.output.refuse_csv()?;
     let client = app.client()?;
     request.request_id = client.request_id();
-    let now = call!(
-        client,
-        "update",
-        InstanceServiceClient.update_instance(request)
-    )?;
+    let now = client.call("update", request).await?;
     app.output.message(&now, |_| text(&now))
 }
 
@@ -179,11 +174,7 @@ pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
         image: args.image.unwrap_or_default(),
         user_data: user_data.map(Into::into),
     };
-    let now = call!(
-        client,
-        "rebuild",
-        InstanceServiceClient.rebuild_instance(request)
-    )?;
+    let now = client.call("rebuild", request).await?;
     let goal = if now.desired_state() == DesiredState::Running {
         args.wait
     } else {

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_present::text::{escape, mib, money, or_dash, time};
 use nube_present::volume::{backend, content, limits, state};
-use nube_proto::v1::label_service_client::LabelServiceClient;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
@@ -26,7 +25,6 @@ use crate::output::progress::Progress;
 use crate::output::progress::warn;
 use crate::output::table::{Fields, Style, Table, Tone, Value};
 
-const POLL: Duration = Duration::from_millis(250);
 /// A host repeats a failed update without end, so the command gives up for it.
 const PROBLEM_MAX: Duration = Duration::from_secs(30);
 
@@ -105,11 +103,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 pub async fn get(client: &Client, name: &str) -> Result<Volume> {
     let volume = name.to_owned();
     let request = GetVolumeRequest { volume };
-    call!(
-        client,
-        "show volume",
-        VolumeServiceClient.get_volume(request)
-    )
+    client.call("show volume", request).await
 }
 
 /// Names the volumes of an instance that a copy of its root disk lacks.
@@ -144,8 +138,7 @@ pub async fn list(
         labels,
         ..Default::default()
     };
-    let mut all =
-        pages!(client, "list volumes", VolumeServiceClient.list_volumes(request) -> volumes);
+    let mut all = client.all("list volumes", request).await?;
     all.volumes.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }
@@ -167,12 +160,9 @@ pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
         data_only: args.settings.data_only,
         iops: args.limits.iops.unwrap_or_default(),
         mib_per_second: args.limits.throughput.unwrap_or_default(),
+        ..Default::default()
     };
-    let mut volume = call!(
-        client,
-        "create volume",
-        VolumeServiceClient.create_volume(request)
-    )?;
+    let mut volume = client.call("create volume", request).await?;
     if !labels.is_empty() {
         let request = SetLabelsRequest {
             request_id: client.request_id(),
@@ -183,7 +173,9 @@ pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
         };
         let name = &volume.name;
         let hint = format!("the volume exists; `cloudctl label volume {name}` sets its labels");
-        call!(client, "label", LabelServiceClient.set_labels(request))
+        client
+            .call("label", request)
+            .await
             .map_err(|error| error.hint(hint))?;
         volume = get(client, &volume.id).await?;
     }
@@ -201,12 +193,9 @@ async fn attach(
         volume,
         instance,
         path: path.unwrap_or_default(),
+        ..Default::default()
     };
-    call!(
-        client,
-        "attach volume",
-        VolumeServiceClient.attach_volume(request)
-    )
+    client.call("attach volume", request).await
 }
 
 async fn detach(client: &Client, volume: String, force: bool) -> Result<Volume> {
@@ -215,11 +204,7 @@ async fn detach(client: &Client, volume: String, force: bool) -> Result<Volume> 
         volume,
         force,
     };
-    let volume = call!(
-        client,
-        "detach volume",
-        VolumeServiceClient.detach_volume(request)
-    )?;
+    let volume = client.call("detach volume", request).await?;
     if volume.may_be_mounted {
         warn(&format!(
             "no guest agent in `{}` has confirmed that the volume is unmounted; if it is mounted, \
@@ -237,12 +222,9 @@ async fn update(client: &Client, volume: String, size_mib: u64, limits: Limits) 
         size_mib,
         iops: limits.iops.unwrap_or_default(),
         mib_per_second: limits.throughput.unwrap_or_default(),
+        ..Default::default()
     };
-    call!(
-        client,
-        "change volume",
-        VolumeServiceClient.update_volume(request)
-    )
+    client.call("change volume", request).await
 }
 
 async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Result<()> {
@@ -253,11 +235,7 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
         request_id: client.request_id(),
         volume: volume.id,
     };
-    let done = call!(
-        client,
-        "delete volume",
-        VolumeServiceClient.delete_volume(request)
-    )?;
+    let done = client.call("delete volume", request).await?;
     let say = format!("deleted {}\n", escape(&volume.name));
     app.output.message(&done, |_| say)
 }
@@ -289,10 +267,10 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
     };
     let (name, instance) = (volume.name.clone(), volume.instance_id.clone());
     let look = format!("`cloudctl volume show {name}` shows its state");
-    let (progress, begun) = (Progress::new(), Instant::now());
+    let (progress, mut waiter) = (Progress::new(), Waiter::new(wait.wait_timeout));
     let track = progress.track(&name);
     track.doing(doing);
-    let (mut shown, mut well_at) = (String::new(), begun);
+    let (mut shown, mut well_at) = (String::new(), Instant::now());
     loop {
         let problem = &volume.problem;
         match verdict_on(goal, &instance, &volume) {
@@ -315,12 +293,11 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
                 shown.clone_from(problem);
             }
         }
-        if begun.elapsed() >= wait.wait_timeout {
+        if !waiter.again().await {
             let seconds = wait.wait_timeout.as_secs();
             let text = format!("`{name}` is still {doing} after {seconds} s");
             return Err(Error::new(Exit::Unavailable, text).hint(look));
         }
-        tokio::time::sleep(POLL).await;
         volume = get(client, &volume.id).await?;
     }
     track.done(done);

@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::error::Result;
 use nube_present::text::{escape, time};
-use nube_proto::v1::webhook_service_client::WebhookServiceClient as Service;
 use nube_proto::v1::{
     AllowWebhookNetworksRequest, CreateWebhookRequest, DeleteWebhookRequest, ListWebhooksRequest,
     ListWebhooksResponse, TestWebhookRequest, Webhook,
@@ -30,7 +29,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 url,
                 all_projects,
             };
-            let made = call!(client, "create webhook", Service.create_webhook(request))?;
+            let made = client.call("create webhook", request).await?;
             return app.output.message(&made, |_| created(&made));
         }
         Verb::Test { webhook } => {
@@ -38,7 +37,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id,
                 webhook,
             };
-            let done = call!(client, "test webhook", Service.test_webhook(request))?;
+            let done = client.call("test webhook", request).await?;
             let text = "queued; `cloudctl webhook list` shows the result";
             return app.output.message(&done, |_| text.to_owned());
         }
@@ -48,20 +47,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id,
                 webhook,
             };
-            let done = call!(client, "delete webhook", Service.delete_webhook(request))?;
+            let done = client.call("delete webhook", request).await?;
             return app.output.message(&done, |_| text);
         }
-        Verb::List => call!(
-            client,
-            "list webhooks",
-            Service.list_webhooks(ListWebhooksRequest {})
-        )?,
+        Verb::List => client.call("list webhooks", ListWebhooksRequest {}).await?,
         Verb::Allow { networks, .. } => {
             let request = AllowWebhookNetworksRequest {
                 request_id,
                 networks,
             };
-            call!(client, "webhook", Service.allow_webhook_networks(request))?
+            client.call("webhook", request).await?
         }
     };
     app.output.message(&all, |style| table(style, &all))

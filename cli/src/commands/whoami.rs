@@ -3,7 +3,6 @@
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::text::role;
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{AccessRole, WhoAmIRequest, WhoAmIResponse};
 
 use super::App;
@@ -18,11 +17,7 @@ pub async fn run(app: &App) -> Result<()> {
 }
 
 pub async fn get(client: &Client) -> Result<WhoAmIResponse> {
-    call!(
-        client,
-        "whoami",
-        AccessKeyServiceClient.who_am_i(WhoAmIRequest {})
-    )
+    client.call("whoami", WhoAmIRequest {}).await
 }
 
 /// Refuses to send a request whose new fields a controller of 0.2.0 would ignore.

@@ -3,7 +3,7 @@
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::event;
-use nube_client::instance::{timeline, with_boot_state};
+use nube_client::instance::with_boot_state;
 use nube_present::instance::{Timeline, render};
 use nube_present::json::value;
 use nube_proto::v1::{Event, ListEventsRequest};
@@ -38,7 +38,7 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
         }
         Err(error) => return Err(error),
     };
-    timeline(client, name, id, instance, EVENTS_MAX).await
+    nube_report::timeline(client, name, id, instance, EVENTS_MAX).await
 }
 
 /// Finds the newest instance with this name or id in the events.

@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt};
 use nube_client::error::{Error, Result};
 use nube_client::{Changes, News};
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{ListSshKeysRequest, WatchRequest};
 
 use crate::route::Route;
@@ -88,7 +87,7 @@ fn beats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
                 Err("expired")?;
             }
             let request = ListSshKeysRequest { page_size: 1, ..Default::default() };
-            let read = async { call!(visit.client, "read", SshKeyServiceClient.list_ssh_keys(request)) };
+            let read = async { visit.client.call("read", request).await };
             match tokio::time::timeout(BEAT, read).await {
                 Ok(Ok(_)) => yield named("live"),
                 Ok(Err(error)) => Err(ending(&error))?,

@@ -12,9 +12,6 @@
     deny(clippy::indexing_slicing, clippy::string_slice, clippy::expect_used)
 )]
 
-#[macro_use(call, pages)]
-extern crate nube_client;
-
 mod access;
 mod action;
 mod assets;

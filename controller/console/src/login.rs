@@ -9,7 +9,6 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use nube_client::error::{Error, Result};
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::{CreateSessionRequest, CreateSessionResponse, EndSessionRequest};
 
 use crate::Access;
@@ -144,11 +143,7 @@ async fn open(access: &Access, request: &Parts, pasted: &str) -> Result<CreateSe
             .hint("Paste the key, or choose your credentials file.")
     })?;
     let client = access.client(request, key)?;
-    call!(
-        client,
-        "log in",
-        AccessKeyServiceClient.create_session(CreateSessionRequest {})
-    )
+    client.call("log in", CreateSessionRequest {}).await
 }
 
 /// Finds the key in a credentials file, a shell line, or by itself.
@@ -190,12 +185,7 @@ async fn end(access: &Access, request: &Parts, session: &str) -> Result<()> {
     let request = EndSessionRequest {
         request_id: random(),
     };
-    call!(
-        client,
-        "log out",
-        AccessKeyServiceClient.end_session(request)
-    )
-    .map(drop)
+    client.call("log out", request).await.map(drop)
 }
 
 #[cfg(test)]

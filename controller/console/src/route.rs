@@ -13,7 +13,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use nube_client::error::{Error, Exit, Result};
 use nube_proto::v1::WhoAmIRequest;
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 
 use crate::action::{self, Done};
 use crate::values::Values;
@@ -166,11 +165,7 @@ async fn identify(
         .map(|it| it.1);
     let client = access.client(parts, &session)?;
     let client = client.in_project(project).map_err(|_| absent())?;
-    let who = call!(
-        client,
-        "log in",
-        AccessKeyServiceClient.who_am_i(WhoAmIRequest {})
-    )?;
+    let who = client.call("log in", WhoAmIRequest {}).await?;
     let skipped = if project.is_some() { 3 } else { 1 };
     let path = parts.uri.path().splitn(skipped + 1, '/').nth(skipped);
     let notice = access::cookie(&parts.headers, &access.cookie_name("notice"));

@@ -1,8 +1,9 @@
 //! EC2's errors, and which of the API's errors becomes which.
 
 use nube_client::error::{Error, Exit};
+use nube_proto::rpc::DRY_RUN_REASON;
 
-use crate::{DRY_RUN, id};
+use crate::id;
 
 pub type Result<T> = std::result::Result<T, Fault>;
 
@@ -80,7 +81,7 @@ impl From<Error> for Fault {
             .and_then(|it| id::absent(&it.kind, &it.name));
         let fault = match absent {
             Some(fault) => fault,
-            None if cause == DRY_RUN => Self::dry_run(),
+            None if cause == DRY_RUN_REASON => Self::dry_run(),
             None => Self::new(code(&error), error.lines().collect::<Vec<_>>().join("; ")),
         };
         let cause = cause.to_owned();

@@ -15,9 +15,8 @@
 
 #[macro_use]
 mod xml;
-#[macro_use]
-mod call;
 mod actions;
+mod call;
 mod fault;
 mod id;
 mod listing;
@@ -30,24 +29,10 @@ mod tags;
 
 use futures::future::BoxFuture;
 use nube_client::InProcess;
-use nube_types::{AccessKeyId, Labels, ProjectId};
+use nube_types::{AccessKeyId, ProjectId};
 
 pub use axum::body::Body;
 pub use request::{is_for_endpoint, serve};
-
-pub use nube_types::net::REGION;
-
-/// The reason of the error with which a dry run succeeds.
-pub const DRY_RUN: &str = "DRY_RUN";
-
-/// A request extension that the API applies to any mutation.
-#[derive(Debug, Clone, Default)]
-pub struct Extras {
-    /// Check everything, and change nothing.
-    pub dry_run: bool,
-    /// Labels for the result, by kind. They are set in the same log entry.
-    pub labels: Vec<(&'static str, Labels)>,
-}
 
 /// The controller's access keys.
 pub trait Keys: Send + Sync {

@@ -44,18 +44,14 @@ pub fn read(params: &Params<'_>) -> Result<Labels> {
 }
 
 /// The labels of a new resource: the tags specified for its kind, and these attributes.
-pub fn of_new(
-    call: &Call<'_>,
-    kind: &Kind,
-    attributes: &[(&str, Option<&str>)],
-) -> Result<(&'static str, Labels)> {
+pub fn of_new(call: &Call<'_>, kind: &Kind, attributes: &[(&str, Option<&str>)]) -> Result<Labels> {
     let mut labels = self::attributes(attributes);
     for specification in call.params.each("TagSpecification") {
         if specification.required("ResourceType")? == kind.name {
             labels.extend(read(&specification)?);
         }
     }
-    Ok((kind.native, labels))
+    Ok(labels)
 }
 
 pub fn attributes(all: &[(&str, Option<&str>)]) -> Labels {

@@ -250,7 +250,7 @@ impl AccessKeyService for Service {
             access_key_id: key.id.to_string(),
             secret_access_key: self.0.secret.signing_secret(key),
             endpoint_url,
-            region: nube_ec2::REGION.to_owned(),
+            region: nube_types::net::REGION.to_owned(),
         }))
     }
 

@@ -190,6 +190,7 @@ impl Cloud {
         let register = RegisterImageRequest {
             request_id: "01".repeat(16),
             image: Some(image),
+            ..Default::default()
         };
         images.register_image(register).await.expect("registered");
         let request_id = "0a".repeat(16);

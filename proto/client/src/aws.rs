@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient as Keys;
-use nube_proto::v1::principal_service_client::PrincipalServiceClient as Principals;
 use nube_proto::v1::{
     AccessKey, AccessRole, AwsCredentials, CreateAccessKeyRequest, CreatePrincipalRequest,
     GetAwsCredentialsRequest, GetPrincipalRequest, ListAccessKeysRequest, Principal, PrincipalKind,
@@ -24,7 +23,7 @@ pub async fn key(
     role: Option<AccessRole>,
     now_ms: u64,
 ) -> Result<Option<AccessKey>> {
-    let me = crate::call!(client, "whoami", Keys.who_am_i(WhoAmIRequest {}))?;
+    let me = client.call("whoami", WhoAmIRequest {}).await?;
     match me.cell_role() {
         AccessRole::Admin => {
             let role = role.unwrap_or(AccessRole::Member);
@@ -60,11 +59,10 @@ async fn service_key(
             project: me.project_id.clone(),
             role: role.into(),
         };
-        crate::call!(client, "set role", Principals.set_role(request))?;
+        client.call("set role", request).await?;
     }
     let request = ListAccessKeysRequest::default();
-    let all =
-        crate::pages!(client, "list access keys", Keys.list_access_keys(request) -> access_keys);
+    let all = client.all("list access keys", request).await?;
     let fits = |it: &AccessKey| {
         let is_valid = !it.asleep && (it.expires_at_ms == 0 || it.expires_at_ms > now_ms);
         is_valid
@@ -83,7 +81,7 @@ async fn service_key(
         role: role.into(),
         ttl_seconds: 0,
     };
-    let made = crate::call!(client, "create access key", Keys.create_access_key(request))?;
+    let made = client.call("create access key", request).await?;
     made.access_key
         .ok_or_else(|| Error::failed("create access key: the answer has no key"))
 }
@@ -94,7 +92,7 @@ async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Princ
     let request = GetPrincipalRequest {
         principal: name.clone(),
     };
-    match crate::call!(client, "show principal", Principals.get_principal(request)) {
+    match client.call("show principal", request).await {
         Ok(found) if found.kind() == PrincipalKind::Service => Ok(found),
         Ok(_) => Err(
             Error::failed(format!("principal `{name}` is a user, not a service"))
@@ -106,11 +104,7 @@ async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Princ
                 name,
                 kind: PrincipalKind::Service.into(),
             };
-            crate::call!(
-                client,
-                "create principal",
-                Principals.create_principal(request)
-            )
+            client.call("create principal", request).await
         }
         Err(error) => Err(error),
     }
@@ -130,9 +124,5 @@ pub async fn credentials(client: &Client, access_key: String) -> Result<AwsCrede
             return Ok(answer.into_inner());
         }
     }
-    crate::call!(
-        client,
-        "get AWS credentials",
-        Keys.get_aws_credentials(request)
-    )
+    client.call("get AWS credentials", request).await
 }

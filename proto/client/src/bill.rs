@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
-use nube_proto::v1::budget_service_client::BudgetServiceClient;
 use nube_proto::v1::{
     BillVerification, GetReportRequest, ListAccountsRequest, ListAccountsResponse, Report,
     VerifyBillRequest,
 };
 
+use crate::Client;
 use crate::error::Result;
-use crate::{Client, pages};
 
 /// A report over all projects and months reads the whole archive.
 const REPORT_MAX: Duration = Duration::from_secs(300);
@@ -18,16 +16,12 @@ const REPORT_MAX: Duration = Duration::from_secs(300);
 const VERIFY_MAX: Duration = Duration::from_secs(600);
 
 pub async fn report(client: &Client, request: GetReportRequest) -> Result<Report> {
-    let get = |link| {
-        let request = request.clone();
-        async move { Service::new(link).get_report(request).await }
-    };
-    client.call_slow("bill report", REPORT_MAX, get).await
+    client.slow(REPORT_MAX).call("bill report", request).await
 }
 
 pub async fn verify(client: &Client) -> Result<BillVerification> {
-    let verify = |link| async move { Service::new(link).verify_bill(VerifyBillRequest {}).await };
-    client.call_slow("bill verify", VERIFY_MAX, verify).await
+    let request = VerifyBillRequest {};
+    client.slow(VERIFY_MAX).call("bill verify", request).await
 }
 
 /// All accounts, or that of one project.
@@ -36,5 +30,5 @@ pub async fn accounts(client: &Client, project_id: &str) -> Result<ListAccountsR
         project_id: project_id.to_owned(),
         ..ListAccountsRequest::default()
     };
-    Ok(pages!(client, "list accounts", BudgetServiceClient.list_accounts(request) -> accounts))
+    client.all("list accounts", request).await
 }

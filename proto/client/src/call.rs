@@ -1,40 +1,46 @@
-//! Macros that call a generated client through [`crate::Client::call`].
+//! Typed calls of the API's unary methods. `what` names the action in error texts, such as `launch`.
 
-/// One call of a generated client, with its retries. A slow call adds the time for one attempt.
-#[macro_export]
-macro_rules! call {
-    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr )) => {{
-        let request = $request;
-        let attempt = |link| {
-            let request = request.clone();
-            async move { $service::new(link).$method(request).await }
-        };
-        $client.call($what, attempt).await
-    }};
-    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr ), $attempt_max:expr) => {{
-        let request = $request;
-        let attempt = |link| {
-            let request = request.clone();
-            async move { $service::new(link).$method(request).await }
-        };
-        $client.call_slow($what, $attempt_max, attempt).await
-    }};
-}
+use futures::future::BoxFuture;
+use nube_proto::rpc::{self, Paged, Rpc};
+use nube_types::limits::PAGE_SIZE_MAX;
+use prost::Message;
+use tonic::Status;
+use tonic::codegen::Bytes;
 
-/// Every page of a list, merged into one answer.
-#[macro_export]
-macro_rules! pages {
-    ($client:expr, $what:expr, $service:ident . $method:ident ( $request:expr ) -> $list:ident) => {{
-        let mut request = $request;
-        request.page_size = nube_types::limits::PAGE_SIZE_MAX;
-        let mut merged = $crate::call!($client, $what, $service.$method(request.clone()))?;
-        while !merged.next_page_token.is_empty() {
-            request.page_token = std::mem::take(&mut merged.next_page_token);
-            let page = $crate::call!($client, $what, $service.$method(request.clone()))?;
-            merged.$list.extend(page.$list);
-            merged.revision = page.revision;
-            merged.next_page_token = page.next_page_token;
+use crate::Client;
+use crate::error::{Error, Result};
+
+impl Client {
+    /// Repeats a call until it is answered or the deadline has passed.
+    pub async fn call<R: Rpc>(&self, what: &str, mut request: R) -> Result<R::Response> {
+        let encoded = request.message().encode_to_vec().into();
+        let response = Message::decode(self.exchange(what, R::PATH, encoded).await?);
+        response.map_err(|error| Error::from_status(what, &Status::internal(error.to_string())))
+    }
+
+    /// The last page of a list, with the items of all pages.
+    pub async fn all<R: Paged>(&self, what: &str, mut request: R) -> Result<R::Response> {
+        let (mut all, mut token) = (Vec::new(), String::new());
+        loop {
+            request.set_page(PAGE_SIZE_MAX, token);
+            let mut response = self.call(what, request.clone()).await?;
+            let (items, next) = R::page(&mut response);
+            all.append(items);
+            token = std::mem::take(next);
+            if token.is_empty() {
+                *items = all;
+                return Ok(response);
+            }
         }
-        merged
-    }};
+    }
+
+    /// Not generic, so that the retries are compiled once instead of once per method.
+    fn exchange<'a>(
+        &'a self,
+        what: &'a str,
+        path: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(self.retry(what, move |link| rpc::send(link, path, request.clone())))
+    }
 }

@@ -167,7 +167,7 @@ impl<'a> Changes<'a> {
             let mut service = WatchServiceClient::new(link).max_decoding_message_size(usize::MAX);
             async move { service.watch(request).await }
         };
-        self.client.call("watch", open).await
+        self.client.retry("watch", open).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use nube_present::text::escape;
+use nube_types::text::escape;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 

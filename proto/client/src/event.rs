@@ -1,10 +1,9 @@
 //! Reads the audit log.
 
-use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::{ListEventsRequest, ListEventsResponse};
 
+use crate::Client;
 use crate::error::Result;
-use crate::{Client, call};
 
 /// The newest events of a query, newest first.
 pub async fn newest(
@@ -17,11 +16,7 @@ pub async fn newest(
         let left = count.saturating_sub(merged.events.len());
         let page_max = nube_types::limits::PAGE_SIZE_MAX;
         query.page_size = u32::try_from(left).unwrap_or(page_max).min(page_max);
-        let page = call!(
-            client,
-            "list events",
-            EventServiceClient.list_events(query.clone())
-        )?;
+        let page = client.call("list events", query.clone()).await?;
         // Follow from the first page's revision, so that there is no gap.
         if merged.revision == 0 {
             merged.revision = page.revision;

@@ -36,12 +36,12 @@ pub struct Exec {
 
 pub async fn console(client: &Client, instance: &str) -> Result<Console> {
     let attempt = |link| console_once(link, instance.to_owned());
-    client.call_slow("console", WAY_MAX, attempt).await
+    client.slow(WAY_MAX).retry("console", attempt).await
 }
 
 pub async fn exec(client: &Client, instance: &str) -> Result<Exec> {
     let attempt = |link| exec_once(link, instance.to_owned());
-    client.call_slow("exec", WAY_MAX, attempt).await
+    client.slow(WAY_MAX).retry("exec", attempt).await
 }
 
 async fn console_once(link: Link, instance: String) -> Result<Response<Console>, Status> {

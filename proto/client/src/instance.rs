@@ -1,16 +1,15 @@
-//! Calls about one instance: its power, its serial log and its timeline.
+//! Calls about one instance: its power and its serial log.
 
 use std::time::Duration;
 
-use nube_present::instance::Timeline;
+use nube_proto::rpc;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
-    ChangeInstanceRequest, GetInstanceRequest, Instance, InstanceState, ListEventsRequest,
-    ReadSerialLogRequest,
+    ChangeInstanceRequest, GetInstanceRequest, Instance, InstanceState, ReadSerialLogRequest,
 };
 
-use crate::error::{Exit, Result};
-use crate::{Client, call, event};
+use crate::Client;
+use crate::error::Result;
 
 /// A launch takes one log entry, but a new leader may have to be elected first.
 pub const LAUNCH_ATTEMPT_MAX: Duration = Duration::from_secs(15);
@@ -54,15 +53,7 @@ pub async fn with_boot_state(client: &Client, instance: &str) -> Result<Instance
         with_boot_state: true,
         ..GetInstanceRequest::default()
     };
-    let get = |channel| {
-        let request = request.clone();
-        async move {
-            InstanceServiceClient::new(channel)
-                .get_instance(request)
-                .await
-        }
-    };
-    client.call_slow("show", BOOT_STATE_MAX, get).await
+    client.slow(BOOT_STATE_MAX).call("show", request).await
 }
 
 pub async fn ask(
@@ -70,19 +61,13 @@ pub async fn ask(
     action: PowerAction,
     request: ChangeInstanceRequest,
 ) -> Result<Instance> {
-    let change = |channel| {
-        let request = request.clone();
-        async move {
-            let mut client = InstanceServiceClient::new(channel);
-            match action {
-                PowerAction::Start => client.start_instance(request).await,
-                PowerAction::Stop => client.stop_instance(request).await,
-                PowerAction::Reboot => client.reboot_instance(request).await,
-                PowerAction::Delete => client.delete_instance(request).await,
-            }
-        }
-    };
-    client.call(action.verb(), change).await
+    let what = action.verb();
+    match action {
+        PowerAction::Start => client.call(what, rpc::StartInstance(request)).await,
+        PowerAction::Stop => client.call(what, rpc::StopInstance(request)).await,
+        PowerAction::Reboot => client.call(what, rpc::RebootInstance(request)).await,
+        PowerAction::Delete => client.call(what, rpc::DeleteInstance(request)).await,
+    }
 }
 
 /// The newest bytes of the serial log.
@@ -108,44 +93,5 @@ pub async fn serial_log(client: &Client, instance: &str, bytes_max: u64) -> Resu
             Ok(tonic::Response::new(bytes))
         }
     };
-    client.call("logs", read).await
-}
-
-/// `instance` is `None` if its record is gone. The newest events are kept.
-pub async fn timeline(
-    client: &Client,
-    name: String,
-    id: String,
-    instance: Option<Instance>,
-    events_max: usize,
-) -> Result<Timeline> {
-    let query = ListEventsRequest {
-        resource: id.clone(),
-        ..ListEventsRequest::default()
-    };
-    let mut known = event::newest(client, query, events_max).await?;
-    known.events.reverse();
-    let request = GetInstanceRequest {
-        instance: id.clone(),
-        ..GetInstanceRequest::default()
-    };
-    let explained = call!(
-        client,
-        "explain",
-        InstanceServiceClient.explain_instance(request)
-    );
-    let placement = match explained {
-        Ok(placement) => Some(placement),
-        // The placement is deleted with the instance's record.
-        Err(error) if error.exit() == Exit::NotFound => None,
-        Err(error) => return Err(error),
-    };
-    Ok(Timeline {
-        name,
-        id,
-        instance,
-        events: known.events,
-        placement,
-        oldest_revision: known.oldest_revision,
-    })
+    client.retry("logs", read).await
 }

@@ -12,11 +12,9 @@ pub mod error;
 pub mod event;
 pub mod guest;
 pub mod instance;
-pub mod invoice;
 mod link;
 mod retry;
 pub mod security_group;
-pub mod survey;
 pub mod wait;
 mod watch;
 
@@ -82,6 +80,7 @@ pub struct Client {
     /// Whether any attempt has succeeded, which shows that there is a cluster worth waiting for.
     reached: Arc<AtomicBool>,
     deadline: Option<Duration>,
+    attempt_max: Duration,
     request_id: Option<String>,
     notify: fn(&str),
 }
@@ -139,6 +138,14 @@ impl Client {
         }
     }
 
+    /// For calls whose answer may take up to `attempt_max`.
+    pub fn slow(&self, attempt_max: Duration) -> Self {
+        Self {
+            attempt_max,
+            ..self.clone()
+        }
+    }
+
     fn link(&self, target: &Target) -> Link {
         Link::new(target.transport.clone(), self.stamp.clone())
     }
@@ -151,6 +158,7 @@ impl Client {
             current: Arc::default(),
             reached: Arc::default(),
             deadline,
+            attempt_max: retry::ATTEMPT_MAX,
             request_id,
             notify: |_| {},
         }
@@ -192,26 +200,13 @@ impl Client {
             .map(move |t| (t.address.as_str(), self.link(t)))
     }
 
-    /// Repeats a call until it is answered or the deadline has passed. `what` names the
-    /// action in error texts, for example `launch`.
-    pub async fn call<T, F>(&self, what: &str, attempt: impl FnMut(Link) -> F) -> Result<T>
+    /// Repeats an attempt until it is answered or the deadline has passed. For streams, which
+    /// [`Self::call`] does not cover.
+    pub async fn retry<T, F>(&self, what: &str, mut attempt: impl FnMut(Link) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        self.call_slow(what, retry::ATTEMPT_MAX, attempt).await
-    }
-
-    /// Like `call`, for calls whose answer may take up to `attempt_max`.
-    pub async fn call_slow<T, F>(
-        &self,
-        what: &str,
-        attempt_max: Duration,
-        mut attempt: impl FnMut(Link) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<Response<T>, Status>>,
-    {
-        let mut tries = Tries::new(self, attempt_max);
+        let mut tries = Tries::new(self);
         loop {
             let target = self.target()?;
             let answer = attempt(self.link(&target));
@@ -268,7 +263,6 @@ impl Client {
 struct Tries<'a> {
     client: &'a Client,
     started: Instant,
-    attempt_max: Duration,
     failures: u32,
     /// Whether every attempt so far ended with a refused connection.
     all_refused: bool,
@@ -276,11 +270,10 @@ struct Tries<'a> {
 }
 
 impl<'a> Tries<'a> {
-    fn new(client: &'a Client, attempt_max: Duration) -> Self {
+    fn new(client: &'a Client) -> Self {
         Self {
             client,
             started: Instant::now(),
-            attempt_max,
             failures: 0,
             all_refused: true,
             noticed: false,
@@ -290,7 +283,7 @@ impl<'a> Tries<'a> {
     /// The time limit for the whole call: `--timeout` if given, a short time if no cluster seems to
     /// be running, otherwise the default, which is at least that of one attempt.
     fn deadline(&self) -> Duration {
-        let usual = retry::DEADLINE.max(self.attempt_max);
+        let usual = retry::DEADLINE.max(self.client.attempt_max);
         let absent = self.all_refused && self.failures > 0;
         match self.client.deadline {
             Some(deadline) => deadline,
@@ -301,7 +294,9 @@ impl<'a> Tries<'a> {
 
     fn attempt_max(&self) -> Duration {
         let left = self.deadline().saturating_sub(self.started.elapsed());
-        self.attempt_max.min(left.max(Duration::from_millis(100)))
+        self.client
+            .attempt_max
+            .min(left.max(Duration::from_millis(100)))
     }
 
     fn pause(&self) -> Duration {

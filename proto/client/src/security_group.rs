@@ -1,6 +1,5 @@
 //! Reads security groups and changes their rules.
 
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     AddSecurityRuleRequest, GetSecurityGroupRequest, RemoveSecurityRuleRequest, SecurityGroup,
     SecurityRule,
@@ -11,11 +10,7 @@ use crate::error::Result;
 
 pub async fn get(client: &Client, security_group: String) -> Result<SecurityGroup> {
     let request = GetSecurityGroupRequest { security_group };
-    crate::call!(
-        client,
-        "show security group",
-        SecurityGroupServiceClient.get_security_group(request)
-    )
+    client.call("show security group", request).await
 }
 
 /// Adds all rules or none. `request_id` gets a different name for each mutation.
@@ -61,11 +56,7 @@ async fn add_rule(
         rule: Some(rule.clone()),
         security_group: group.to_owned(),
     };
-    crate::call!(
-        client,
-        "add rule",
-        SecurityGroupServiceClient.add_security_rule(request)
-    )
+    client.call("add rule", request).await
 }
 
 pub async fn remove_rule(
@@ -79,9 +70,5 @@ pub async fn remove_rule(
         security_group,
         rule_id,
     };
-    crate::call!(
-        client,
-        "remove rule",
-        SecurityGroupServiceClient.remove_security_rule(request)
-    )
+    client.call("remove rule", request).await
 }

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::instance_type_service_server::{
     InstanceTypeService, InstanceTypeServiceServer,
 };
-use nube_proto::v1::node_service_client::NodeServiceClient;
 use nube_proto::v1::node_service_server::{NodeService, NodeServiceServer};
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, ListInstanceTypesRequest, ListInstanceTypesResponse,
@@ -191,12 +190,9 @@ fn stamped(addresses: &[SocketAddr], timeout: Option<Duration>, stamp: &Stamp) -
 }
 
 async fn types(client: &Client) -> crate::error::Result<ListInstanceTypesResponse> {
-    let list = |channel| async move {
-        InstanceTypeServiceClient::new(channel)
-            .list_instance_types(ListInstanceTypesRequest::default())
-            .await
-    };
-    client.call("list types", list).await
+    client
+        .call("list types", ListInstanceTypesRequest::default())
+        .await
 }
 
 #[tokio::test]
@@ -219,12 +215,8 @@ async fn a_mutation_keeps_its_request_id_over_all_attempts() {
         request_id: client.request_id(),
         node: "node-1".into(),
     };
-    let drain = |channel| {
-        let request = request.clone();
-        async move { NodeServiceClient::new(channel).drain_node(request).await }
-    };
     client
-        .call("drain", drain)
+        .call("drain", rpc::DrainNode(request))
         .await
         .expect("the fourth attempt works");
     let ids = fake
@@ -262,12 +254,7 @@ async fn every_call_says_who_and_for_which_project() {
 #[tokio::test]
 async fn a_refusal_is_final() {
     let client = client(&[serve(Fake::default()).await], None);
-    let get = |channel| async move {
-        let node = "x".to_owned();
-        NodeServiceClient::new(channel)
-            .get_node(GetNodeRequest { node })
-            .await
-    };
+    let get = GetNodeRequest { node: "x".into() };
     let error = client.call("show", get).await.expect_err("not found");
     assert_eq!(error.exit(), Exit::NotFound);
     assert!(
@@ -295,13 +282,11 @@ async fn a_silent_controller_is_left() {
     });
     let alive = serve(Fake::default());
     let client = client(&[silent.await, alive.await], None);
-    let list = |channel| async move {
-        InstanceTypeServiceClient::new(channel)
-            .list_instance_types(ListInstanceTypesRequest::default())
+    assert!(
+        types(&client.slow(Duration::from_millis(200)))
             .await
-    };
-    let answer = client.call_slow("list types", Duration::from_millis(200), list);
-    assert!(answer.await.is_ok());
+            .is_ok()
+    );
 }
 
 #[test]

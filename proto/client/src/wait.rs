@@ -1,15 +1,47 @@
-//! Waits for an instance to reach a state by watching it.
+//! Waits for an instance by watching it, and for anything else by polling.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use nube_present::text::enum_word;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{DesiredState, GetVolumeRequest, Instance, InstanceState};
 
 use crate::error::{Error, Exit, Result};
 use crate::{Client, Watch};
 
-const POLL: Duration = Duration::from_millis(100);
+/// The pause between two polls doubles, so that a short wait ends soon and a long one is cheap.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// Paces the polls of one wait, and ends it.
+pub struct Waiter {
+    begun: Instant,
+    limit: Duration,
+    pause: Duration,
+}
+
+impl Waiter {
+    pub fn new(limit: Duration) -> Self {
+        Self {
+            begun: Instant::now(),
+            limit,
+            pause: PAUSE_MIN,
+        }
+    }
+
+    /// For a wait that its caller or the cluster limits.
+    pub fn endless() -> Self {
+        Self::new(Duration::MAX)
+    }
+
+    /// Pauses before the next poll. Returns false at once if the limit has passed.
+    pub async fn again(&mut self) -> bool {
+        if self.begun.elapsed() >= self.limit {
+            return false;
+        }
+        tokio::time::sleep(self.pause).await;
+        self.pause = PAUSE_MAX.min(2 * self.pause);
+        true
+    }
+}
 
 /// Waits until `instance` reaches `goal` for its current generation. `seen` is called with each
 /// observed state.
@@ -35,13 +67,11 @@ pub async fn until(
 /// Waits until no volume is detaching from a deleted instance, so that they can be used again.
 pub async fn volumes_released(client: &Client, instance: &Instance) -> Result<()> {
     for id in &instance.volume_ids {
-        let get = |link| async move {
-            let request = GetVolumeRequest { volume: id.clone() };
-            VolumeServiceClient::new(link).get_volume(request).await
-        };
+        let mut waiter = Waiter::endless();
         loop {
-            match client.call("show volume", get).await {
-                Ok(volume) if volume.instance_id == instance.id => tokio::time::sleep(POLL).await,
+            let request = GetVolumeRequest { volume: id.clone() };
+            match client.call("show volume", request).await {
+                Ok(volume) if volume.instance_id == instance.id && waiter.again().await => {}
                 Err(error) if error.exit() != Exit::NotFound => return Err(error),
                 _ => break,
             }
@@ -57,7 +87,7 @@ pub async fn while_running(client: &Client, instance: &Instance) -> Error {
         match watch.next().await {
             Ok(now) if now.state() == InstanceState::Running => {}
             Ok(now) => {
-                let word = enum_word(now.state().as_str_name(), "INSTANCE_STATE");
+                let word = format!("{:?}", now.state()).to_lowercase();
                 return Error::failed(format!("`{}` is {word}: {}", now.name, reason(&now))).hint(
                     format!("`cloudctl logs {0}`, `cloudctl show {0}`", now.name),
                 );

@@ -72,6 +72,6 @@ impl<'a> Watch<'a> {
                     .await
             }
         };
-        self.client.call("watch", open).await
+        self.client.retry("watch", open).await
     }
 }

@@ -1,25 +1,8 @@
 //! Formats money, durations, times and sizes, and escapes untrusted text so that it cannot control
 //! the terminal.
 
+pub use nube_types::text::escape;
 use nube_types::{Mib, Nanos};
-
-/// Escapes control characters, and characters that change the reading direction.
-#[must_use]
-pub fn escape(text: &str) -> String {
-    let hostile = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if hostile(c) {
-            out.extend(c.escape_default());
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
 
 /// Prints money with at least `decimals_min` decimals, and with more only if they are
 /// not zero.

@@ -59,6 +59,24 @@ pub fn only_line(text: &str) -> Option<&str> {
     lines.next().is_none().then_some(line)
 }
 
+/// Escapes control characters, and characters that change the reading direction.
+#[must_use]
+pub fn escape(text: &str) -> String {
+    let hostile = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if hostile(c) {
+            out.extend(c.escape_default());
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

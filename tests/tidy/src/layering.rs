@@ -101,13 +101,24 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         package: "nube-client",
-        may_know: &["nube-types", "nube-proto", "nube-present"],
+        may_know: &["nube-types", "nube-proto"],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
+        package: "nube-report",
+        may_know: &["nube-client", "nube-present", "nube-proto"],
         must_not_reach: NO_REPLICA,
     },
     Crate {
         // Can do only what the API allows its caller.
         package: "nube-console",
-        may_know: &["nube-client", "nube-present", "nube-types", "nube-proto"],
+        may_know: &[
+            "nube-client",
+            "nube-present",
+            "nube-report",
+            "nube-types",
+            "nube-proto",
+        ],
         must_not_reach: NO_REPLICA,
     },
     Crate {
@@ -176,6 +187,7 @@ pub const CRATES: &[Crate] = &[
             "nube-console",
             "nube-client",
             "nube-present",
+            "nube-report",
             "nube-types",
             "nube-proto",
             "nube-tls",

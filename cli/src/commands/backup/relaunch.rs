@@ -2,7 +2,6 @@
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     BackupDisk, BackupInstance, CreateVolumeRequest, DeleteVolumeRequest, LaunchInstancesRequest,
     VolumeAttachment,
@@ -88,11 +87,7 @@ async fn restore(
         backup: disk.backup_id.clone(),
         ..Default::default()
     };
-    let volume = call!(
-        client,
-        "restore backup",
-        VolumeServiceClient.create_volume(request)
-    )?;
+    let volume = client.call("restore backup", request).await?;
     Ok(volume.name)
 }
 
@@ -105,11 +100,7 @@ pub async fn undo(client: &Client, volumes: Vec<String>, mut error: Error) -> Er
             request_id: client.request_id(),
             volume,
         };
-        let deleted = call!(
-            client,
-            "delete volume",
-            VolumeServiceClient.delete_volume(request)
-        );
+        let deleted = client.call("delete volume", request).await;
         if deleted.is_err() {
             error = error.detail(kept);
         }

@@ -5,7 +5,6 @@ use nube_client::Client;
 use nube_client::error::{Context, Result};
 use nube_present::text::{amount, escape, money, time};
 use nube_present::{chart, focus, json};
-use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
 use nube_proto::v1::{
     GetReportRequest, ReadUsageFeedRequest, Report, ReportGrouping, ReportRow, UsageFeed,
 };
@@ -100,7 +99,7 @@ async fn page(client: &Client, request: &ReadUsageFeedRequest) -> Result<UsageFe
         page_size: PAGE_SIZE_MAX,
         ..request.clone()
     };
-    call!(client, "bill", Service.read_usage_feed(request))
+    client.call("bill", request).await
 }
 
 pub async fn feed(app: &App, client: &Client, cursor: String, all_projects: bool) -> Result<()> {

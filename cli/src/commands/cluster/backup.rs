@@ -28,7 +28,7 @@ pub async fn run(app: &App, args: &Backup) -> Result<()> {
             .backup_cluster(BackupClusterRequest {})
             .await
     };
-    let mut stream = client.call("backup", begin).await?;
+    let mut stream = client.retry("backup", begin).await?;
     let dir = match path.parent() {
         Some(dir) if dir != Path::new("") => dir,
         _ => Path::new("."),

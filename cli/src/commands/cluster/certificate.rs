@@ -2,7 +2,6 @@
 
 use nube_client::error::{Context, Error, Result};
 use nube_present::text::time;
-use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{RenewOperatorCertificateRequest, RevokeOperatorCertificatesRequest};
 use nube_tls::{Files, Identity, KeyRequest};
 
@@ -34,11 +33,7 @@ pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
     let request = RevokeOperatorCertificatesRequest {
         request_id: client.request_id(),
     };
-    let done = call!(
-        client,
-        "revoke certificates",
-        ClusterServiceClient.revoke_operator_certificates(request)
-    )?;
+    let done = client.call("revoke certificates", request).await?;
     app.output.message(&done, |_| {
         format!("all operator certificates{kept} are revoked\n")
     })
@@ -63,11 +58,7 @@ async fn replace(app: &App) -> Result<Option<u64>> {
         certificate_signing_request: key.der.into(),
     };
     let client = app.client()?;
-    let answer = call!(
-        client,
-        "renew certificate",
-        ClusterServiceClient.renew_operator_certificate(request)
-    )?;
+    let answer = client.call("renew certificate", request).await?;
     identity
         .replace(&answer.certificate, &key.key_pem)
         .context(&what)?;

@@ -1,11 +1,11 @@
 //! `cluster differences`, `cluster adopt` and `cluster discard`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::Result;
+use nube_client::wait::Waiter;
 use nube_present::text::{escape, shell_word};
-use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
     AdoptDiskRequest, Difference, DifferenceKind, DiscardDiskRequest, ListDifferencesRequest,
     ListDifferencesResponse,
@@ -21,11 +21,7 @@ const CLEANUP: Duration = Duration::from_secs(60);
 
 pub async fn list(client: &Client) -> Result<ListDifferencesResponse> {
     let request = ListDifferencesRequest {};
-    call!(
-        client,
-        "list differences",
-        ClusterServiceClient.list_differences(request)
-    )
+    client.call("list differences", request).await
 }
 
 pub async fn show(app: &App) -> Result<()> {
@@ -98,7 +94,7 @@ pub async fn adopt(app: &App, held: Held, name: Option<String>, file_system: boo
         name: name.unwrap_or_default(),
         file_system,
     };
-    let done = call!(client, "adopt", ClusterServiceClient.adopt_disk(request))?;
+    let done = client.call("adopt", request).await?;
     app.output.message(&done, |_| say)
 }
 
@@ -111,16 +107,10 @@ pub async fn discard(app: &App, held: Held, confirm: Confirm) -> Result<()> {
         node: held.node.clone(),
         disk: held.id,
     };
-    let done = call!(
-        client,
-        "discard",
-        ClusterServiceClient.discard_disk(request)
-    )?;
+    let done = client.call("discard", request).await?;
     // Until then, the host takes no instance and none can be adopted on it.
-    let begun = Instant::now();
-    while node::get(&client, held.node.clone()).await?.evictions > 0 && begun.elapsed() < CLEANUP {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let mut waiter = Waiter::new(CLEANUP);
+    while node::get(&client, held.node.clone()).await?.evictions > 0 && waiter.again().await {}
     let say = escape(&format!("discarded {what}")) + "\n";
     app.output.message(&done, |_| say)
 }

@@ -1,14 +1,14 @@
 //! `doctor --launch`: starts a real guest of each kind on each node, tests its network from
 //! inside, and deletes it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::instance::{PowerAction, ask};
+use nube_client::wait::Waiter;
 use nube_client::{Client, wait};
 use nube_present::health::Check;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     ChangeInstanceRequest, Instance, InstanceState, LaunchInstancesRequest, Node, NodeState,
 };
@@ -103,11 +103,7 @@ async fn try_one(
         ..LaunchInstancesRequest::default()
     };
     let tried = async {
-        let launched = call!(
-            client,
-            "launch",
-            InstanceServiceClient.launch_instances(request)
-        )?;
+        let launched = client.call("launch", request).await?;
         let guest = launched.instances.first();
         let guest = guest.ok_or_else(|| Error::failed("launch: no instance in the answer"))?;
         let tested =
@@ -151,12 +147,11 @@ async fn test(
         Ok::<_, Error>(exec::capture(client, &guest.id, command).await?.0 == 0)
     };
     // A VM's guest agent starts after its boot, and the network's rules follow the start.
-    let begun = Instant::now();
+    let mut waiter = Waiter::new(START / 2);
     while let Err(error) = succeeds(&["true"]).await {
-        if begun.elapsed() > START / 2 {
+        if !waiter.again().await {
             return Err(error);
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let is_name = host.parse::<std::net::IpAddr>().is_err();
     let own = guest.private_ip.as_str();

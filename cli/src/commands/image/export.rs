@@ -118,7 +118,7 @@ async fn download(
             Ok(tonic::Response::new(()))
         }
     };
-    client.call_slow("download", DOWNLOAD_MAX, fetch).await?;
+    client.slow(DOWNLOAD_MAX).retry("download", fetch).await?;
     let (sha256, size) = tokio::task::block_in_place(|| nube_image::digest(to))?;
     match (sha256, size) == (blob.sha256, blob.size_bytes) {
         true => Ok(()),

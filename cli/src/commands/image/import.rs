@@ -149,20 +149,15 @@ async fn preview(client: &Client, wanted: &Image) -> Result<Option<Image>> {
     if has_hardware(wanted) {
         hardware::check_support(client).await?;
     }
-    let preview = |channel| {
-        let image = Some(wanted.clone());
-        async move {
-            let mut service = ImageServiceClient::new(channel);
-            match service.preview_image(PreviewImageRequest { image }).await {
-                // An older controller checks only when it registers.
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(tonic::Response::new(Default::default()))
-                }
-                answer => answer,
-            }
-        }
-    };
-    client.call("import image", preview).await.map(|_| None)
+    let image = Some(wanted.clone());
+    match client
+        .call("import image", PreviewImageRequest { image })
+        .await
+    {
+        // An older controller checks only when it registers.
+        Err(error) if error.is_unimplemented() => Ok(None),
+        answer => answer.map(|_| None),
+    }
 }
 
 /// The container variant in the source's `container` subdirectory, if there is one. It gets its own
@@ -217,16 +212,9 @@ async fn send(
     let request = RegisterImageRequest {
         request_id: client.request_id(),
         image: Some(wanted),
+        ..Default::default()
     };
-    let register = |channel| {
-        let request = request.clone();
-        async move {
-            ImageServiceClient::new(channel)
-                .register_image(request)
-                .await
-        }
-    };
-    client.call("register image", register).await
+    client.call("register image", request).await
 }
 
 /// Returns the project's image with this name and version if it is identical. A different image is
@@ -302,7 +290,7 @@ async fn upload(
         let stream = chunks(file.clone(), Arc::clone(&meter));
         async move { ImageServiceClient::new(channel).upload_blob(stream).await }
     };
-    client.call_slow("upload", UPLOAD_MAX, send).await
+    client.slow(UPLOAD_MAX).retry("upload", send).await
 }
 
 fn chunks(file: Checked, meter: Arc<Meter>) -> ReceiverStream<UploadBlobRequest> {

@@ -3,7 +3,6 @@
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_present::text::{escape, or_dash};
-use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{Image, SetImagePublicRequest, SetImageShareRequest};
 
 use crate::commands::App;
@@ -15,11 +14,7 @@ pub async fn set_public(app: &App, client: &Client, image: String, public: bool)
         public,
     };
     let what = if public { "publish" } else { "unpublish" };
-    let changed = call!(
-        client,
-        &format!("{what} image"),
-        ImageServiceClient.set_image_public(request)
-    )?;
+    let changed = client.call(&format!("{what} image"), request).await?;
     app.output.message(&changed, |_| match public {
         true => format!("{} is public\n", title(&changed)),
         false => format!("{} is not public any more\n", escape(&image)),
@@ -40,11 +35,7 @@ pub async fn set_share(
         shared,
     };
     let what = if shared { "share" } else { "unshare" };
-    let changed = call!(
-        client,
-        &format!("{what} image"),
-        ImageServiceClient.set_image_share(request)
-    )?;
+    let changed = client.call(&format!("{what} image"), request).await?;
     let with = escape(&with);
     app.output.message(&changed, |_| match shared {
         true => format!(

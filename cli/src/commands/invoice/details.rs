@@ -4,7 +4,6 @@ use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::invoice::lacking_by_default;
 use nube_present::text::{escape, money, percent};
-use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
 use nube_proto::v1::{
     BillingDetails, GetBillingDetailsRequest, Party, Seller, SetBuyerRequest,
     SetExchangeRateRequest, SetNextInvoiceNumberRequest, SetSellerRequest, SetVatRateRequest,
@@ -20,7 +19,7 @@ const PAYMENT_DAYS: u32 = 14;
 
 pub async fn get(client: &Client) -> Result<BillingDetails> {
     let request = GetBillingDetailsRequest {};
-    call!(client, "invoice", Service.get_billing_details(request))
+    client.call("invoice", request).await
 }
 
 fn merged(old: Option<Party>, new: args::Party) -> Option<Party> {
@@ -66,7 +65,7 @@ pub async fn seller(app: &App, client: &Client, new: args::Seller) -> Result<()>
                 iban: new.iban.unwrap_or(old.iban),
             }),
         };
-        details = call!(client, "seller", Service.set_seller(request))?;
+        details = client.call("seller", request).await?;
         if !details.seller_problem.is_empty() {
             warn(&details.seller_problem);
         }
@@ -89,7 +88,7 @@ pub async fn buyer(app: &App, client: &Client, args: args::Buyer) -> Result<()> 
             buyer: merged(pending.or(details.buyer), args.party),
             discard_pending: args.reject,
         };
-        details = call!(client, "buyer", Service.set_buyer(request))?;
+        details = client.call("buyer", request).await?;
         if details.pending_buyer.is_some() {
             warn("these details lower VAT, so they apply once the operator has approved them");
         }
@@ -108,7 +107,7 @@ pub async fn exchange_rate(
         month: month.clone(),
         rate_nanos,
     };
-    let details = call!(client, "exchange rate", Service.set_exchange_rate(request))?;
+    let details = client.call("exchange rate", request).await?;
     let (rate, currency) = (money(rate_nanos, 2), &details.tax_currency);
     let text = format!("the rate of {month} is {rate} {currency}");
     app.output.message(&details, |_| escape(&text))
@@ -120,11 +119,7 @@ pub async fn next_number(app: &App, client: &Client, number: Option<String>) -> 
         Some(number) => {
             let request_id = client.request_id();
             let request = SetNextInvoiceNumberRequest { request_id, number };
-            call!(
-                client,
-                "next number",
-                Service.set_next_invoice_number(request)
-            )?
+            client.call("next number", request).await?
         }
     };
     let text = match (details.next_number.as_str(), details.awaits_number) {
@@ -142,7 +137,7 @@ pub async fn vat(app: &App, client: &Client, basis_points: Option<u32>) -> Resul
         request_id: client.request_id(),
         basis_points,
     };
-    let details = call!(client, "vat", Service.set_vat_rate(request))?;
+    let details = client.call("vat", request).await?;
     app.output.message(&details, |_| view(&details))
 }
 

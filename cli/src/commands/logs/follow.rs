@@ -47,7 +47,7 @@ async fn follow(client: &Client, args: Logs) -> Result<()> {
                     .await
             }
         };
-        let mut stream = match client.call("logs", open).await {
+        let mut stream = match client.retry("logs", open).await {
             Err(error) if resumes && error.exit() == Exit::NotFound => return Ok(()),
             opened => opened?,
         };

@@ -1,14 +1,13 @@
 //! Changes the keys of existing instances, and shows whether their guests have followed.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_client::wait::Waiter;
 use nube_present::instance::key_state;
 use nube_present::text::{escape, or_dash, plural};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{
     Instance, ListInstancesResponse, RevokeSshKeyRequest, SshKeyState, UpdateInstanceRequest,
 };
@@ -18,8 +17,6 @@ use super::args::{Change, Wait};
 use crate::commands::{App, instance};
 use crate::output::progress::Progress;
 use crate::output::table::{Table, Tone, Value};
-
-const POLL: Duration = Duration::from_millis(250);
 
 /// `detach` is absent to attach, and otherwise says whether the last key may go.
 pub async fn change(app: &App, args: Change, detach: Option<bool>) -> Result<()> {
@@ -41,11 +38,7 @@ pub async fn change(app: &App, args: Change, detach: Option<bool>) -> Result<()>
             None => request.add_ssh_keys.push(args.key.clone()),
             Some(_) => request.remove_ssh_keys.push(args.key.clone()),
         }
-        call!(
-            client,
-            "change keys",
-            InstanceServiceClient.update_instance(request)
-        )?;
+        client.call("change keys", request).await?;
     }
     follow(app, &client, args.wait, |it| ids.contains(&it.id)).await
 }
@@ -56,11 +49,7 @@ pub async fn revoke(app: &App, ssh_key: String, wait: Wait) -> Result<()> {
         request_id: client.request_id(),
         ssh_key: ssh_key.clone(),
     };
-    call!(
-        client,
-        "revoke ssh key",
-        SshKeyServiceClient.revoke_ssh_key(request)
-    )?;
+    client.call("revoke ssh key", request).await?;
     eprintln!("revoked {}", escape(&ssh_key));
     follow(app, &client, wait, |_| true).await
 }
@@ -92,17 +81,17 @@ async fn follow(
             SshKeyState::Pending | SshKeyState::Failed
         )
     };
-    let (begun, progress) = (Instant::now(), Progress::new());
+    let mut waiter = Waiter::new(Duration::from_secs(wait.wait_timeout));
+    let progress = Progress::new();
     let track = progress.track("keys");
     let (all, behind) = loop {
         let mut all = list(client, Labels::new()).await?;
         all.instances.retain(&is_wanted);
         let behind = all.instances.iter().filter(is_behind).count();
-        if behind == 0 || begun.elapsed().as_secs() >= wait.wait_timeout {
+        if behind == 0 || !waiter.again().await {
             break (all, behind);
         }
         track.doing(&format!("waiting for {}", plural(behind, "guest")));
-        tokio::time::sleep(POLL).await;
     };
     drop(track);
     show(app, client, &all).await?;

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nube_client::error::{Context, Error, Result};
+use nube_client::wait::Waiter;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// After this a process that ignores SIGTERM gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(20);
 
 /// A process, identified by the directory that holds its `pid` file.
 #[derive(Debug, Clone)]
@@ -105,14 +105,13 @@ impl Process {
 
     /// Waits for the process to exit, and sends SIGKILL after the grace period.
     pub async fn ended(&self) -> Result<()> {
-        for limit in [GRACE, GRACE] {
-            let begun = Instant::now();
+        for _ in 0..2 {
+            let mut waiter = Waiter::new(GRACE);
             while self.is_running() {
-                if begun.elapsed() > limit {
+                if !waiter.again().await {
                     self.signal(Signal::KILL);
                     break;
                 }
-                tokio::time::sleep(POLL).await;
             }
         }
         if self.is_running() {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
+use nube_client::wait::Waiter;
 use nube_present::text::escape;
 use nube_proto::v1::{DifferenceKind, ListDifferencesResponse};
 use serde::{Deserialize, Serialize};
@@ -140,17 +141,16 @@ pub async fn differences(
     if !dir.join(UNREPORTED).exists() {
         return Ok(None);
     }
-    let (begun, own) = (Instant::now(), cluster.node_names());
+    let (mut waiter, own) = (Waiter::new(HOSTS_WAIT), cluster.node_names());
     loop {
         let found = differences::list(client).await?;
         let mut all = found.differences.iter();
         let is_early =
             all.any(|it| it.kind() == DifferenceKind::SilentHost && own.contains(&it.node_name));
-        if !is_early || begun.elapsed() > HOSTS_WAIT {
+        if !is_early || !waiter.again().await {
             std::fs::remove_file(dir.join(UNREPORTED)).context("noting the report")?;
             return Ok(Some(found));
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

@@ -3,7 +3,6 @@
 use nube_client::error::{Error, Exit, Result};
 use nube_present::expiry::parse_ttl;
 use nube_present::text::{role, scope};
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient as Service;
 use nube_proto::v1::{
     AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
 };
@@ -50,11 +49,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_size: PAGE_SIZE,
         page_token: visit.get("page"),
     };
-    let list = call!(
-        visit.client,
-        "list access keys",
-        Service.list_access_keys(request)
-    )?;
+    let list = visit.client.call("list access keys", request).await?;
     let row = |key: &AccessKey| {
         let is_own = key.id == visit.who.access_key_id;
         let delete = Button::new("Delete", format!("{PATH}/{}/delete", segment(&key.id)));
@@ -162,11 +157,7 @@ async fn create(visit: Visit) -> Result<Done> {
         role: chosen.0.into(),
         ttl_seconds: lifetime_seconds(&visit)?,
     };
-    let made = call!(
-        visit.client,
-        "create access key",
-        Service.create_access_key(request)
-    )?;
+    let made = visit.client.call("create access key", request).await?;
     let card = secret(&made.access_key.unwrap_or_default(), &made.token);
     Ok(Done::show(
         Page::new("New access key")
@@ -178,8 +169,7 @@ async fn create(visit: Visit) -> Result<Done> {
 async fn delete_form(visit: Visit) -> Result<Form> {
     let id = visit.parameter("id");
     let request = ListAccessKeysRequest::default();
-    let all =
-        pages!(visit.client, "list access keys", Service.list_access_keys(request) -> access_keys);
+    let all = visit.client.all("list access keys", request).await?;
     let key = all.access_keys.iter().find(|it| it.id == id);
     let key = key.ok_or_else(|| Error::new(Exit::NotFound, "This access key does not exist."))?;
     let loss = match id == visit.who.access_key_id {
@@ -201,10 +191,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         access_key: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete access key",
-        Service.delete_access_key(request)
-    )?;
+    visit.client.call("delete access key", request).await?;
     Ok(Done::go(PATH, "Deleted the key."))
 }

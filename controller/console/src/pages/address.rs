@@ -2,7 +2,6 @@
 
 use nube_client::error::Result;
 use nube_present::text::money;
-use nube_proto::v1::address_service_client::AddressServiceClient;
 use nube_proto::v1::{
     Address, AllocateAddressRequest, AssociateAddressRequest, DisassociateAddressRequest,
     GetAddressRequest, ListAddressesRequest, ReleaseAddressRequest,
@@ -34,11 +33,7 @@ async fn get(visit: &Visit) -> Result<Address> {
     let request = GetAddressRequest {
         address: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "show address",
-        AddressServiceClient.get_address(request)
-    )
+    visit.client.call("show address", request).await
 }
 
 async fn list(visit: Visit) -> Result<Page> {
@@ -47,11 +42,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list addresses",
-        AddressServiceClient.list_addresses(request)
-    )?;
+    let list = visit.client.call("list addresses", request).await?;
     let allocate = visit
         .button(Role::Member, "Allocate an address", "/addresses/create")
         .primary();
@@ -144,12 +135,9 @@ async fn allocate(visit: Visit) -> Result<Done> {
     let request = AllocateAddressRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
+        ..Default::default()
     };
-    let held = call!(
-        visit.client,
-        "allocate address",
-        AddressServiceClient.allocate_address(request)
-    )?;
+    let held = visit.client.call("allocate address", request).await?;
     Ok(Done::go(LIST, format!("Allocated `{}`.", held.address)))
 }
 
@@ -174,11 +162,7 @@ async fn associate(visit: Visit) -> Result<Done> {
         instance: visit.get("instance"),
         r#move: visit.is_checked("move"),
     };
-    let held = call!(
-        visit.client,
-        "associate address",
-        AddressServiceClient.associate_address(request)
-    )?;
+    let held = visit.client.call("associate address", request).await?;
     Ok(Done::go(
         LIST,
         format!("`{}` points at `{}`.", held.address, held.target_name),
@@ -197,11 +181,7 @@ async fn disassociate(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         address: visit.parameter("id"),
     };
-    let held = call!(
-        visit.client,
-        "disassociate address",
-        AddressServiceClient.disassociate_address(request)
-    )?;
+    let held = visit.client.call("disassociate address", request).await?;
     Ok(Done::go(LIST, format!("Disassociated `{}`.", held.address)))
 }
 
@@ -217,11 +197,7 @@ async fn release(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         address: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "release address",
-        AddressServiceClient.release_address(request)
-    )?;
+    visit.client.call("release address", request).await?;
     Ok(Done::go(
         LIST,
         "Released the address. Its billing has ended.",

@@ -1,7 +1,6 @@
 //! The audit log, newest first.
 
 use nube_client::error::Result;
-use nube_proto::v1::event_service_client::EventServiceClient;
 use nube_proto::v1::{Event, ListEventsRequest};
 
 use crate::route::Route;
@@ -51,11 +50,7 @@ async fn list(visit: Visit) -> Result<Page> {
         actor: visit.get("actor"),
         all_projects,
     };
-    let list = call!(
-        visit.client,
-        "list events",
-        EventServiceClient.list_events(request)
-    )?;
+    let list = visit.client.call("list events", request).await?;
     let scopes = [
         Choice::new("", "This project"),
         Choice::new("1", "All projects and the cluster"),

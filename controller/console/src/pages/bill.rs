@@ -9,7 +9,6 @@ use nube_client::error::Result;
 use nube_present::bill::{self, Sum};
 use nube_present::chart;
 use nube_present::text::{amount, capitalized, hms, money, time};
-use nube_proto::v1::billing_service_client::BillingServiceClient as Service;
 use nube_proto::v1::{
     Bill, BillLine, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
 };
@@ -71,7 +70,7 @@ async fn show(visit: Visit) -> Result<Page> {
         to_day: report.to_day.clone(),
         instance: visit.get("instance"),
     };
-    let bill = call!(visit.client, "bill", Service.get_bill(request))?;
+    let bill = visit.client.call("bill", request).await?;
     let rows = [
         Choice::new("", "Per resource"),
         Choice::new("line", "Per day"),
@@ -211,11 +210,7 @@ async fn explain(visit: Visit) -> Result<Page> {
     let line_id = visit.parameter("id");
     let command = Command::new("bill explain").argument(&line_id);
     let request = ExplainBillLineRequest { line_id };
-    let found = call!(
-        visit.client,
-        "bill explain",
-        Service.explain_bill_line(request)
-    )?;
+    let found = visit.client.call("bill explain", request).await?;
     let line = found.line.clone().unwrap_or_default();
     let steps = found.steps.iter().map(|step| Part::text(capitalized(step)));
     let calculation = steps.fold(Card::new("Calculation").half(), Card::with);

@@ -6,7 +6,6 @@ use nube_present::budget::{
     threshold,
 };
 use nube_present::text::{capitalized, money};
-use nube_proto::v1::budget_service_client::BudgetServiceClient as Service;
 use nube_proto::v1::{Budget, BudgetAction, BudgetThreshold, GetBudgetRequest, SetBudgetRequest};
 
 use super::bill::{cost, section};
@@ -28,11 +27,7 @@ pub fn routes() -> Vec<Route> {
 }
 
 pub async fn get(visit: &Visit) -> Result<Budget> {
-    call!(
-        visit.client,
-        "budget",
-        Service.get_budget(GetBudgetRequest {})
-    )
+    visit.client.call("budget", GetBudgetRequest {}).await
 }
 
 /// The month's spending, after the spending limit that is in force, if any.
@@ -244,5 +239,5 @@ async fn replace(
         thresholds,
         if_etag: visit.get("etag"),
     };
-    call!(visit.client, "budget", Service.set_budget(request))
+    visit.client.call("budget", request).await
 }

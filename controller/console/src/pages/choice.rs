@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 
 use nube_client::error::Result;
-use nube_proto::v1::image_service_client::ImageServiceClient;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
     ListImagesRequest, ListInstancesRequest, ListInstancesResponse, ListNetworksRequest,
 };
@@ -36,11 +33,7 @@ pub async fn first_instances(visit: &Visit) -> Result<ListInstancesResponse> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    call!(
-        visit.client,
-        "list instances",
-        InstanceServiceClient.list_instances(request)
-    )
+    visit.client.call("list instances", request).await
 }
 
 /// A required argument of the form's command.
@@ -63,11 +56,7 @@ pub async fn image(visit: &Visit, none: &str) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list images",
-        ImageServiceClient.list_images(request)
-    )?;
+    let list = visit.client.call("list images", request).await?;
     let offered = list.images.into_iter().filter(|it| it.clones_of.is_empty());
     Ok(field(
         "image",
@@ -83,11 +72,7 @@ pub async fn network(visit: &Visit, none: &str) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list networks",
-        NetworkServiceClient.list_networks(request)
-    )?;
+    let list = visit.client.call("list networks", request).await?;
     let names = list.networks.into_iter().map(|it| it.name);
     Ok(field("network", "Network", none, names, &list.next_page_token).flag("--network"))
 }

@@ -1,13 +1,12 @@
 //! The controllers, their leader and their quorum. These reads need no quorum.
 
 use nube_client::error::{Error, Exit, Result};
-use nube_client::survey;
 use nube_present::health::Verdict;
 use nube_present::health::cluster::{Standing, best_view, known_margin, standing};
 use nube_present::node::controller_role;
 use nube_present::text::capitalized;
-use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{Cluster, GetClusterRequest, Member};
+use nube_report::survey;
 
 use super::health::with_advice;
 use crate::route::Route;
@@ -22,11 +21,7 @@ pub fn routes() -> Vec<Route> {
 pub async fn require_operator(visit: &Visit) -> Result<()> {
     if !visit.has(Role::Operator) {
         let request = GetClusterRequest { stale: true };
-        call!(
-            visit.client,
-            "cluster status",
-            ClusterServiceClient.get_cluster(request)
-        )?;
+        visit.client.call("cluster status", request).await?;
     }
     Ok(())
 }

@@ -4,7 +4,6 @@ mod action;
 
 use nube_client::error::Result;
 use nube_present::security_group::{is_default, ports, protocol};
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     Instance, ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection,
 };
@@ -52,11 +51,7 @@ async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
         page_size: choice::CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list security groups",
-        SecurityGroupServiceClient.list_security_groups(request)
-    )?;
+    let list = visit.client.call("list security groups", request).await?;
     Ok(list.security_groups)
 }
 
@@ -79,11 +74,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list security groups",
-        SecurityGroupServiceClient.list_security_groups(request)
-    )?;
+    let list = visit.client.call("list security groups", request).await?;
     let row = |group: &SecurityGroup| {
         let role = if is_default(group) {
             "for instances without another group"

@@ -5,7 +5,6 @@ mod setting;
 
 use nube_client::error::Result;
 use nube_present::scaling_group as words;
-use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
 use nube_proto::v1::{
     GetScalingGroupRequest, ListScalingGroupMembersRequest, ListScalingGroupsRequest, ScalingGroup,
     ScalingGroupMember, ScalingGroupState, ScalingMemberState,
@@ -32,11 +31,7 @@ async fn get(visit: &Visit) -> Result<ScalingGroup> {
     let request = GetScalingGroupRequest {
         scaling_group: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "show scaling group",
-        ScalingGroupServiceClient.get_scaling_group(request)
-    )
+    visit.client.call("show scaling group", request).await
 }
 
 fn path(group: &ScalingGroup) -> String {
@@ -69,11 +64,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list scaling groups",
-        ScalingGroupServiceClient.list_scaling_groups(request)
-    )?;
+    let list = visit.client.call("list scaling groups", request).await?;
     let row = |group: &ScalingGroup| {
         let template = group.template.clone().unwrap_or_default();
         vec![
@@ -130,11 +121,7 @@ async fn members(visit: &Visit, group: &ScalingGroup) -> Result<Card> {
         page_size: PAGE_SIZE,
         page_token: visit.get("page"),
     };
-    let list = call!(
-        visit.client,
-        "list members",
-        ScalingGroupServiceClient.list_scaling_group_members(request)
-    )?;
+    let list = visit.client.call("list members", request).await?;
     let mut card = Card::new("Members");
     if group.state() == ScalingGroupState::GaveUp {
         let text = format!(

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 
 use nube_client::error::Result;
-use nube_client::survey;
 use nube_present::health::{self, Check, Verdict, cluster, load};
 use nube_present::text::capitalized;
+use nube_report::survey;
 
 use super::controller::require_operator;
 use crate::Access;

@@ -4,8 +4,7 @@ use nube_client::error::Result;
 use nube_present::health::Check;
 use nube_present::text::{amount_mib, plural};
 use nube_present::{node, operation};
-use nube_proto::v1::node_service_client::NodeServiceClient as Service;
-use nube_proto::v1::operation_service_client::OperationServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, EvacuateNodeRequest, GetNodeRequest, ListNodesRequest,
     ListOperationsRequest, Node, Operation,
@@ -86,7 +85,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_size: PAGE_SIZE,
         page_token: visit.get("page"),
     };
-    let list = call!(visit.client, "list nodes", Service.list_nodes(request))?;
+    let list = visit.client.call("list nodes", request).await?;
     let row = |host: &Node| {
         let problems = match host.problems.len() {
             0 => String::new(),
@@ -136,11 +135,10 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn get(visit: &Visit) -> Result<Node> {
     let node = visit.parameter("id");
-    call!(
-        visit.client,
-        "show node",
-        Service.get_node(GetNodeRequest { node })
-    )
+    visit
+        .client
+        .call("show node", GetNodeRequest { node })
+        .await
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -179,7 +177,11 @@ async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
         all_projects: true,
         ..Default::default()
     };
-    let mut all = pages!(visit.client, "list operations", OperationServiceClient.list_operations(request) -> operations).operations;
+    let mut all = visit
+        .client
+        .all("list operations", request)
+        .await?
+        .operations;
     all.retain(|it| it.source_node_name == host.name);
     all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
     let row = |it: &Operation| {
@@ -226,7 +228,7 @@ async fn drain(visit: Visit) -> Result<Done> {
     let (back, (evacuates, cold)) = (path(&node), evacuation(&visit));
     if !evacuates {
         let request = ChangeNodeRequest { request_id, node };
-        let host = call!(visit.client, "drain", Service.drain_node(request))?;
+        let host = visit.client.call("drain", rpc::DrainNode(request)).await?;
         return Ok(Done::go(back, format!("Drained `{}`.", host.name)));
     }
     let request = EvacuateNodeRequest {
@@ -234,11 +236,7 @@ async fn drain(visit: Visit) -> Result<Done> {
         node,
         cold,
     };
-    let begun = call!(
-        visit.client,
-        "evacuate",
-        OperationServiceClient.evacuate_node(request)
-    )?;
+    let begun = visit.client.call("evacuate", request).await?;
     let moves = plural(begun.operations.len(), "move");
     Ok(Done::go(
         back,
@@ -263,7 +261,10 @@ async fn undrain(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         node: visit.parameter("id"),
     };
-    let host = call!(visit.client, "undrain", Service.uncordon_node(request))?;
+    let host = visit
+        .client
+        .call("undrain", rpc::UncordonNode(request))
+        .await?;
     Ok(Done::go(
         path(&host.id),
         format!("`{}` takes new instances again.", host.name),

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use nube_client::error::Result;
 use nube_present::image::{boot, consistency, sharing};
 use nube_present::text::{amount, amount_mib, mib};
-use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_proto::v1::{
     DeleteImageRequest, DiskFormat, GetImageRequest, Image, ListImagesRequest,
     SetImagePublicRequest, SetImageShareRequest,
@@ -52,18 +51,13 @@ pub async fn get(visit: &Visit, image: &str) -> Result<Image> {
     let request = GetImageRequest {
         image: image.to_owned(),
     };
-    call!(
-        visit.client,
-        "show image",
-        ImageServiceClient.get_image(request)
-    )
+    visit.client.call("show image", request).await
 }
 
 /// Without the images that hold snapshots and clones.
 pub async fn launchable(visit: &Visit) -> Result<Vec<Image>> {
     let request = ListImagesRequest::default();
-    let mut all =
-        pages!(visit.client, "list images", ImageServiceClient.list_images(request) -> images);
+    let mut all = visit.client.all("list images", request).await?;
     all.images.retain(|it| it.clones_of.is_empty());
     Ok(all.images)
 }
@@ -127,11 +121,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let mut list = call!(
-        visit.client,
-        "list images",
-        ImageServiceClient.list_images(request)
-    )?;
+    let mut list = visit.client.call("list images", request).await?;
     list.images.sort_by_cached_key(title);
     let currency = launch::prices(&visit).await?.currency;
     let row = |it: &Image| {
@@ -271,11 +261,7 @@ async fn share(visit: Visit, shared: bool) -> Result<Done> {
         project: visit.get("project"),
         shared,
     };
-    let now = call!(
-        visit.client,
-        "share image",
-        ImageServiceClient.set_image_share(request)
-    )?;
+    let now = visit.client.call("share image", request).await?;
     let verb = if shared { "Shared" } else { "No longer shared" };
     Ok(Done::go(
         path(&now, ""),
@@ -299,11 +285,7 @@ async fn publish(visit: Visit, public: bool) -> Result<Done> {
         image: visit.parameter("id"),
         public,
     };
-    let now = call!(
-        visit.client,
-        "publish image",
-        ImageServiceClient.set_image_public(request)
-    )?;
+    let now = visit.client.call("publish image", request).await?;
     let notice = if public {
         "The image is public."
     } else {
@@ -324,10 +306,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         image: visit.parameter("id"),
         all_versions: false,
     };
-    call!(
-        visit.client,
-        "delete image",
-        ImageServiceClient.delete_image(request)
-    )?;
+    visit.client.call("delete image", request).await?;
     Ok(Done::go("/images", "Deleted the image."))
 }

@@ -10,7 +10,6 @@ use nube_client::error::Result;
 use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
 use nube_present::instance::is_paused;
 use nube_present::text::{enum_word, kind_word, mib, money};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{
     DesiredState, GetInstanceRequest, Instance, InstanceKind, InstanceState, ListInstancesRequest,
 };
@@ -150,11 +149,7 @@ async fn get(visit: &Visit) -> Result<Instance> {
         with_user_data_state: false,
         with_boot_state: false,
     };
-    call!(
-        visit.client,
-        "show instance",
-        InstanceServiceClient.get_instance(request)
-    )
+    visit.client.call("show instance", request).await
 }
 
 fn form(instance: &Instance, label: &str, command: Command) -> Form {
@@ -237,11 +232,7 @@ async fn list(visit: Visit) -> Result<Page> {
     };
     let is_narrowed =
         wanted.is_some() || !request.search.is_empty() || !request.page_token.is_empty();
-    let mut list = call!(
-        visit.client,
-        "list instances",
-        InstanceServiceClient.list_instances(request)
-    )?;
+    let mut list = visit.client.call("list instances", request).await?;
     list.instances.sort_by(|a, b| a.name.cmp(&b.name));
     let launch = launch::button(&visit, "Launch an instance", "").primary();
     let empty = match is_narrowed {

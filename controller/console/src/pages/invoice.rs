@@ -2,7 +2,6 @@
 
 use nube_client::error::{Error, Result};
 use nube_present::invoice::{self, Document};
-use nube_proto::v1::invoice_service_client::InvoiceServiceClient as Service;
 use nube_proto::v1::{GetInvoiceRequest, Invoice, ListInvoicesRequest};
 
 use super::bill::section;
@@ -38,11 +37,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list invoices",
-        Service.list_invoices(request)
-    )?;
+    let list = visit.client.call("list invoices", request).await?;
     let row = |it: &Invoice| {
         let money = |nanos| format!("{} {}", invoice::signed(it, nanos), it.currency).into();
         vec![
@@ -75,7 +70,7 @@ async fn get(visit: &Visit) -> Result<Invoice> {
     let request = GetInvoiceRequest {
         invoice: visit.parameter("id"),
     };
-    call!(visit.client, "invoice", Service.get_invoice(request))
+    visit.client.call("invoice", request).await
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -140,7 +135,7 @@ async fn pdf(visit: Visit) -> Result<Download> {
     Ok(Download {
         name: invoice::file_name(&invoice) + ".pdf",
         content_type: "application/pdf",
-        bytes: nube_client::invoice::pdf(invoice, None).await?,
+        bytes: nube_report::invoice::pdf(invoice, None).await?,
     })
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use nube_client::error::{Error, Result};
 use nube_present::text::capitalized;
-use nube_proto::v1::label_service_client::LabelServiceClient;
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
 use nube_types::{Labels, label};
 
@@ -92,11 +91,7 @@ async fn edit_form(visit: Visit) -> Result<Form> {
         kind: visit.parameter("kind"),
         resource: visit.parameter("id"),
     };
-    let now = call!(
-        visit.client,
-        "show labels",
-        LabelServiceClient.get_labels(request)
-    )?;
+    let now = visit.client.call("show labels", request).await?;
     let text: Vec<String> = now.labels.iter().map(|it| line(it.0, it.1)).collect();
     let text = text.join("\n");
     let (set, remove) = changes(&visit.get("before"), &visit.get("labels")).unwrap_or_default();
@@ -132,11 +127,7 @@ async fn edit(visit: Visit) -> Result<Done> {
         remove,
         if_revision: 0,
     };
-    call!(
-        visit.client,
-        "change labels",
-        LabelServiceClient.set_labels(request)
-    )?;
+    visit.client.call("change labels", request).await?;
     Ok(Done::go(path, "Saved the labels."))
 }
 

@@ -7,10 +7,7 @@ use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_present::budget::runway;
 use nube_present::expiry::Expiry;
 use nube_present::text::{amount, money, plural};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
-use nube_proto::v1::price_service_client::PriceServiceClient;
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     GetPricesRequest, HostFailurePolicy, Instance, LaunchInstancesRequest, LaunchPreview,
     ListNetworksRequest, ListSecurityGroupsRequest, PriceBook,
@@ -43,11 +40,7 @@ pub fn hourly(nanos: i64, currency: &str) -> String {
 }
 
 pub async fn prices(visit: &Visit) -> Result<PriceBook> {
-    call!(
-        visit.client,
-        "show prices",
-        PriceServiceClient.get_prices(GetPricesRequest {})
-    )
+    visit.client.call("show prices", GetPricesRequest {}).await
 }
 
 pub fn count_field() -> Field {
@@ -128,12 +121,11 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
 }
 
 async fn launch(visit: Visit) -> Result<Done> {
-    let made = call!(
-        visit.client,
-        "launch",
-        InstanceServiceClient.launch_instances(request(&visit)?),
-        LAUNCH_ATTEMPT_MAX
-    )?;
+    let made = visit
+        .client
+        .slow(LAUNCH_ATTEMPT_MAX)
+        .call("launch", request(&visit)?)
+        .await?;
     Ok(launched(&made.instances))
 }
 
@@ -144,11 +136,10 @@ async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
             image: image.to_owned(),
             ..request?
         };
-        call!(
-            visit.client,
-            "launch",
-            InstanceServiceClient.preview_launch(request)
-        )
+        visit
+            .client
+            .call("launch", rpc::PreviewLaunch(request))
+            .await
     };
     let error: Error = match ask(request(visit)).await {
         Ok(preview) => return preview,
@@ -258,10 +249,10 @@ async fn keys(visit: &Visit) -> Result<Option<Field>> {
 
 async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
     let request = ListNetworksRequest::default();
-    let networks = pages!(visit.client, "list networks", NetworkServiceClient.list_networks(request) -> networks);
+    let networks = visit.client.all("list networks", request).await?;
     let networks = networks.networks.iter().filter(|it| it.name != "default");
     let request = ListSecurityGroupsRequest::default();
-    let groups = pages!(visit.client, "list security groups", SecurityGroupServiceClient.list_security_groups(request) -> security_groups);
+    let groups = visit.client.all("list security groups", request).await?;
     let policies = [
         Choice::new("", "Wait for the host, and keep the disk"),
         Choice::new("replace", "Start on another host, with a new disk"),

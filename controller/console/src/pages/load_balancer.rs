@@ -4,7 +4,6 @@ mod action;
 
 use nube_client::error::Result;
 use nube_present::load_balancer::{health_check, healthy};
-use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
 use nube_proto::v1::{
     GetLoadBalancerRequest, ListLoadBalancersRequest, Listener, LoadBalancer, Target,
 };
@@ -34,11 +33,7 @@ async fn get(visit: &Visit) -> Result<LoadBalancer> {
 
 pub async fn find(visit: &Visit, load_balancer: String) -> Result<LoadBalancer> {
     let request = GetLoadBalancerRequest { load_balancer };
-    call!(
-        visit.client,
-        "show load balancer",
-        LoadBalancerServiceClient.get_load_balancer(request)
-    )
+    visit.client.call("show load balancer", request).await
 }
 
 fn path(balancer: &LoadBalancer) -> String {
@@ -74,11 +69,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list load balancers",
-        LoadBalancerServiceClient.list_load_balancers(request)
-    )?;
+    let list = visit.client.call("list load balancers", request).await?;
     let row = |balancer: &LoadBalancer| {
         vec![
             Value::link(&balancer.name, path(balancer)),

@@ -5,7 +5,6 @@ mod action;
 use nube_client::error::Result;
 use nube_present::network::{has_first_subnet, is_private, ranges};
 use nube_present::network_map::picture;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
 use nube_proto::v1::{
     GetNetworkMapRequest, GetNetworkRequest, ListNetworksRequest, Network, Subnet,
 };
@@ -34,11 +33,7 @@ async fn get(visit: &Visit) -> Result<Network> {
 
 pub async fn find(visit: &Visit, network: String) -> Result<Network> {
     let request = GetNetworkRequest { network };
-    call!(
-        visit.client,
-        "show network",
-        NetworkServiceClient.get_network(request)
-    )
+    visit.client.call("show network", request).await
 }
 
 pub fn path(network: &Network) -> String {
@@ -77,11 +72,7 @@ async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
     let request = GetNetworkMapRequest {
         network: network.to_owned(),
     };
-    let map = call!(
-        visit.client,
-        "map networks",
-        NetworkServiceClient.get_network_map(request)
-    )?;
+    let map = visit.client.call("map networks", request).await?;
     Ok(card.with(Part::Picture {
         label: "Map of subnets, instances, load balancers and internet gateways".to_owned(),
         svg: picture::svg(&map),
@@ -94,11 +85,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list networks",
-        NetworkServiceClient.list_networks(request)
-    )?;
+    let list = visit.client.call("list networks", request).await?;
     let row = |network: &Network| {
         let chips = ranges(network);
         vec![

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use nube_client::error::Result;
 use nube_client::event::newest;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{Instance, ListEventsRequest, ListInstancesRequest, Quota};
 
 use super::{audit, budget, instance, project};
@@ -84,11 +83,7 @@ fn first_steps(visit: &Visit, used: Quota) -> Card {
 /// The API lists by id, so only a project that fits one page is known to show its newest.
 async fn instances(visit: &Visit) -> Result<Card> {
     let request = ListInstancesRequest::default();
-    let mut list = call!(
-        visit.client,
-        "list",
-        InstanceServiceClient.list_instances(request)
-    )?;
+    let mut list = visit.client.call("list", request).await?;
     list.instances.sort_by_key(|it| Reverse(it.created_at_ms));
     let title = match list.next_page_token.is_empty() {
         true => "Recent instances",

@@ -3,8 +3,6 @@
 use nube_client::error::{Error, Result};
 use nube_present::price_book::parse_effective;
 use nube_present::text::{amount, mib, money, percent, time};
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
-use nube_proto::v1::price_service_client::PriceServiceClient as Service;
 use nube_proto::v1::{
     ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceKind, InstanceType,
     ListInstanceTypesRequest, PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit,
@@ -37,11 +35,7 @@ async fn get(visit: &Visit) -> Result<PriceBook> {
 }
 
 async fn read(visit: &Visit) -> Result<PriceBook> {
-    call!(
-        visit.client,
-        "price",
-        Service.get_prices(GetPricesRequest {})
-    )
+    visit.client.call("price", GetPricesRequest {}).await
 }
 
 /// The price in effect, which tenants may read too.
@@ -99,12 +93,11 @@ async fn show(visit: Visit) -> Result<Page> {
     let request = ListInstanceTypesRequest {
         include_retired: true,
     };
-    let types = call!(
-        visit.client,
-        "list types",
-        InstanceTypeServiceClient.list_instance_types(request)
-    )?
-    .instance_types;
+    let types = visit
+        .client
+        .call("list types", request)
+        .await?
+        .instance_types;
     let current = book.versions.first().cloned().unwrap_or_default();
     let price = |resource: &str| describe(find(&current, resource), &book.currency);
     let change = |resource: &str| {
@@ -280,7 +273,7 @@ async fn preview(visit: &Visit, version: PriceVersion) -> Result<Vec<Part>> {
         currency: String::new(),
         version: Some(version),
     };
-    let preview = call!(visit.client, "price", Service.preview_prices(request))?;
+    let preview = visit.client.call("price", request).await?;
     let row =
         |name: &str, before, after| vec![name.into(), amount(before).into(), amount(after).into()];
     let project = |it: &PriceChange| row(&it.project_name, it.before_nanos, it.after_nanos);
@@ -307,7 +300,7 @@ async fn change(visit: Visit) -> Result<Done> {
         currency: String::new(),
         version: Some(version),
     };
-    call!(visit.client, "price", Service.apply_prices(request))?;
+    visit.client.call("price", request).await?;
     Ok(Done::go(PATH, notice))
 }
 
@@ -325,10 +318,9 @@ async fn cancel_form(visit: Visit) -> Result<Form> {
 
 async fn cancel(visit: Visit) -> Result<Done> {
     let request_id = visit.request_id();
-    call!(
-        visit.client,
-        "price",
-        Service.cancel_prices(CancelPricesRequest { request_id })
-    )?;
+    visit
+        .client
+        .call("price", CancelPricesRequest { request_id })
+        .await?;
     Ok(Done::go(PATH, "Removed the scheduled changes."))
 }

@@ -3,7 +3,6 @@
 use nube_client::error::Result;
 use nube_present::quota::{self, UNLIMITED, Usage};
 use nube_present::text::{capitalized, mib};
-use nube_proto::v1::project_service_client::ProjectServiceClient as Service;
 use nube_proto::v1::{
     GetProjectRequest, GetReportRequest, ListProjectsRequest, OnboardProjectRequest, Project,
     Quota, ReportGrouping, SetProjectQuotaRequest,
@@ -54,11 +53,10 @@ pub fn routes() -> Vec<Route> {
 
 /// The page's project for an empty name.
 pub async fn get(visit: &Visit, project: String) -> Result<Project> {
-    call!(
-        visit.client,
-        "show project",
-        Service.get_project(GetProjectRequest { project })
-    )
+    visit
+        .client
+        .call("show project", GetProjectRequest { project })
+        .await
 }
 
 fn used(usage: &Usage) -> String {
@@ -99,11 +97,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list projects",
-        Service.list_projects(request)
-    )?;
+    let list = visit.client.call("list projects", request).await?;
     let money = |nanos| Value::from(cost(nanos, &report.currency));
     let row = |project: &Project| {
         let revenue = report.rows.iter().find(|it| it.key == project.id);
@@ -187,8 +181,9 @@ async fn create(visit: Visit) -> Result<Done> {
         user: visit.get("user"),
         quota: None,
         ttl_seconds: access_key::lifetime_seconds(&visit)?,
+        ..Default::default()
     };
-    let made = call!(visit.client, "onboard", Service.onboard_project(request))?;
+    let made = visit.client.call("onboard", request).await?;
     let project = made.project.unwrap_or_default();
     let key = access_key::secret(&made.access_key.unwrap_or_default(), &made.token);
     Ok(Done::show(
@@ -241,11 +236,7 @@ async fn set_quota(visit: Visit) -> Result<Done> {
         project: project.id,
         quota: Some(quota),
     };
-    call!(
-        visit.client,
-        "set quota",
-        Service.set_project_quota(request)
-    )?;
+    visit.client.call("set quota", request).await?;
     Ok(Done::go(
         PATH,
         format!("Set the quota of `{}`.", project.name),

@@ -4,7 +4,6 @@ use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_present::image::{consistency, file_mib};
 use nube_present::text::{amount, amount_mib, time};
-use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use nube_proto::v1::{
     DeleteSnapshotRequest, GetSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
     Snapshot,
@@ -31,11 +30,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let mut list = call!(
-        visit.client,
-        "list snapshots",
-        SnapshotServiceClient.list_snapshots(request)
-    )?;
+    let mut list = visit.client.call("list snapshots", request).await?;
     list.snapshots
         .sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
     let currency = launch::prices(&visit).await?.currency;
@@ -94,11 +89,7 @@ async fn form(
     let request = GetSnapshotRequest {
         snapshot: visit.parameter("id"),
     };
-    let snapshot = call!(
-        visit.client,
-        "show snapshot",
-        SnapshotServiceClient.get_snapshot(request)
-    )?;
+    let snapshot = visit.client.call("show snapshot", request).await?;
     let command = Command::new(words).argument(&snapshot.name);
     Ok(Form::new(
         format!("{label} snapshot {}", snapshot.name),
@@ -127,12 +118,12 @@ async fn restore(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         snapshot: visit.parameter("id"),
     };
-    let now = call!(
-        visit.client.without_deadline(),
-        "restore snapshot",
-        SnapshotServiceClient.restore_snapshot(request),
-        COPY_ATTEMPT_MAX
-    )?;
+    let now = visit
+        .client
+        .without_deadline()
+        .slow(COPY_ATTEMPT_MAX)
+        .call("restore snapshot", request)
+        .await?;
     Ok(instance::done(&now, "Restored the disk of"))
 }
 
@@ -148,10 +139,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         snapshot: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete snapshot",
-        SnapshotServiceClient.delete_snapshot(request)
-    )?;
+    visit.client.call("delete snapshot", request).await?;
     Ok(Done::go("/snapshots", "Deleted the snapshot."))
 }

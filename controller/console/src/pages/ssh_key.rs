@@ -1,7 +1,6 @@
 //! SSH keys: list, add, generate and revoke.
 
 use nube_client::error::Result;
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use nube_proto::v1::{
     GenerateSshKeyRequest, GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest,
     RevokeSshKeyRequest, SshKey,
@@ -25,8 +24,7 @@ pub fn routes() -> Vec<Route> {
 /// Returns the project's keys, sorted by name.
 pub async fn all(visit: &Visit) -> Result<Vec<SshKey>> {
     let request = ListSshKeysRequest::default();
-    let mut all =
-        pages!(visit.client, "list keys", SshKeyServiceClient.list_ssh_keys(request) -> ssh_keys);
+    let mut all = visit.client.all("list keys", request).await?;
     all.ssh_keys.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all.ssh_keys)
 }
@@ -47,11 +45,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list keys",
-        SshKeyServiceClient.list_ssh_keys(request)
-    )?;
+    let list = visit.client.call("list keys", request).await?;
     let row = |key: &SshKey| {
         let revoke = visit.button(
             Role::Member,
@@ -112,11 +106,7 @@ async fn add(visit: Visit) -> Result<Done> {
         public_key: visit.get("public_key"),
         ..Default::default()
     };
-    let key = call!(
-        visit.client,
-        "add key",
-        SshKeyServiceClient.import_ssh_key(request)
-    )?;
+    let key = visit.client.call("add key", request).await?;
     Ok(Done::go("/ssh-keys", format!("Added `{}`.", key.name)))
 }
 
@@ -135,12 +125,9 @@ async fn generate(visit: Visit) -> Result<Done> {
     let request = GenerateSshKeyRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
+        ..Default::default()
     };
-    let made = call!(
-        visit.client,
-        "generate key",
-        SshKeyServiceClient.generate_ssh_key(request)
-    )?;
+    let made = visit.client.call("generate key", request).await?;
     let warning =
         "Save this as a file that only you can read (`chmod 600`). It is not shown again.";
     let card = Card::new("Private key")
@@ -157,11 +144,7 @@ async fn revoke_form(visit: Visit) -> Result<Form> {
     let request = GetSshKeyRequest {
         ssh_key: visit.parameter("id"),
     };
-    let key = call!(
-        visit.client,
-        "show key",
-        SshKeyServiceClient.get_ssh_key(request)
-    )?;
+    let key = visit.client.call("show key", request).await?;
     let command = Command::new("ssh-key revoke").argument(&key.name);
     Ok(Form::new(
         format!("Revoke SSH key {}", key.name),
@@ -181,10 +164,6 @@ async fn revoke(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         ssh_key: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "revoke key",
-        SshKeyServiceClient.revoke_ssh_key(request)
-    )?;
+    visit.client.call("revoke key", request).await?;
     Ok(Done::go("/ssh-keys", "Revoked the key."))
 }

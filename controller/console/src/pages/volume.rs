@@ -6,7 +6,6 @@ mod backup;
 use nube_client::error::Result;
 use nube_present::text::{amount, mib};
 use nube_present::volume as words;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{GetVolumeRequest, ListVolumesRequest, Volume, VolumeState};
 
 use super::label;
@@ -28,11 +27,7 @@ async fn get(visit: &Visit) -> Result<Volume> {
     let request = GetVolumeRequest {
         volume: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "show volume",
-        VolumeServiceClient.get_volume(request)
-    )
+    visit.client.call("show volume", request).await
 }
 
 fn path(volume: &Volume) -> String {
@@ -126,11 +121,7 @@ async fn list(visit: Visit) -> Result<Page> {
         labels,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list volumes",
-        VolumeServiceClient.list_volumes(request)
-    )?;
+    let list = visit.client.call("list volumes", request).await?;
     let row = |volume: &Volume| {
         vec![
             Value::link(&volume.name, path(volume)).detail(words::backend(volume)),

@@ -1,7 +1,6 @@
 //! Elastic addresses. The addresses that launches allocate are not among them.
 
 use nube_proto::v1;
-use nube_proto::v1::address_service_client::AddressServiceClient;
 
 use super::instance;
 use crate::call::Call;
@@ -26,12 +25,7 @@ pub const ATTRIBUTES: Listing = Listing {
 };
 
 pub async fn addresses(call: &Call<'_>) -> Result<Vec<v1::Address>> {
-    let mut all = all!(
-        call,
-        AddressServiceClient
-            .list_addresses(ListAddressesRequest {})
-            .addresses
-    );
+    let mut all = call.all(v1::ListAddressesRequest::default()).await?;
     all.retain(|it| !it.ephemeral);
     Ok(all)
 }
@@ -91,11 +85,12 @@ pub async fn allocate(call: &Call<'_>) -> Result<Xml> {
         ("PublicIpv4Pool", "amazon"),
         ("NetworkBorderGroup", call.region),
     ])?;
-    let made = change!(
-        call,
-        AddressServiceClient.allocate_address(AllocateAddressRequest {}),
-        tags::of_new(call, &ADDRESS, &[])?
-    );
+    let made = call
+        .change(v1::AllocateAddressRequest {
+            labels: tags::of_new(call, &ADDRESS, &[])?,
+            ..Default::default()
+        })
+        .await;
     Ok(show(
         call,
         &made.on("QUOTA_EXCEEDED", "AddressLimitExceeded")?,
@@ -134,14 +129,14 @@ pub async fn associate(call: &Call<'_>) -> Result<Xml> {
         )])?;
     }
     let r#move = params.flag("AllowReassociation")? != Some(false);
-    let made = change!(
-        call,
-        AddressServiceClient.associate_address(AssociateAddressRequest {
+    let made = call
+        .change(v1::AssociateAddressRequest {
             address,
             instance,
-            r#move
+            r#move,
+            ..Default::default()
         })
-    );
+        .await;
     let made = made
         .on("ADDRESS_IN_USE", "Resource.AlreadyAssociated")
         .on("WRONG_STATE", "Gateway.NotAttached")?;
@@ -160,19 +155,21 @@ pub async fn disassociate(call: &Call<'_>) -> Result<Xml> {
                 .id
         }
     };
-    change!(
-        call,
-        AddressServiceClient.disassociate_address(DisassociateAddressRequest { address })
-    )?;
+    call.change(v1::DisassociateAddressRequest {
+        address,
+        ..Default::default()
+    })
+    .await?;
     Ok(done())
 }
 
 pub async fn release(call: &Call<'_>) -> Result<Xml> {
     call.params.only(&[("NetworkBorderGroup", call.region)])?;
     let address = chosen(call).await?;
-    change!(
-        call,
-        AddressServiceClient.release_address(ReleaseAddressRequest { address })
-    )?;
+    call.change(v1::ReleaseAddressRequest {
+        address,
+        ..Default::default()
+    })
+    .await?;
     Ok(done())
 }

@@ -2,8 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use nube_proto::rpc;
+use nube_proto::v1;
 use nube_proto::v1::InstanceState;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 
 use super::instance::{self, Related};
 use super::{catalog, group, volume};
@@ -33,10 +34,12 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
         "blockDeviceMapping" => xml! { blockDeviceMapping: related().await?.devices_of(&found) },
         "userData" => {
             let instance = found.id.clone();
-            let read = read!(
-                call,
-                InstanceServiceClient.get_user_data(GetInstanceRequest { instance })
-            )?;
+            let read = call
+                .read(rpc::GetUserData(v1::GetInstanceRequest {
+                    instance,
+                    ..Default::default()
+                }))
+                .await?;
             value("userData", some(&STANDARD.encode(read.data)).into())
         }
         _ => {
@@ -63,17 +66,13 @@ async fn resize(call: &Call<'_>, instance: String, size: &str) -> Result<()> {
         return Err(Fault::new("IncorrectInstanceState", text));
     }
     let alias = catalog::alias(call, size).await?;
-    change!(
-        call,
-        InstanceServiceClient.resize_instance(ResizeInstanceRequest {
-            instance,
-            instance_type: size.to_owned()
-        }),
-        (
-            INSTANCE.native,
-            tags::attributes(&[(catalog::ALIAS, Some(&alias))])
-        )
-    )?;
+    call.change(v1::ResizeInstanceRequest {
+        instance,
+        instance_type: size.to_owned(),
+        labels: tags::attributes(&[(catalog::ALIAS, Some(&alias))]),
+        ..Default::default()
+    })
+    .await?;
     Ok(())
 }
 
@@ -108,14 +107,15 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         groups.is_empty(),
     ) {
         (Some(size), false, true) => resize(call, instance, size).await?,
-        (None, true, true) => drop(change!(
-            call,
-            InstanceServiceClient.update_instance(UpdateInstanceRequest {
+        (None, true, true) => drop(
+            call.change(v1::UpdateInstanceRequest {
                 instance,
                 user_data,
-                delete_protection
+                delete_protection,
+                ..Default::default()
             })
-        )?),
+            .await?,
+        ),
         (None, false, false) => group::assign(call, instance, groups).await?,
         (None, false, true) => drop(instance::get(call, instance).await?),
         _ => {

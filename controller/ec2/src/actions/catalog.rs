@@ -1,8 +1,6 @@
 //! What the cluster offers, and who is calling: types, regions, zones and the account.
 
 use nube_proto::v1;
-use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
 
 use crate::call::Call;
 use crate::fault::{Fault, Result};
@@ -43,14 +41,11 @@ pub const ACCOUNT: Listing = Listing {
 pub const ALIAS: &str = "aws:instance-type";
 
 pub async fn offered(call: &Call<'_>) -> Result<v1::ListInstanceTypesResponse> {
-    read!(
-        call,
-        InstanceTypeServiceClient.list_instance_types(ListInstanceTypesRequest {})
-    )
+    call.read(v1::ListInstanceTypesRequest::default()).await
 }
 
 pub async fn who_am_i(call: &Call<'_>) -> Result<v1::WhoAmIResponse> {
-    read!(call, AccessKeyServiceClient.who_am_i(WhoAmIRequest {}))
+    call.read(v1::WhoAmIRequest {}).await
 }
 
 /// It stands in for the zone of what has none.

@@ -1,7 +1,6 @@
 //! Internet gateways.
 
 use nube_proto::v1;
-use nube_proto::v1::route_service_client::RouteServiceClient;
 
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result};
@@ -18,12 +17,7 @@ pub const GATEWAYS: Listing = Listing::new(
 .of("InternetGatewayId", &GATEWAY);
 
 pub async fn gateways(call: &Call<'_>) -> Result<Vec<v1::Gateway>> {
-    Ok(all!(
-        call,
-        RouteServiceClient
-            .list_gateways(ListGatewaysRequest {})
-            .gateways
-    ))
+    call.all(v1::ListGatewaysRequest::default()).await
 }
 
 fn show(call: &Call<'_>, gateway: &v1::Gateway) -> Xml {
@@ -46,20 +40,23 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let made = change!(
-        call,
-        RouteServiceClient.create_gateway(CreateGatewayRequest {}),
-        tags::of_new(call, &GATEWAY, &[])?
-    );
+    let made = call
+        .change(v1::CreateGatewayRequest {
+            labels: tags::of_new(call, &GATEWAY, &[])?,
+            ..Default::default()
+        })
+        .await;
     let made = made.on("LIMIT_REACHED", "InternetGatewayLimitExceeded")?;
     Ok(xml! { internetGateway: show(call, &made) })
 }
 
 async fn set(call: &Call<'_>, gateway: String, network: String) -> Result<Xml> {
-    change!(
-        call,
-        RouteServiceClient.attach_gateway(AttachGatewayRequest { gateway, network })
-    )
+    call.change(v1::AttachGatewayRequest {
+        gateway,
+        network,
+        ..Default::default()
+    })
+    .await
     .on("CONFLICT", "Resource.AlreadyAssociated")?;
     Ok(done())
 }
@@ -85,10 +82,11 @@ pub async fn detach(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
-    change!(
-        call,
-        RouteServiceClient.delete_gateway(DeleteGatewayRequest { gateway })
-    )
+    call.change(v1::DeleteGatewayRequest {
+        gateway,
+        ..Default::default()
+    })
+    .await
     .on("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }

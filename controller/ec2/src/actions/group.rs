@@ -1,7 +1,6 @@
 //! Security groups. The default VPC has those that belong to no network.
 
 use nube_proto::v1;
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 
 use super::{rule, vpc};
 use crate::call::Call;
@@ -27,12 +26,7 @@ pub const GROUPS: Listing = Listing {
 };
 
 pub async fn groups(call: &Call<'_>) -> Result<Vec<v1::SecurityGroup>> {
-    Ok(all!(
-        call,
-        SecurityGroupServiceClient
-            .list_security_groups(ListSecurityGroupsRequest {})
-            .security_groups
-    ))
+    call.all(v1::ListSecurityGroupsRequest::default()).await
 }
 
 fn is_default(group: &v1::SecurityGroup) -> bool {
@@ -122,15 +116,15 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         &GROUP,
         &[(tags::NAME, (name != text).then_some(text))],
     )?;
-    let made = change!(
-        call,
-        SecurityGroupServiceClient.create_security_group(CreateSecurityGroupRequest {
+    let made = call
+        .change(v1::CreateSecurityGroupRequest {
             name,
             network,
-            description
-        }),
-        labels
-    );
+            description,
+            labels,
+            ..Default::default()
+        })
+        .await;
     let made = made
         .on("NAME_TAKEN", "InvalidGroup.Duplicate")
         .on("LIMIT_REACHED", "SecurityGroupLimitExceeded")?;
@@ -145,12 +139,11 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let id = chosen(call, &groups(call).await?)?.id.clone();
-    change!(
-        call,
-        SecurityGroupServiceClient.delete_security_group(DeleteSecurityGroupRequest {
-            security_group: id.clone()
-        })
-    )
+    call.change(v1::DeleteSecurityGroupRequest {
+        security_group: id.clone(),
+        ..Default::default()
+    })
+    .await
     .on("security_group", "CannotDelete")
     .on("CONFLICT", "DependencyViolation")?;
     Ok(done().and(xml! { groupId: id }))
@@ -158,12 +151,11 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
 
 /// Replaces an instance's groups.
 pub async fn assign(call: &Call<'_>, instance: String, security_groups: Vec<String>) -> Result<()> {
-    change!(
-        call,
-        SecurityGroupServiceClient.set_instance_security_groups(SetInstanceSecurityGroupsRequest {
-            instance,
-            security_groups
-        })
-    )?;
+    call.change(v1::SetInstanceSecurityGroupsRequest {
+        instance,
+        security_groups,
+        ..Default::default()
+    })
+    .await?;
     Ok(())
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use nube_proto::v1;
-use nube_proto::v1::image_service_client::ImageServiceClient;
 use nube_types::ProjectId;
 
 use super::{tag, volume};
@@ -68,10 +67,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
     call.params.flag("IncludeDisabled")?;
     let (owners, users) = (call.params.list("Owner"), call.params.list("ExecutableBy"));
     let is_caller = |it: &str| it == "self" || it == call.account;
-    let images = all!(
-        call,
-        ImageServiceClient.list_images(ListImagesRequest {}).images
-    );
+    let images = call.all(v1::ListImagesRequest::default()).await?;
     let show = |image: &v1::Image| {
         let owner = image
             .project_id
@@ -105,24 +101,17 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         (tags::NAME, (name != text).then_some(text)),
         (tags::DESCRIPTION, params.line("Description")?),
     ];
-    let (client, request_id) = call.prepare(vec![tags::of_new(call, &IMAGE, &attributes)?])?;
-    let (client, request) = (
-        client.without_deadline(),
-        message!(CreateImageRequest {
-            request_id,
-            name,
-            instance
-        }),
-    );
+    let request = v1::CreateImageRequest {
+        labels: tags::of_new(call, &IMAGE, &attributes)?,
+        request_id: call.request_id()?,
+        name,
+        instance,
+        ..Default::default()
+    };
+    let client = call.client.without_deadline();
     // The copy goes on if the client gives up waiting, so that its retry can find the result.
-    let copy = tokio::spawn(async move {
-        nube_client::call!(
-            client,
-            "CreateImage",
-            ImageServiceClient.create_image(request),
-            COPY_MAX
-        )
-    });
+    let copy =
+        tokio::spawn(async move { client.slow(COPY_MAX).call("CreateImage", request).await });
     let made = copy.await.map_err(nube_client::error::Error::failed)?;
     let made = call
         .finish(made)
@@ -133,10 +122,11 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 pub async fn deregister(call: &Call<'_>) -> Result<Xml> {
     call.params.flag("DeleteAssociatedSnapshots")?;
     let image = call.params.id("ImageId", &IMAGE)?;
-    change!(
-        call,
-        ImageServiceClient.delete_image(DeleteImageRequest { image })
-    )?;
+    call.change(v1::DeleteImageRequest {
+        image,
+        ..Default::default()
+    })
+    .await?;
     Ok(done())
 }
 
@@ -144,10 +134,7 @@ pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
     let image = call.params.id("ImageId", &IMAGE)?;
     call.params
         .only(&[("Attribute", "description|launchPermission")])?;
-    let image = read!(
-        call,
-        ImageServiceClient.get_image(GetImageRequest { image })
-    )?;
+    let image = call.read(v1::GetImageRequest { image }).await?;
     let attribute = match call.params.required("Attribute")? {
         "description" => xml! { description: xml! { value: description(&image) } },
         _ => xml! { launchPermission: list(image.public.then(|| xml! { group: "all" })) },

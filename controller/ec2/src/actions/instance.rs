@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{self, DesiredState, InstanceState};
 
 use super::{catalog, group, interface, key_pair, volume};
@@ -48,10 +48,11 @@ pub const KEY_NAME: &str = "aws:key-name";
 pub const CLIENT_TOKEN: &str = "aws:client-token";
 
 pub async fn get(call: &Call<'_>, instance: String) -> Result<v1::Instance> {
-    read!(
-        call,
-        InstanceServiceClient.get_instance(GetInstanceRequest { instance })
-    )
+    call.read(v1::GetInstanceRequest {
+        instance,
+        ..Default::default()
+    })
+    .await
 }
 
 /// At least those of these instances that exist. Without ids, all instances.
@@ -59,14 +60,12 @@ pub async fn including(call: &Call<'_>, mut ids: Vec<String>) -> Result<Vec<v1::
     ids.sort();
     ids.dedup();
     if !(1..=4).contains(&ids.len()) {
-        return Ok(all!(
-            call,
-            InstanceServiceClient
-                .list_instances(ListInstancesRequest {
-                    include_deleted: true
-                })
-                .instances
-        ));
+        return call
+            .all(v1::ListInstancesRequest {
+                include_deleted: true,
+                ..Default::default()
+            })
+            .await;
     }
     let mut found = Vec::new();
     for id in ids {
@@ -277,24 +276,17 @@ pub async fn statuses(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 async fn power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
-    let (client, request_id) = call.prepare(Vec::new())?;
-    let request = message!(ChangeInstanceRequest {
-        request_id,
+    let request = v1::ChangeInstanceRequest {
         instance: id.to_owned(),
-        force
-    });
-    let attempt = |link| {
-        let (mut service, request) = (InstanceServiceClient::new(link), request.clone());
-        async move {
-            match call.action {
-                "StartInstances" => service.start_instance(request).await,
-                "StopInstances" => service.stop_instance(request).await,
-                "RebootInstances" => service.reboot_instance(request).await,
-                _ => service.delete_instance(request).await,
-            }
-        }
+        force,
+        ..Default::default()
     };
-    call.finish(client.call(call.action, attempt).await)
+    match call.action {
+        "StartInstances" => call.change(rpc::StartInstance(request)).await,
+        "StopInstances" => call.change(rpc::StopInstance(request)).await,
+        "RebootInstances" => call.change(rpc::RebootInstance(request)).await,
+        _ => call.change(rpc::DeleteInstance(request)).await,
+    }
 }
 
 /// Applies the request's action to its instances.
@@ -317,7 +309,7 @@ async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
         }
         before.push(found);
     }
-    let after = for_all!(call, &ids, |id| power(call, id, force).await);
+    let after = call.for_all(&ids, |id| power(call, id, force)).await?;
     let changes = before.iter().zip(&after).map(|(before, after)| {
         xml! { instanceId: &after.id, currentState: state(after), previousState: state(before) }
     });
@@ -360,15 +352,7 @@ pub async fn console_output(call: &Call<'_>) -> Result<Xml> {
         found.state(),
         InstanceState::Running | InstanceState::Stopping | InstanceState::Stopped
     ) {
-        let instance = found.id.clone();
-        let mut log = read!(
-            call,
-            InstanceServiceClient.read_serial_log(ReadSerialLogRequest { instance })
-        )?;
-        let broken = |status| nube_client::error::Error::from_status(call.action, &status);
-        while let Some(chunk) = log.message().await.map_err(broken)? {
-            output.extend(chunk.data);
-        }
+        output = nube_client::instance::serial_log(&call.client, &found.id, 0).await?;
     }
     let now = format!("{:.3}", jiff::Timestamp::now());
     Ok(xml! { instanceId: found.id, timestamp: now, output: STANDARD.encode(output) })

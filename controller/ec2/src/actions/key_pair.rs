@@ -1,7 +1,6 @@
 //! Key pairs, which are SSH keys.
 
 use nube_proto::v1;
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
 use rsa::pkcs1::{EncodeRsaPrivateKey, LineEnding};
 use rsa::traits::PublicKeyParts;
 use ssh_key::Mpint;
@@ -29,12 +28,7 @@ pub const KEY_PAIRS: Listing = Listing {
 static GENERATING: Semaphore = Semaphore::const_new(1);
 
 pub async fn keys(call: &Call<'_>) -> Result<Vec<v1::SshKey>> {
-    Ok(all!(
-        call,
-        SshKeyServiceClient
-            .list_ssh_keys(ListSshKeysRequest {})
-            .ssh_keys
-    ))
+    call.all(v1::ListSshKeysRequest::default()).await
 }
 
 pub fn name(key: &v1::SshKey) -> String {
@@ -76,22 +70,24 @@ async fn register(call: &Call<'_>, public_key: Option<String>) -> Result<(v1::Ss
         &[(tags::NAME, (name != text).then_some(text))],
     )?;
     let made = match public_key {
-        Some(public_key) => change!(
-            call,
-            SshKeyServiceClient.import_ssh_key(ImportSshKeyRequest {
+        Some(public_key) => call
+            .change(v1::ImportSshKeyRequest {
                 name,
                 public_key,
-                allow_duplicate: true
-            }),
-            labels
-        )
-        .map(|key| (key, String::new())),
-        None => change!(
-            call,
-            SshKeyServiceClient.generate_ssh_key(GenerateSshKeyRequest { name }),
-            labels
-        )
-        .map(|it| (it.ssh_key.unwrap_or_default(), it.private_key)),
+                allow_duplicate: true,
+                labels,
+                ..Default::default()
+            })
+            .await
+            .map(|key| (key, String::new())),
+        None => call
+            .change(v1::GenerateSshKeyRequest {
+                name,
+                labels,
+                ..Default::default()
+            })
+            .await
+            .map(|it| (it.ssh_key.unwrap_or_default(), it.private_key)),
     };
     made.on("NAME_TAKEN", "InvalidKeyPair.Duplicate")
         .on("public_key", "InvalidKey.Format")
@@ -156,10 +152,11 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         (None, None) => return Err(call.params.missing("KeyName")),
     };
     if let Some(ssh_key) = id.clone() {
-        change!(
-            call,
-            SshKeyServiceClient.delete_ssh_key(DeleteSshKeyRequest { ssh_key })
-        )?;
+        call.change(v1::DeleteSshKeyRequest {
+            ssh_key,
+            ..Default::default()
+        })
+        .await?;
     }
     Ok(done().and(xml! { keyPairId: id }))
 }

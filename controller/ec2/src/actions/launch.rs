@@ -1,6 +1,5 @@
 //! `RunInstances`.
 
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{self, LaunchInstancesRequest};
 use nube_types::Labels;
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
@@ -101,7 +100,7 @@ fn root_disk(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<La
         kind = volume::kind(&ebs)?;
         request.disk_mib = volume::size_mib(&ebs, "VolumeSize")?;
     }
-    Ok(tags::of_new(call, &VOLUME, &[(volume::KIND, kind)])?.1)
+    tags::of_new(call, &VOLUME, &[(volume::KIND, kind)])
 }
 
 fn counts(call: &Call<'_>) -> Result<(u32, u32)> {
@@ -122,7 +121,7 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
     let params = &call.params;
     params.only(FIXED)?;
     let (size, key) = (params.text("InstanceType"), params.text("KeyName"));
-    let mut request = message!(LaunchInstancesRequest {
+    let mut request = v1::LaunchInstancesRequest {
         instance_type: size.unwrap_or_default().to_owned(),
         user_data: params.bytes("UserData")?.unwrap_or_default().into(),
         zone: params
@@ -130,8 +129,9 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
             .unwrap_or_default()
             .to_owned(),
         delete_protection: params.flag("DisableApiTermination")? == Some(true),
-        without_default_key: true
-    });
+        without_default_key: true,
+        ..Default::default()
+    };
     let mut alias = None;
     if let Some(size) = size {
         alias = Some(catalog::alias(call, size).await?);
@@ -149,7 +149,7 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
         (instance::CLIENT_TOKEN, params.text("ClientToken")),
         (instance::RESERVATION, Some(&reservation)),
     ];
-    request.labels = tags::of_new(call, &INSTANCE, &attributes)?.1;
+    request.labels = tags::of_new(call, &INSTANCE, &attributes)?;
     port(call, &mut request).await?;
     Ok(request)
 }
@@ -157,21 +157,13 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
 /// Launches as many as fit.
 pub async fn run(call: &Call<'_>) -> Result<Xml> {
     let ((min, mut count), mut request) = (counts(call)?, request(call).await?);
-    let labels = vec![
-        ("root_disk", root_disk(call, &mut request)?),
-        tags::of_new(call, &INTERFACE, &[])?,
-    ];
+    request.root_disk_labels = root_disk(call, &mut request)?;
+    request.port_labels = tags::of_new(call, &INTERFACE, &[])?;
     let image = call.params.optional_id("ImageId", &IMAGE)?;
-    let (client, request_id) = call.prepare(labels)?;
+    call.check_all_read()?;
     request.image = image.ok_or_else(|| call.params.missing("ImageId"))?;
-    request.request_id = request_id;
     let launched: Result<v1::LaunchInstancesResponse> = loop {
         request.count = count;
-        let launched = nube_client::call!(
-            client,
-            call.action,
-            InstanceServiceClient.launch_instances(request.clone())
-        );
         // The first attempt of a retried request may have launched fewer.
         let causes = [
             "NO_CAPACITY",
@@ -180,7 +172,7 @@ pub async fn run(call: &Call<'_>) -> Result<Xml> {
             "NO_ELASTIC_ADDRESS",
             "REQUEST_ID_REUSED",
         ];
-        match call.finish(launched) {
+        match call.change(request.clone()).await {
             Err(fault) if count > min && causes.iter().any(|it| fault.is(it)) => count -= 1,
             other => break other,
         }

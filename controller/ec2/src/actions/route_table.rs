@@ -2,7 +2,6 @@
 //! subnet, and the main one has a 0 before those of its network.
 
 use nube_proto::v1;
-use nube_proto::v1::route_service_client::RouteServiceClient;
 
 use super::vpc;
 use crate::call::Call;
@@ -27,12 +26,7 @@ pub const ROUTE_TABLES: Listing = Listing::new(
 const EVERYWHERE: &str = "0.0.0.0/0";
 
 async fn tables(call: &Call<'_>) -> Result<Vec<v1::RouteTable>> {
-    Ok(all!(
-        call,
-        RouteServiceClient
-            .list_route_tables(ListRouteTablesRequest {})
-            .route_tables
-    ))
+    call.all(v1::ListRouteTablesRequest::default()).await
 }
 
 fn association_id(subnet: &str) -> String {
@@ -90,11 +84,13 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let network = call.params.id("VpcId", &VPC)?;
-    let made = change!(
-        call,
-        RouteServiceClient.create_route_table(CreateRouteTableRequest { network }),
-        tags::of_new(call, &ROUTE_TABLE, &[])?
-    );
+    let made = call
+        .change(v1::CreateRouteTableRequest {
+            network,
+            labels: tags::of_new(call, &ROUTE_TABLE, &[])?,
+            ..Default::default()
+        })
+        .await;
     let made = made.on("LIMIT_REACHED", "RouteTableLimitExceeded")?;
     let network = vpc::get(call, made.network_id.clone()).await?;
     Ok(xml! { routeTable: show(call, &made, &network) })
@@ -102,10 +98,11 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let route_table = call.params.id("RouteTableId", &ROUTE_TABLE)?;
-    change!(
-        call,
-        RouteServiceClient.delete_route_table(DeleteRouteTableRequest { route_table })
-    )
+    call.change(v1::DeleteRouteTableRequest {
+        route_table,
+        ..Default::default()
+    })
+    .await
     .on("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }
@@ -134,13 +131,12 @@ async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Re
             format!("{route_table} has {has} route to {EVERYWHERE}"),
         ));
     }
-    change!(
-        call,
-        RouteServiceClient.set_default_route(SetDefaultRouteRequest {
-            route_table,
-            gateway
-        })
-    )?;
+    call.change(v1::SetDefaultRouteRequest {
+        route_table,
+        gateway,
+        ..Default::default()
+    })
+    .await?;
     Ok(done())
 }
 
@@ -157,13 +153,12 @@ pub async fn delete_route(call: &Call<'_>) -> Result<Xml> {
 }
 
 async fn set_table(call: &Call<'_>, subnet: &str, route_table: String) -> Result<String> {
-    change!(
-        call,
-        RouteServiceClient.set_subnet_route_table(SetSubnetRouteTableRequest {
-            subnet: subnet.to_owned(),
-            route_table
-        })
-    )?;
+    call.change(v1::SetSubnetRouteTableRequest {
+        subnet: subnet.to_owned(),
+        route_table,
+        ..Default::default()
+    })
+    .await?;
     Ok(association_id(subnet))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
+use nube_proto::v1;
 use nube_proto::v1::{SecurityGroup, SecurityRule, TrafficDirection};
 use nube_types::net::IpPrefix;
 
@@ -156,9 +156,10 @@ fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
         .map_err(|it| params.invalid(name, &it.to_string()))?;
     described(
         params,
-        message!(SecurityRule {
-            cidr: range.to_string()
-        }),
+        v1::SecurityRule {
+            cidr: range.to_string(),
+            ..Default::default()
+        },
     )
     .map(Some)
 }
@@ -193,9 +194,10 @@ fn asked(
             }
         }
         if let Some(name) = params.text("SourceSecurityGroupName") {
-            peers.push(message!(SecurityRule {
-                group: by_name(name)?
-            }));
+            peers.push(v1::SecurityRule {
+                group: by_name(name)?,
+                ..Default::default()
+            });
         }
         for peer in params.each("Groups") {
             peer.only(&[("UserId", &call.account)])?;
@@ -203,7 +205,13 @@ fn asked(
                 (Some(id), _) => id,
                 (None, name) => by_name(name.ok_or_else(|| peer.missing("GroupId"))?)?,
             };
-            peers.push(described(&peer, message!(SecurityRule { group }))?);
+            peers.push(described(
+                &peer,
+                v1::SecurityRule {
+                    group,
+                    ..Default::default()
+                },
+            )?);
         }
         for mut rule in peers {
             rule.set_direction(match call.action.ends_with("Egress") {
@@ -228,15 +236,14 @@ pub async fn apply(
         return Err(call.params.missing("IpPermissions"));
     }
     let security_group = group.id.clone();
-    change!(
-        call,
-        SecurityGroupServiceClient.change_security_rules(ChangeSecurityRulesRequest {
-            security_group,
-            remove,
-            replace,
-            add
-        })
-    )
+    call.change(v1::ChangeSecurityRulesRequest {
+        security_group,
+        remove,
+        replace,
+        add,
+        ..Default::default()
+    })
+    .await
     .on("LIMIT_REACHED", "RulesPerSecurityGroupLimitExceeded")
 }
 
@@ -257,7 +264,7 @@ fn with_id<'a>(group: &'a SecurityGroup, params: &Params<'_>) -> Result<&'a Secu
 
 pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let (own, (_, labels)) = (
+    let (own, labels) = (
         group::chosen(call, &groups)?,
         tags::of_new(call, &RULE, &[])?,
     );
@@ -305,7 +312,13 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
             group,
         ) {
             (Some(rule), None, None) | (None, Some(rule), None) => rule,
-            (None, None, Some(group)) => described(&params, message!(SecurityRule { group }))?,
+            (None, None, Some(group)) => described(
+                &params,
+                v1::SecurityRule {
+                    group,
+                    ..Default::default()
+                },
+            )?,
             _ => return Err(params.invalid("CidrIpv4", "a rule has one range or one group")),
         };
         let (id, direction) = (before.id.clone(), before.direction);

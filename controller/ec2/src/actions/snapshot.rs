@@ -1,7 +1,5 @@
 //! Snapshots, which are backups. Until a backup exists, its operation stands for it.
 
-use nube_proto::v1::backup_service_client::BackupServiceClient;
-use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::{self, OperationKind, OperationState};
 use nube_types::Labels;
 
@@ -48,18 +46,8 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let lists = ["Owner", "RestorableBy"].map(|it| call.params.list(it));
     let omit = xml! { _omit: lists.iter().any(|it| !it.is_empty() && !it.iter().any(is_caller)) };
     // In this order, a backup that finishes meanwhile is in at least one of the lists.
-    let operations = all!(
-        call,
-        OperationServiceClient
-            .list_operations(ListOperationsRequest {})
-            .operations
-    );
-    let backups = all!(
-        call,
-        BackupServiceClient
-            .list_backups(ListBackupsRequest {})
-            .backups
-    );
+    let operations = call.all(v1::ListOperationsRequest::default()).await?;
+    let backups = call.all(v1::ListBackupsRequest::default()).await?;
     let (mut items, is_named) = (Vec::new(), !call.params.list("SnapshotId").is_empty());
     for operation in operations
         .iter()
@@ -99,50 +87,64 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let (source, size_mib) = match volume::find(call, &call.params.id("VolumeId", &VOLUME)?).await?
     {
-        Disk::Volume(it) => (message!(BackupSource { volume: it.id }), it.size_mib),
-        Disk::Root(it) => (message!(BackupSource { instance: it.id }), it.disk_mib),
+        Disk::Volume(it) => (
+            v1::BackupSource {
+                volume: it.id,
+                ..Default::default()
+            },
+            it.size_mib,
+        ),
+        Disk::Root(it) => (
+            v1::BackupSource {
+                instance: it.id,
+                ..Default::default()
+            },
+            it.disk_mib,
+        ),
     };
     let labels = tags::of_new(
         call,
         &SNAPSHOT,
         &[(tags::DESCRIPTION, call.params.line("Description")?)],
     )?;
-    let started = change!(
-        call,
-        BackupServiceClient.create_backup(CreateBackupRequest {
-            source: Some(source)
-        }),
-        labels.clone()
-    );
+    let started = call
+        .change(v1::CreateBackupRequest {
+            source: Some(source),
+            labels: labels.clone(),
+            ..Default::default()
+        })
+        .await;
     let started = started.on("LIMIT_REACHED", "SnapshotLimitExceeded")?;
-    Ok(unfinished(call, &started, &labels.1).and(xml! { volumeSize: size_mib.div_ceil(1024) }))
+    Ok(unfinished(call, &started, &labels).and(xml! { volumeSize: size_mib.div_ceil(1024) }))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let backup = call.params.id("SnapshotId", &SNAPSHOT)?;
     let operation = format!("op-{}", digits(&backup));
-    let running = read!(
-        call,
-        OperationServiceClient.get_operation(GetOperationRequest {
-            operation: operation.clone()
+    let running = call
+        .read(v1::GetOperationRequest {
+            operation: operation.clone(),
         })
-    );
+        .await;
     let is_running = |it: &v1::Operation| {
         (it.kind(), it.state()) == (OperationKind::Backup, OperationState::Running)
     };
     // Any error of that read is repeated by the deletion.
     if running.is_ok_and(|it| is_running(&it)) {
-        let ended = change!(
-            call,
-            OperationServiceClient.cancel_operation(CancelOperationRequest { operation })
-        )?;
+        let ended = call
+            .change(v1::CancelOperationRequest {
+                operation,
+                ..Default::default()
+            })
+            .await?;
         if ended.state() != OperationState::Succeeded {
             return Ok(done());
         }
     }
-    change!(
-        call,
-        BackupServiceClient.delete_backup(DeleteBackupRequest { backup })
-    )?;
+    call.change(v1::DeleteBackupRequest {
+        backup,
+        ..Default::default()
+    })
+    .await?;
     Ok(done())
 }

@@ -1,7 +1,6 @@
 //! Subnets, which are listed with their networks.
 
 use nube_proto::v1;
-use nube_proto::v1::subnet_service_client::SubnetServiceClient;
 use nube_types::net::Ipv4Prefix;
 
 use super::{catalog, vpc};
@@ -61,16 +60,16 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let zone = params
         .text("AvailabilityZone")
         .or(params.text("AvailabilityZoneId"));
-    let mut made = change!(
-        call,
-        SubnetServiceClient.create_subnet(CreateSubnetRequest {
+    let mut made = call
+        .change(v1::CreateSubnetRequest {
             network: network.clone(),
             name: call.name("subnet"),
             cidr: cidr.to_owned(),
             zone: zone.unwrap_or_default().to_owned(),
-        }),
-        tags::of_new(call, &SUBNET, &[])?
-    );
+            labels: tags::of_new(call, &SUBNET, &[])?,
+            ..Default::default()
+        })
+        .await;
     if made.as_ref().is_err_and(|it| it.is("cidr")) {
         let range = |text: &str| text.parse::<Ipv4Prefix>().ok();
         let overlaps = |it: &v1::Subnet| {
@@ -94,27 +93,32 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         ("EnableDns64.Value", "false"),
     ])?;
     match params.flag("MapPublicIpOnLaunch.Value")? {
-        Some(public_addresses) => change!(
-            call,
-            SubnetServiceClient.set_subnet_public_addresses(SetSubnetPublicAddressesRequest {
+        Some(public_addresses) => {
+            call.change(v1::SetSubnetPublicAddressesRequest {
                 subnet,
-                public_addresses
+                public_addresses,
+                ..Default::default()
             })
-        ),
-        None => read!(
-            call,
-            SubnetServiceClient.get_subnet(GetSubnetRequest { subnet })
-        ),
+            .await
+        }
+        None => {
+            call.read(v1::GetSubnetRequest {
+                subnet,
+                ..Default::default()
+            })
+            .await
+        }
     }?;
     Ok(done())
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let subnet = call.params.id("SubnetId", &SUBNET)?;
-    change!(
-        call,
-        SubnetServiceClient.delete_subnet(DeleteSubnetRequest { subnet })
-    )
+    call.change(v1::DeleteSubnetRequest {
+        subnet,
+        ..Default::default()
+    })
+    .await
     .on("subnet", "OperationNotPermitted")
     .on("CONFLICT", "DependencyViolation")?;
     Ok(done())

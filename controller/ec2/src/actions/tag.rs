@@ -1,6 +1,6 @@
 //! The tags of all kinds of resources.
 
-use nube_proto::v1::label_service_client::LabelServiceClient;
+use nube_proto::v1;
 use nube_types::Labels;
 
 use super::volume::{self, Disk};
@@ -19,11 +19,10 @@ type Target<'a> = (&'static str, &'a String);
 
 pub async fn get(call: &Call<'_>, (kind, id): Target<'_>) -> Result<Labels> {
     let (kind, resource) = (kind.to_owned(), id.clone());
-    Ok(read!(
-        call,
-        LabelServiceClient.get_labels(GetLabelsRequest { kind, resource })
-    )?
-    .labels)
+    Ok(call
+        .read(v1::GetLabelsRequest { kind, resource })
+        .await?
+        .labels)
 }
 
 pub async fn set(
@@ -33,15 +32,14 @@ pub async fn set(
     remove: Vec<String>,
 ) -> Result<()> {
     let (kind, resource) = (kind.to_owned(), id.clone());
-    change!(
-        call,
-        LabelServiceClient.set_labels(SetLabelsRequest {
-            kind,
-            resource,
-            labels,
-            remove
-        })
-    )
+    call.change(v1::SetLabelsRequest {
+        kind,
+        resource,
+        labels,
+        remove,
+        ..Default::default()
+    })
+    .await
     .on("labels", "TagLimitExceeded")?;
     Ok(())
 }
@@ -71,13 +69,10 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     if labels.is_empty() {
         return Err(call.params.missing("Tag"));
     }
-    for_all!(call, &targets, |(kind, id)| set(
-        call,
-        (kind, id),
-        labels.clone(),
-        Vec::new()
-    )
-    .await);
+    call.for_all(&targets, |(kind, id)| {
+        set(call, (kind, id), labels.clone(), Vec::new())
+    })
+    .await?;
     Ok(done())
 }
 
@@ -97,13 +92,10 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         });
         changes.push((kind, id, labels.into_keys().collect::<Vec<_>>()));
     }
-    for_all!(call, &changes, |(kind, id, keys)| set(
-        call,
-        (kind, id),
-        Labels::new(),
-        keys.clone()
-    )
-    .await);
+    call.for_all(&changes, |(kind, id, keys)| {
+        set(call, (kind, id), Labels::new(), keys.clone())
+    })
+    .await?;
     Ok(done())
 }
 

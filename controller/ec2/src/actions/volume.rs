@@ -1,7 +1,5 @@
 //! Volumes. An instance's own disk is shown as a volume with the instance's digits.
 
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{self, VolumeState};
 use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
 
@@ -44,21 +42,16 @@ pub enum Disk {
 }
 
 pub async fn volumes(call: &Call<'_>) -> Result<Vec<v1::Volume>> {
-    Ok(all!(
-        call,
-        VolumeServiceClient
-            .list_volumes(ListVolumesRequest {})
-            .volumes
-    ))
+    call.all(v1::ListVolumesRequest::default()).await
 }
 
 pub async fn find(call: &Call<'_>, id: &str) -> Result<Disk> {
-    match read!(
-        call,
-        VolumeServiceClient.get_volume(GetVolumeRequest {
-            volume: id.to_owned()
+    match call
+        .read(v1::GetVolumeRequest {
+            volume: id.to_owned(),
         })
-    ) {
+        .await
+    {
         Err(fault) if fault.is("NOT_FOUND") => {
             let found = instance::including(call, vec![INSTANCE.of(id)])
                 .await?
@@ -240,18 +233,18 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     if size_mib == 0 && backup.is_empty() {
         return Err(params.missing("Size"));
     }
-    let made = change!(
-        call,
-        VolumeServiceClient.create_volume(CreateVolumeRequest {
+    let made = call
+        .change(v1::CreateVolumeRequest {
             name: call.name("vol"),
             size_mib,
             backup,
             data_only: true,
             iops: iops.unwrap_or_default(),
             mib_per_second: throughput.unwrap_or_default(),
-        }),
-        tags::of_new(call, &VOLUME, &attributes)?
-    );
+            labels: tags::of_new(call, &VOLUME, &attributes)?,
+            ..Default::default()
+        })
+        .await;
     let made = made
         .on("QUOTA_EXCEEDED", "VolumeLimitExceeded")
         .on("LIMIT_REACHED", "VolumeLimitExceeded")?;
@@ -273,11 +266,14 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
     {
         return Err(params.invalid("Device", "the instance has a volume of this name"));
     }
-    let attached = change!(
-        call,
-        VolumeServiceClient.attach_volume(AttachVolumeRequest { volume, instance }),
-        (VOLUME.native, tags::attributes(&[(DEVICE, Some(device))]))
-    );
+    let attached = call
+        .change(v1::AttachVolumeRequest {
+            volume,
+            instance,
+            labels: tags::attributes(&[(DEVICE, Some(device))]),
+            ..Default::default()
+        })
+        .await;
     let attached = attached
         .on("CONFLICT", "VolumeInUse")
         .on("LIMIT_REACHED", "AttachmentLimitExceeded")?;
@@ -306,13 +302,13 @@ pub async fn detach(call: &Call<'_>) -> Result<Xml> {
             return Err(Fault::new("InvalidAttachment.NotFound", text));
         }
     }
-    let detached = change!(
-        call,
-        VolumeServiceClient.detach_volume(DetachVolumeRequest {
+    let detached = call
+        .change(v1::DetachVolumeRequest {
             volume: found.id.clone(),
-            force
+            force,
+            ..Default::default()
         })
-    )?;
+        .await?;
     Ok(attachment(&detached).unwrap_or_else(|| xml! { volumeId: found.id, status: "detached" }))
 }
 
@@ -325,28 +321,30 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     );
     let (iops, throughput) = (params.number("Iops")?, params.number("Throughput")?);
     match find(call, &id).await? {
-        Disk::Volume(_) => drop(change!(
-            call,
-            VolumeServiceClient.update_volume(UpdateVolumeRequest {
+        Disk::Volume(_) => drop(
+            call.change(v1::UpdateVolumeRequest {
                 volume: id.clone(),
                 size_mib,
                 iops: iops.unwrap_or_default(),
                 mib_per_second: throughput.unwrap_or_default(),
-            }),
-            (VOLUME.native, labels)
-        )?),
+                labels,
+                ..Default::default()
+            })
+            .await?,
+        ),
         Disk::Root(instance) => {
             params.only(ROOT_LIMITS)?;
             match size_mib {
                 0 => tag::set(call, ("root_disk", &instance.id), labels, Vec::new()).await?,
-                disk_mib => drop(change!(
-                    call,
-                    InstanceServiceClient.resize_instance(ResizeInstanceRequest {
+                disk_mib => drop(
+                    call.change(v1::ResizeInstanceRequest {
                         instance: instance.id,
-                        disk_mib
-                    }),
-                    ("root_disk", labels)
-                )?),
+                        disk_mib,
+                        root_disk_labels: labels,
+                        ..Default::default()
+                    })
+                    .await?,
+                ),
             }
         }
     }
@@ -355,10 +353,11 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let volume = chosen(call, "VolumeInUse").await?.id;
-    change!(
-        call,
-        VolumeServiceClient.delete_volume(DeleteVolumeRequest { volume })
-    )
+    call.change(v1::DeleteVolumeRequest {
+        volume,
+        ..Default::default()
+    })
+    .await
     .on("CONFLICT", "VolumeInUse")?;
     Ok(done())
 }

@@ -1,7 +1,6 @@
 //! VPCs, which are networks.
 
 use nube_proto::v1;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
 
 use super::{gateway, tag};
 use crate::call::Call;
@@ -22,19 +21,11 @@ pub const VPCS: Listing = Listing::new(
 const HOSTNAMES: &str = "aws:dns-hostnames";
 
 pub async fn get(call: &Call<'_>, network: String) -> Result<v1::Network> {
-    read!(
-        call,
-        NetworkServiceClient.get_network(GetNetworkRequest { network })
-    )
+    call.read(v1::GetNetworkRequest { network }).await
 }
 
 pub async fn networks(call: &Call<'_>) -> Result<Vec<v1::Network>> {
-    Ok(all!(
-        call,
-        NetworkServiceClient
-            .list_networks(ListNetworksRequest {})
-            .networks
-    ))
+    call.all(v1::ListNetworksRequest::default()).await
 }
 
 /// The API's id of the default network.
@@ -92,16 +83,16 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     if let Err(error) = cidr.parse::<nube_types::net::Ipv4Prefix>() {
         return Err(call.params.invalid("CidrBlock", &error.to_string()));
     }
-    let made = change!(
-        call,
-        NetworkServiceClient.create_network(CreateNetworkRequest {
+    let made = call
+        .change(v1::CreateNetworkRequest {
             name,
             cidr,
             isolated: true,
-            without_subnet: true
-        }),
-        tags::of_new(call, &VPC, &[])?
-    );
+            without_subnet: true,
+            labels: tags::of_new(call, &VPC, &[])?,
+            ..Default::default()
+        })
+        .await;
     let made = made
         .on("cidr", "InvalidVpc.Range")
         .on("LIMIT_REACHED", "VpcLimitExceeded")?;
@@ -154,10 +145,11 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         let text = format!("The VPC has the gateway {}; detach it first", gateway.id);
         return Err(Fault::new("DependencyViolation", text));
     }
-    change!(
-        call,
-        NetworkServiceClient.delete_network(DeleteNetworkRequest { network })
-    )
+    call.change(v1::DeleteNetworkRequest {
+        network,
+        ..Default::default()
+    })
+    .await
     .on("network", "OperationNotPermitted")
     .on("CONFLICT", "DependencyViolation")?;
     Ok(done())

@@ -52,6 +52,7 @@ async fn write(api: &Api, stop: &AtomicBool) -> anyhow::Result<Vec<(String, bool
         let request = v1::GenerateSshKeyRequest {
             request_id: uuid::Uuid::new_v4().to_string(),
             name: format!("key-{number}"),
+            ..Default::default()
         };
         let made = client
             .generate_ssh_key(api.request(request)?)

@@ -3,8 +3,6 @@
 use nube_client::Client;
 use nube_client::error::{Exit, Result};
 use nube_image::DataDisk;
-use nube_proto::v1::image_service_client::ImageServiceClient;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{CreateVolumeRequest, DeleteImageRequest, GetVolumeRequest, Image};
 use nube_types::limits::VOLUME_MIB;
 
@@ -26,11 +24,7 @@ pub async fn create_all(
         let request = GetVolumeRequest {
             volume: name.clone(),
         };
-        match call!(
-            client,
-            "show volume",
-            VolumeServiceClient.get_volume(request)
-        ) {
+        match client.call("show volume", request).await {
             Ok(_) => warn(&format!(
                 "volume `{name}` exists and is kept; disk {number} is left out"
             )),
@@ -80,20 +74,12 @@ async fn create(
         data_only: true,
         ..Default::default()
     };
-    let created = call!(
-        client,
-        "create volume",
-        VolumeServiceClient.create_volume(request)
-    );
+    let created = client.call("create volume", request).await;
     let request = DeleteImageRequest {
         request_id: client.request_id(),
         image: image.id,
         all_versions: false,
     };
-    let deleted = call!(
-        client,
-        "delete image",
-        ImageServiceClient.delete_image(request)
-    );
+    let deleted = client.call("delete image", request).await;
     created.and(deleted).map(drop)
 }

@@ -3,8 +3,6 @@
 use nube_client::error::{Error, Exit, Result};
 use nube_client::security_group as calls;
 use nube_present::security_group::{default_name, ports, protocol, rules};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, GetInstanceRequest, SecurityGroup,
     SetInstanceSecurityGroupsRequest, TrafficDirection,
@@ -66,11 +64,7 @@ async fn create(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         ..Default::default()
     };
-    let group = call!(
-        visit.client,
-        "create security group",
-        SecurityGroupServiceClient.create_security_group(request)
-    )?;
+    let group = visit.client.call("create security group", request).await?;
     Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
 }
 
@@ -185,11 +179,7 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
         instance: visit.get("instance"),
         ..Default::default()
     };
-    let instance = call!(
-        visit.client,
-        "show instance",
-        InstanceServiceClient.get_instance(request)
-    )?;
+    let instance = visit.client.call("show instance", request).await?;
     let network = network::find(&visit, instance.network_id).await?;
     let mut security_groups = instance.security_groups;
     security_groups.retain(|it| *it != group.name);
@@ -203,11 +193,7 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
         instance: instance.id,
         security_groups,
     };
-    let now = call!(
-        visit.client,
-        "set security groups",
-        SecurityGroupServiceClient.set_instance_security_groups(request)
-    )?;
+    let now = visit.client.call("set security groups", request).await?;
     let groups = now.security_groups.join("`, `");
     Ok(Done::go(
         path(&group),
@@ -236,10 +222,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         security_group: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete security group",
-        SecurityGroupServiceClient.delete_security_group(request)
-    )?;
+    visit.client.call("delete security group", request).await?;
     Ok(Done::go("/firewall", "Deleted the security group."))
 }

@@ -3,7 +3,6 @@
 use nube_client::error::Result;
 use nube_present::scaling_group::member_count;
 use nube_present::text::plural;
-use nube_proto::v1::scaling_group_service_client::ScalingGroupServiceClient;
 use nube_proto::v1::{
     CreateScalingGroupRequest, DeleteScalingGroupRequest, LaunchInstancesRequest, ScalingGroup,
     ScalingPolicy, UpdateScalingGroupRequest,
@@ -125,12 +124,9 @@ async fn create(visit: Visit) -> Result<Done> {
         desired: visit.number("desired")?,
         policy: Some(setting::policy(&visit)?),
         load_balancer: visit.get("load_balancer"),
+        ..Default::default()
     };
-    let group = call!(
-        visit.client,
-        "create scaling group",
-        ScalingGroupServiceClient.create_scaling_group(request)
-    )?;
+    let group = visit.client.call("create scaling group", request).await?;
     Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
 }
 
@@ -187,11 +183,7 @@ async fn update(visit: Visit) -> Result<Done> {
         user_data: user_data(&visit).map(Into::into),
         ..Default::default()
     };
-    let group = call!(
-        visit.client,
-        "change scaling group",
-        ScalingGroupServiceClient.update_scaling_group(request)
-    )?;
+    let group = visit.client.call("change scaling group", request).await?;
     let members = plural(group.desired as usize, "member");
     Ok(Done::go(
         path(&group),
@@ -218,10 +210,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         scaling_group: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete scaling group",
-        ScalingGroupServiceClient.delete_scaling_group(request)
-    )?;
+    visit.client.call("delete scaling group", request).await?;
     Ok(Done::go("/groups", "Deleted the group and its members."))
 }

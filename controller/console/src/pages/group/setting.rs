@@ -3,11 +3,7 @@
 use nube_client::error::Result;
 use nube_present::scaling_group::{parse_target, parse_time};
 use nube_present::text::{amount, mib};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
-use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
-use nube_proto::v1::security_group_service_client::SecurityGroupServiceClient;
-use nube_proto::v1::ssh_key_service_client::SshKeyServiceClient;
+use nube_proto::rpc;
 use nube_proto::v1::{
     InstanceType, LaunchInstancesRequest, ListInstanceTypesRequest, ListLoadBalancersRequest,
     ListSecurityGroupsRequest, ListSshKeysRequest, ScalingPolicy,
@@ -102,11 +98,7 @@ pub fn user_data(help: &str) -> Field {
 
 pub async fn instance_type(visit: &Visit, none: &str) -> Result<Field> {
     let request = ListInstanceTypesRequest::default();
-    let list = call!(
-        visit.client,
-        "list types",
-        InstanceTypeServiceClient.list_instance_types(request)
-    )?;
+    let list = visit.client.call("list types", request).await?;
     let choice = |it: &InstanceType| {
         Choice::plain(&it.name).detail(format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib)))
     };
@@ -122,11 +114,7 @@ pub async fn ssh_keys(visit: &Visit) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list keys",
-        SshKeyServiceClient.list_ssh_keys(request)
-    )?;
+    let list = visit.client.call("list keys", request).await?;
     Ok(Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
         .choices(list.ssh_keys.iter().map(|it| Choice::plain(&it.name)))
         .help("If the project has exactly one key, it is the default.")
@@ -138,11 +126,7 @@ pub async fn security_groups(visit: &Visit) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list security groups",
-        SecurityGroupServiceClient.list_security_groups(request)
-    )?;
+    let list = visit.client.call("list security groups", request).await?;
     Ok(
         Field::new(Control::Checkboxes, "security_groups", "Security groups")
             .choices(
@@ -161,11 +145,7 @@ pub async fn load_balancer(visit: &Visit) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list load balancers",
-        LoadBalancerServiceClient.list_load_balancers(request)
-    )?;
+    let list = visit.client.call("list load balancers", request).await?;
     let names = list.load_balancers.into_iter().map(|it| it.name);
     Ok(choice::field(
         "load_balancer",
@@ -187,11 +167,11 @@ pub async fn price(visit: &Visit, member: LaunchInstancesRequest, size: u32) -> 
         request_id: visit.client.request_id(),
         ..member
     };
-    let preview = match call!(
-        visit.client,
-        "price a member",
-        InstanceServiceClient.preview_launch(request)
-    ) {
+    let preview = match visit
+        .client
+        .call("price a member", rpc::PreviewLaunch(request))
+        .await
+    {
         Ok(preview) => preview,
         Err(error) => return Part::note(Tone::Warning, error.lines().next().unwrap_or_default()),
     };

@@ -7,7 +7,6 @@ use nube_present::metrics::percent;
 use nube_present::serial_log::plain;
 use nube_present::series::{self, Series};
 use nube_present::text::bytes;
-use nube_proto::v1::metrics_service_client::MetricsServiceClient;
 use nube_proto::v1::{GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsSample};
 
 use super::{command, frame, get, path};
@@ -26,11 +25,7 @@ pub async fn usage(visit: Visit) -> Result<Page> {
     let request = GetInstanceMetricsRequest {
         instance: instance.id.clone(),
     };
-    let metrics = call!(
-        visit.client,
-        "show usage",
-        MetricsServiceClient.get_instance_metrics(request)
-    )?;
+    let metrics = visit.client.call("show usage", request).await?;
     let mut page = frame(&visit, &instance)
         .command(command("top", &instance))
         .every(10);
@@ -96,7 +91,8 @@ pub async fn timeline(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
     let page = frame(&visit, &instance).command(command("why", &instance));
     let (name, id) = (instance.name.clone(), instance.id.clone());
-    let timeline = instance::timeline(&visit.client, name, id, Some(instance), EVENTS_MAX).await?;
+    let timeline =
+        nube_report::timeline(&visit.client, name, id, Some(instance), EVENTS_MAX).await?;
     let mut card = Card::untitled().with(Part::log("Timeline", render(&timeline)));
     if timeline.events.len() >= EVENTS_MAX {
         card = card.with(Part::text(format!(

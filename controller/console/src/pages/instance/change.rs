@@ -3,7 +3,6 @@
 use nube_client::error::Result;
 use nube_present::expiry::Expiry;
 use nube_present::text::{mib, time};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{RebuildInstanceRequest, ResizeInstanceRequest, UpdateInstanceRequest};
 
 use super::{command, done, form, get, path};
@@ -35,12 +34,9 @@ pub async fn resize(visit: Visit) -> Result<Done> {
         instance: visit.parameter("id"),
         instance_type: visit.get("instance_type"),
         disk_mib: launch::disk_mib(&visit)?,
+        ..Default::default()
     };
-    let resized = call!(
-        visit.client,
-        "resize",
-        InstanceServiceClient.resize_instance(request)
-    )?;
+    let resized = visit.client.call("resize", request).await?;
     let now = resized.instance.unwrap_or_default();
     Ok(match now.next_instance_type.as_str() {
         "" => done(&now, "Resized"),
@@ -72,11 +68,7 @@ pub async fn rebuild(visit: Visit) -> Result<Done> {
         image: visit.get("image"),
         user_data: None,
     };
-    let now = call!(
-        visit.client,
-        "rebuild",
-        InstanceServiceClient.rebuild_instance(request)
-    )?;
+    let now = visit.client.call("rebuild", request).await?;
     Ok(done(&now, "Rebuilding"))
 }
 
@@ -184,10 +176,6 @@ pub async fn detach(visit: Visit) -> Result<Done> {
 
 async fn update(visit: &Visit, mut request: UpdateInstanceRequest, notice: &str) -> Result<Done> {
     (request.request_id, request.instance) = (visit.request_id(), visit.parameter("id"));
-    let now = call!(
-        visit.client,
-        "update",
-        InstanceServiceClient.update_instance(request)
-    )?;
+    let now = visit.client.call("update", request).await?;
     Ok(done(&now, notice))
 }

@@ -3,9 +3,6 @@
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_present::image::consistency;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::operation_service_client::OperationServiceClient;
-use nube_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use nube_proto::v1::{
     CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
 };
@@ -46,13 +43,14 @@ pub async fn clone(visit: Visit) -> Result<Done> {
         count: launch::count(&visit)?,
         instance_type: visit.get("instance_type"),
         incremental: true,
+        ..Default::default()
     };
-    let made = call!(
-        visit.client.without_deadline(),
-        "clone",
-        InstanceServiceClient.clone_instance(request),
-        COPY_ATTEMPT_MAX
-    )?;
+    let made = visit
+        .client
+        .without_deadline()
+        .slow(COPY_ATTEMPT_MAX)
+        .call("clone", request)
+        .await?;
     Ok(launch::launched(&made.instances))
 }
 
@@ -73,13 +71,14 @@ pub async fn snapshot(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         instance: visit.parameter("id"),
         incremental: true,
+        ..Default::default()
     };
-    let made = call!(
-        visit.client.without_deadline(),
-        "create snapshot",
-        SnapshotServiceClient.create_snapshot(request),
-        COPY_ATTEMPT_MAX
-    )?;
+    let made = visit
+        .client
+        .without_deadline()
+        .slow(COPY_ATTEMPT_MAX)
+        .call("create snapshot", request)
+        .await?;
     let notice = format!("Created `{}`, {}.", made.name, consistency(made.disk_use()));
     Ok(Done::go("/snapshots", notice))
 }
@@ -109,11 +108,7 @@ pub async fn begin_move(visit: Visit) -> Result<Done> {
         node: visit.get("node"),
         cold: visit.is_checked("cold"),
     };
-    let begun = call!(
-        visit.client,
-        "move",
-        OperationServiceClient.move_instance(request)
-    )?;
+    let begun = visit.client.call("move", request).await?;
     let path = format!("/instances/{}", segment(&begun.resource_id));
     Ok(Done::go(path, format!("Moving `{}`.", begun.resource_name)))
 }
@@ -132,11 +127,7 @@ pub async fn cancel(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         operation: visit.parameter("operation"),
     };
-    let ended = call!(
-        visit.client,
-        "cancel move",
-        OperationServiceClient.cancel_operation(request)
-    )?;
+    let ended = visit.client.call("cancel move", request).await?;
     let path = format!("/instances/{}", segment(&visit.parameter("id")));
     let notice = format!("The move: {}.", nube_present::operation::stage(&ended));
     Ok(Done::go(path, notice))

@@ -4,9 +4,6 @@ use nube_client::error::Result;
 use nube_present::instance::{key_state, state_line, user_data_line};
 use nube_present::operation::summary;
 use nube_present::text::{bytes, mib};
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::operation_service_client::OperationServiceClient;
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     GetInstanceRequest, GetOperationRequest, HostFailurePolicy, Instance, InstanceKind,
     InstanceState, ListVolumesRequest, SshKeyState, Volume,
@@ -24,11 +21,7 @@ pub async fn show(visit: Visit) -> Result<Page> {
         with_user_data_state: true,
         with_boot_state: false,
     };
-    let instance = call!(
-        visit.client,
-        "show instance",
-        InstanceServiceClient.get_instance(request)
-    )?;
+    let instance = visit.client.call("show instance", request).await?;
     let mut page = frame(&visit, &instance).command(command("show", &instance));
     if !instance.reason.is_empty() {
         let is_failed = instance.state() == InstanceState::Failed;
@@ -54,11 +47,7 @@ async fn moving(visit: &Visit, instance: &Instance) -> Result<Card> {
     let operation = instance.move_operation_id.clone();
     let cancel = format!("/move/{}/cancel", segment(&operation));
     let request = GetOperationRequest { operation };
-    let now = call!(
-        visit.client,
-        "show move",
-        OperationServiceClient.get_operation(request)
-    )?;
+    let now = visit.client.call("show move", request).await?;
     let total = Some(now.total_bytes).filter(|it| *it > 0);
     let meter = Meter::new("Progress", now.done_bytes, total, summary(&now));
     Ok(Card::new("Moving to another host")
@@ -176,7 +165,7 @@ async fn volumes(visit: &Visit, instance: &Instance) -> Result<Card> {
             instance: instance.id.clone(),
             ..Default::default()
         };
-        volumes = pages!(visit.client, "list volumes", VolumeServiceClient.list_volumes(request) -> volumes).volumes;
+        volumes = visit.client.all("list volumes", request).await?.volumes;
     }
     let row = |it: &Volume| {
         let place = if it.is_root { "boot volume" } else { &it.path };

@@ -3,7 +3,6 @@
 use nube_client::error::Result;
 use nube_present::quota::UNLIMITED;
 use nube_present::text::{amount, amount_mib, mib};
-use nube_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
 use nube_proto::v1::{
     Image, Instance, InstanceKind, InstanceType, ListInstanceTypesRequest, QuotaLeft,
 };
@@ -61,11 +60,7 @@ async fn all(visit: &Visit) -> Result<Vec<InstanceType>> {
     let request = ListInstanceTypesRequest {
         include_retired: true,
     };
-    let list = call!(
-        visit.client,
-        "list types",
-        InstanceTypeServiceClient.list_instance_types(request)
-    )?;
+    let list = visit.client.call("list types", request).await?;
     Ok(list.instance_types)
 }
 

@@ -2,8 +2,6 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_present::load_balancer::parse_listener;
-use nube_proto::v1::address_service_client::AddressServiceClient;
-use nube_proto::v1::load_balancer_service_client::LoadBalancerServiceClient;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, HealthCheck, ListAddressesRequest,
     Listener, SetTargetDrainingRequest,
@@ -38,11 +36,7 @@ async fn address_field(visit: &Visit) -> Result<Field> {
         page_size: CHOICES_MAX,
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list addresses",
-        AddressServiceClient.list_addresses(request)
-    )?;
+    let list = visit.client.call("list addresses", request).await?;
     let unused = list
         .addresses
         .into_iter()
@@ -122,12 +116,9 @@ async fn create(visit: Visit) -> Result<Done> {
         target_labels: labels.unwrap_or_default(),
         health_check: Some(health_check),
         elastic_address: visit.get("elastic_address"),
+        ..Default::default()
     };
-    let balancer = call!(
-        visit.client,
-        "create load balancer",
-        LoadBalancerServiceClient.create_load_balancer(request)
-    )?;
+    let balancer = visit.client.call("create load balancer", request).await?;
     Ok(Done::go(
         path(&balancer),
         format!("Created `{}`.", balancer.name),
@@ -172,11 +163,7 @@ async fn set_draining(visit: Visit, draining: bool) -> Result<Done> {
         instance: visit.parameter("target"),
         draining,
     };
-    let balancer = call!(
-        visit.client,
-        "drain target",
-        LoadBalancerServiceClient.set_target_draining(request)
-    )?;
+    let balancer = visit.client.call("drain target", request).await?;
     let notice = match draining {
         true => "The target is draining.",
         false => "The target is no longer draining.",
@@ -204,10 +191,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         load_balancer: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete load balancer",
-        LoadBalancerServiceClient.delete_load_balancer(request)
-    )?;
+    visit.client.call("delete load balancer", request).await?;
     Ok(Done::go(LIST, "Deleted the load balancer."))
 }

@@ -1,8 +1,6 @@
 //! Forms that create and delete networks and subnets, and set a network's internet access.
 
 use nube_client::error::Result;
-use nube_proto::v1::network_service_client::NetworkServiceClient;
-use nube_proto::v1::subnet_service_client::SubnetServiceClient;
 use nube_proto::v1::{
     CreateNetworkRequest, CreateSubnetRequest, DeleteNetworkRequest, DeleteSubnetRequest,
     GetSubnetRequest, Network, SetInternetGatewayRequest,
@@ -84,11 +82,7 @@ async fn create(visit: Visit) -> Result<Done> {
         isolated: visit.is_checked("isolated"),
         ..Default::default()
     };
-    let network = call!(
-        visit.client,
-        "create network",
-        NetworkServiceClient.create_network(request)
-    )?;
+    let network = visit.client.call("create network", request).await?;
     Ok(Done::go(
         path(&network),
         format!("Created `{}`.", network.name),
@@ -117,11 +111,7 @@ async fn set_gateway(visit: Visit, attached: bool) -> Result<Done> {
         network: visit.parameter("id"),
         attached,
     };
-    let network = call!(
-        visit.client,
-        "change the gateway",
-        NetworkServiceClient.set_internet_gateway(request)
-    )?;
+    let network = visit.client.call("change the gateway", request).await?;
     let notice = match attached {
         true => "Connected the network to the internet.",
         false => "Isolated the network.",
@@ -141,11 +131,7 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         network: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete network",
-        NetworkServiceClient.delete_network(request)
-    )?;
+    visit.client.call("delete network", request).await?;
     Ok(Done::go("/networks", "Deleted the network."))
 }
 
@@ -183,11 +169,7 @@ async fn create_subnet(visit: Visit) -> Result<Done> {
         cidr: visit.get("cidr"),
         ..Default::default()
     };
-    let subnet = call!(
-        visit.client,
-        "create subnet",
-        SubnetServiceClient.create_subnet(request)
-    )?;
+    let subnet = visit.client.call("create subnet", request).await?;
     Ok(Done::go(
         format!("/networks/{}", subnet.network_id),
         format!("Added `{}`.", subnet.name),
@@ -200,11 +182,7 @@ async fn delete_subnet_form(visit: Visit) -> Result<Form> {
         subnet: visit.parameter("subnet"),
         network: network.id.clone(),
     };
-    let subnet = call!(
-        visit.client,
-        "show subnet",
-        SubnetServiceClient.get_subnet(request)
-    )?;
+    let subnet = visit.client.call("show subnet", request).await?;
     let command = Command::new("subnet delete")
         .argument(&subnet.name)
         .option("--network", &network.name);
@@ -228,10 +206,6 @@ async fn delete_subnet(visit: Visit) -> Result<Done> {
         subnet: visit.parameter("subnet"),
         network,
     };
-    call!(
-        visit.client,
-        "delete subnet",
-        SubnetServiceClient.delete_subnet(request)
-    )?;
+    visit.client.call("delete subnet", request).await?;
     Ok(Done::go(back, "Deleted the subnet."))
 }

@@ -2,7 +2,6 @@
 
 use nube_client::error::Result;
 use nube_present::text::{amount, mib, money};
-use nube_proto::v1::volume_service_client::VolumeServiceClient;
 use nube_proto::v1::{
     AttachVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, DetachVolumeRequest,
     UpdateVolumeRequest, Volume, VolumeBackend,
@@ -125,11 +124,7 @@ pub async fn create(visit: Visit, backup: String) -> Result<Done> {
         backup,
         ..Default::default()
     };
-    let volume = call!(
-        visit.client,
-        "create volume",
-        VolumeServiceClient.create_volume(request)
-    )?;
+    let volume = visit.client.call("create volume", request).await?;
     Ok(Done::go(
         path(&volume),
         format!("Created `{}`.", volume.name),
@@ -154,12 +149,9 @@ async fn attach(visit: Visit) -> Result<Done> {
         volume: visit.parameter("id"),
         instance: visit.get("instance"),
         path: visit.get("path"),
+        ..Default::default()
     };
-    let volume = call!(
-        visit.client,
-        "attach volume",
-        VolumeServiceClient.attach_volume(request)
-    )?;
+    let volume = visit.client.call("attach volume", request).await?;
     Ok(Done::go(
         path(&volume),
         format!("Attaching it to `{}`.", volume.instance_name),
@@ -179,11 +171,7 @@ async fn detach(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         volume: visit.parameter("id"),
     };
-    let volume = call!(
-        visit.client,
-        "detach volume",
-        VolumeServiceClient.detach_volume(request)
-    )?;
+    let volume = visit.client.call("detach volume", request).await?;
     Ok(Done::go(path(&volume), "Detaching the volume."))
 }
 
@@ -205,11 +193,7 @@ async fn resize(visit: Visit) -> Result<Done> {
         size_mib: size_mib(&visit)?,
         ..Default::default()
     };
-    let volume = call!(
-        visit.client,
-        "resize volume",
-        VolumeServiceClient.update_volume(request)
-    )?;
+    let volume = visit.client.call("resize volume", request).await?;
     Ok(Done::go(
         path(&volume),
         format!("The size is {}.", mib(volume.size_mib)),
@@ -228,10 +212,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         volume: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete volume",
-        VolumeServiceClient.delete_volume(request)
-    )?;
+    visit.client.call("delete volume", request).await?;
     Ok(Done::go("/volumes", "Deleted the volume."))
 }

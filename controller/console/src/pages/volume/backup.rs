@@ -5,8 +5,6 @@ use std::cmp::Reverse;
 use nube_client::error::Result;
 use nube_present::operation;
 use nube_present::text::{amount_mib, mib};
-use nube_proto::v1::backup_service_client::BackupServiceClient;
-use nube_proto::v1::operation_service_client::OperationServiceClient;
 use nube_proto::v1::{
     Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
     ListBackupsRequest, ListOperationsRequest, OperationKind, OperationState, Volume,
@@ -33,11 +31,7 @@ async fn get(visit: &Visit) -> Result<Backup> {
     let request = GetBackupRequest {
         backup: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "show backup",
-        BackupServiceClient.get_backup(request)
-    )
+    visit.client.call("show backup", request).await
 }
 
 fn table(visit: &Visit, backups: &[Backup]) -> Table {
@@ -73,11 +67,7 @@ async fn list(visit: Visit) -> Result<Page> {
         page_token: visit.get("page"),
         ..Default::default()
     };
-    let list = call!(
-        visit.client,
-        "list backups",
-        BackupServiceClient.list_backups(request)
-    )?;
+    let list = visit.client.call("list backups", request).await?;
     let volumes = Button::new("Show volumes", "/volumes");
     let table = table(&visit, &list.backups)
         .paged(&visit, &list.next_page_token)
@@ -96,7 +86,7 @@ async fn list(visit: Visit) -> Result<Page> {
 /// The volume's newest backups, and its last attempt if that is running or has failed.
 pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
     let request = ListOperationsRequest::default();
-    let all = pages!(visit.client, "list operations", OperationServiceClient.list_operations(request) -> operations);
+    let all = visit.client.all("list operations", request).await?;
     let last = (all.operations.into_iter())
         .filter(|it| it.kind() == OperationKind::Backup && it.resource_id == volume.id)
         .max_by_key(|it| it.created_at_ms)
@@ -118,9 +108,7 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
     }
 
     let request = ListBackupsRequest::default();
-    let mut backups =
-        pages!(visit.client, "list backups", BackupServiceClient.list_backups(request) -> backups)
-            .backups;
+    let mut backups = visit.client.all("list backups", request).await?.backups;
     backups.retain(|it| it.source_id == volume.id);
     backups.sort_by_key(|it| Reverse(it.created_at_ms));
     if backups.len() > PAGE_SIZE as usize {
@@ -157,12 +145,9 @@ async fn create(visit: Visit) -> Result<Done> {
         source: Some(source),
         name: visit.get("name"),
         all_disks: false,
+        ..Default::default()
     };
-    let started = call!(
-        visit.client,
-        "back up",
-        BackupServiceClient.create_backup(request)
-    )?;
+    let started = visit.client.call("back up", request).await?;
     Ok(Done::go(
         format!("/volumes/{}", started.resource_id),
         "Started the backup.",
@@ -208,10 +193,6 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         backup: visit.parameter("id"),
     };
-    call!(
-        visit.client,
-        "delete backup",
-        BackupServiceClient.delete_backup(request)
-    )?;
+    visit.client.call("delete backup", request).await?;
     Ok(Done::go(LIST, "Deleted the backup."))
 }

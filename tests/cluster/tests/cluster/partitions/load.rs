@@ -251,6 +251,7 @@ impl Client {
             let message = v1::GenerateSshKeyRequest {
                 request_id: request.to_string(),
                 name: name.to_owned(),
+                ..Default::default()
             };
             async move {
                 SshKeyServiceClient::new(channel)

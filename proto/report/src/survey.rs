@@ -9,17 +9,13 @@ use nube_present::health::load::Load;
 use nube_present::health::{self, Check};
 use nube_proto::v1::billing_service_client::BillingServiceClient;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::invoice_service_client::InvoiceServiceClient;
-use nube_proto::v1::node_service_client::NodeServiceClient;
-use nube_proto::v1::price_service_client::PriceServiceClient;
 use nube_proto::v1::{
     CheckStorageRequest, GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest,
     ListInstancesRequest, ListNodesRequest, StorageCheck,
 };
 
-use crate::error::{Error, Result};
-use crate::{Client, Link, call, pages};
+use nube_client::error::{Error, Result};
+use nube_client::{Client, Link};
 
 /// A controller that takes longer counts as unreachable.
 pub const SILENT: Duration = Duration::from_secs(3);
@@ -159,18 +155,14 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
 
 async fn load(client: &Client) -> Result<Load> {
     let request = GetClusterRequest { stale: false };
-    let cluster = call!(
-        client,
-        "cluster status",
-        ClusterServiceClient.get_cluster(request)
-    )?;
+    let cluster = client.call("cluster status", request).await?;
     let request = ListNodesRequest::default();
-    let nodes = pages!(client, "list nodes", NodeServiceClient.list_nodes(request) -> nodes);
+    let nodes = client.all("list nodes", request).await?;
     let request = ListInstancesRequest {
         all_projects: true,
         ..Default::default()
     };
-    let all = pages!(client, "list", InstanceServiceClient.list_instances(request) -> instances);
+    let all = client.all("list", request).await?;
     Ok(Load {
         now_ms: cluster.time_ms,
         nodes: nodes.nodes,
@@ -179,20 +171,12 @@ async fn load(client: &Client) -> Result<Load> {
 }
 
 async fn billing(client: &Client) -> Result<Vec<Check>> {
-    let book = call!(
-        client,
-        "price",
-        PriceServiceClient.get_prices(GetPricesRequest {})
-    )?;
+    let book = client.call("price", GetPricesRequest {}).await?;
     let request = GetBillingDetailsRequest {};
-    let details = call!(
-        client,
-        "invoice",
-        InvoiceServiceClient.get_billing_details(request)
-    )?;
+    let details = client.call("invoice", request).await?;
     let mut checks = health::billing::check(&book, &details);
     checks.extend(health::billing::buyers(
-        &crate::bill::accounts(client, "").await?.accounts,
+        &nube_client::bill::accounts(client, "").await?.accounts,
     ));
     checks.extend(health::billing::stored_files(&stores(client).await));
     Ok(checks)

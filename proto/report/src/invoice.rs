@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use nube_present::invoice;
 use nube_proto::v1::Invoice;
 
-use crate::error::{Error, Result};
+use nube_client::error::{Error, Result};
 
 const DIRECTORIES: [&str; 4] = [
     "/usr/share/fonts",

@@ -1,0 +1,42 @@
+//! Collects an instance's events and the explanation of its placement.
+
+use nube_client::error::{Exit, Result};
+use nube_client::{Client, event};
+use nube_present::instance::Timeline;
+use nube_proto::rpc;
+use nube_proto::v1::{GetInstanceRequest, Instance, ListEventsRequest};
+
+/// `instance` is `None` if its record is gone. The newest events are kept.
+pub async fn timeline(
+    client: &Client,
+    name: String,
+    id: String,
+    instance: Option<Instance>,
+    events_max: usize,
+) -> Result<Timeline> {
+    let query = ListEventsRequest {
+        resource: id.clone(),
+        ..ListEventsRequest::default()
+    };
+    let mut known = event::newest(client, query, events_max).await?;
+    known.events.reverse();
+    let request = GetInstanceRequest {
+        instance: id.clone(),
+        ..GetInstanceRequest::default()
+    };
+    let explained = client.call("explain", rpc::ExplainInstance(request)).await;
+    let placement = match explained {
+        Ok(placement) => Some(placement),
+        // The placement is deleted with the instance's record.
+        Err(error) if error.exit() == Exit::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    Ok(Timeline {
+        name,
+        id,
+        instance,
+        events: known.events,
+        placement,
+        oldest_revision: known.oldest_revision,
+    })
+}

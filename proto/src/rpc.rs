@@ -1,0 +1,40 @@
+//! The public API's unary methods as types, which `build.rs` generates. A request that is named
+//! after its method stands for that method. A method that shares a request has a wrapper here, such
+//! as [`StopInstance`].
+
+use nube_types::Labels;
+use prost::Message;
+
+pub use crate::unary::send;
+use crate::{peer, v1};
+
+/// A mutation whose request id is this, alone or followed by `:` and an id, is checked and not
+/// performed. Releases without dry runs refuse it, because it is no UUID.
+pub const DRY_RUN_ID: &str = "dry-run";
+/// The reason of the error with which a dry run succeeds.
+pub const DRY_RUN_REASON: &str = "DRY_RUN";
+
+pub trait Rpc {
+    const PATH: &str;
+    type Request: Message;
+    type Response: Message + Default;
+    fn message(&mut self) -> &mut Self::Request;
+}
+
+/// A method that answers in pages.
+pub trait Paged: Rpc + Clone {
+    type Item;
+    fn set_page(&mut self, size: u32, token: String);
+    /// The items of a page, and the token of the next.
+    fn page(response: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String);
+}
+
+/// A message that asks for a change. Its request id makes it safe to send it again.
+pub trait Mutation: Message {
+    fn request_id(&mut self) -> &mut String;
+    /// The fields that have the option `labels_of`, each with the kind that it names.
+    fn labels(&mut self) -> Vec<(&'static str, &mut Labels)>;
+}
+
+include!(concat!(env!("OUT_DIR"), "/mutations.rs"));
+include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
