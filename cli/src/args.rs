@@ -206,7 +206,7 @@ mod test {
         assert!(parse_seconds("60").is_ok());
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
-        let listener = nube_present::load_balancer::parse_listener("tcp:80:8080");
+        let listener = nube_present::resource::load_balancer::parse_listener("tcp:80:8080");
         let listener = listener.map(|it| (it.protocol, it.port, it.target_port));
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [
@@ -219,7 +219,7 @@ mod test {
             "tcp:",
         ] {
             assert!(
-                nube_present::load_balancer::parse_listener(bad).is_err(),
+                nube_present::resource::load_balancer::parse_listener(bad).is_err(),
                 "{bad}"
             );
         }

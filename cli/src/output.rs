@@ -7,6 +7,7 @@ pub mod table;
 use std::io::{IsTerminal, Write};
 
 use nube_client::error::{Context, Error, Result};
+use nube_present::view::View;
 use prost::{Message, Name};
 
 use crate::args::Format;
@@ -57,6 +58,20 @@ impl Output {
             Format::Yaml => print(&nube_present::json::yaml(message)?),
             Format::Csv => Err(Error::usage(CSV_ONLY)),
         }
+    }
+
+    /// Prints a response that has these resources.
+    pub fn list<M: Message + Name>(&self, message: &M, all: &[impl View]) -> Result<()> {
+        self.message(message, |style| table::list(style, all))
+    }
+
+    /// Prints a resource as a list of one.
+    pub fn row<M: Message + Name + View>(&self, one: &M) -> Result<()> {
+        self.list(one, std::slice::from_ref(one))
+    }
+
+    pub fn details<M: Message + Name + View>(&self, one: &M) -> Result<()> {
+        self.message(one, |style| table::details(style, one))
     }
 
     /// Like `message`, for an answer that is put together from several messages.

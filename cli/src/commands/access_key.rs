@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::text::{escape, role, scope, time};
+use nube_present::text::escape;
+use nube_present::view::View;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
     CreateAccessKeyResponse, DeleteAccessKeyRequest, ListAccessKeysRequest, ListAccessKeysResponse,
@@ -14,8 +15,7 @@ use super::{App, principal};
 use crate::commands::principal::args::{AccessKey as Verb, CreateAccessKey, KeyRole};
 use crate::config::Profile;
 use crate::files::Reserved;
-use crate::output::now_ms;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::table::lines;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -25,8 +25,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List => {
             let request = ListAccessKeysRequest::default();
             let all = client.all("list access keys", request).await?;
-            let table = |style| table(style, &all.access_keys, now_ms());
-            app.output.message(&all, table)
+            app.output.list(&all, &all.access_keys)
         }
         Verb::Confirm { access_keys } => {
             let mut confirmed = ListAccessKeysResponse::default();
@@ -39,8 +38,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                     .access_keys
                     .push(client.call("confirm access key", request).await?);
             }
-            let table = |style| table(style, &confirmed.access_keys, now_ms());
-            app.output.message(&confirmed, table)
+            app.output.list(&confirmed, &confirmed.access_keys)
         }
         Verb::Delete { access_key } => {
             let request = DeleteAccessKeyRequest {
@@ -87,7 +85,7 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
             let token = escape(&made.token);
             let kept = "Shown once; only its hash is stored. Keep it in a file of mode 0600.";
             let next = usage(&profile, &key, Path::new("FILE"));
-            format!("{}\n{token}\n\n{kept}\n{next}", details(&key))
+            format!("{}\n{token}\n\n{kept}\n{next}", lines(key.details()))
         });
     };
     let path: PathBuf = place.fill(format!("{}\n", made.token).as_bytes())?;
@@ -97,7 +95,7 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
         let next = usage(&profile, &key, &path);
         format!(
             "{}\nsecret in {name}, readable only by you\n{next}",
-            details(&key)
+            lines(key.details())
         )
     })
 }
@@ -118,54 +116,11 @@ fn usage(profile: &Profile, key: &AccessKey, file: &Path) -> String {
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
 
-fn expires(key: &AccessKey, now_ms: u64) -> Value {
-    match key.expires_at_ms {
-        _ if key.asleep => Value::new("asleep", Tone::Bad),
-        0 => "never".into(),
-        at if at <= now_ms => Value::new(time(at), Tone::Bad),
-        at => time(at).into(),
-    }
-}
-
-fn table(style: Style, keys: &[AccessKey], now_ms: u64) -> String {
-    let header = ["KEY", "PRINCIPAL", "PROJECT", "ROLE", "EXPIRES", "+CREATED"];
-    let mut table = Table::new(style, &header);
-    for key in keys {
-        table.row([
-            key.id.as_str().into(),
-            key.principal_name.as_str().into(),
-            scope(key).into(),
-            role(key.role()).into(),
-            expires(key, now_ms),
-            time(key.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no access keys; `cloudctl access-key create` makes one")
-}
-
-fn details(key: &AccessKey) -> String {
-    let mut fields = Fields::default();
-    fields.add("key", &key.id);
-    fields.add("principal", &key.principal_name);
-    fields.add("project", scope(key));
-    fields.add("role", role(key.role()));
-    fields.add(
-        "expires",
-        match key.expires_at_ms {
-            _ if key.asleep => format!(
-                "asleep; `cloudctl access-key confirm {}` reactivates it",
-                key.id
-            ),
-            0 => "never; `cloudctl access-key delete` revokes it".to_owned(),
-            at => time(at),
-        },
-    );
-    fields.render()
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::golden::{details, list_at};
+    use crate::output::table::Style;
 
     fn sample(id: u8, project: &str, expires_at_ms: u64) -> AccessKey {
         AccessKey {
@@ -196,7 +151,7 @@ mod test {
             ca: "/var/lib/nube/pki/ca.pem".into(),
             ..Profile::default()
         };
-        let text = table(Style::default(), &keys, 1_790_000_000_000)
+        let text = list_at(Style::default(), &keys, 1_790_000_000_000)
             + "\n"
             + &details(&keys[0])
             + "\n"

@@ -4,16 +4,15 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{escape, money, or_dash, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
-    AddAddressPoolRequest, Address, AddressPool, AllocateAddressRequest, AssociateAddressRequest,
+    AddAddressPoolRequest, AddressPool, AllocateAddressRequest, AssociateAddressRequest,
     DisassociateAddressRequest, GetAddressRequest, ListAddressPoolsRequest, ListAddressesRequest,
     ReleaseAddressRequest, RemoveAddressPoolRequest,
 };
 
 use self::args::{Address as Verb, Pool};
 use super::App;
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -35,9 +34,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list addresses", request).await?;
-            return app
-                .output
-                .message(&all, |style| table(style, &all.addresses));
+            return app.output.list(&all, &all.addresses);
         }
         Verb::Show { address } => {
             let request = GetAddressRequest { address };
@@ -66,7 +63,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Release { address } => return release(app, &client, address).await,
         Verb::Pool(verb) => return pool(app, &client, verb).await,
     };
-    app.output.message(&held, |_| details(&held))
+    app.output.details(&held)
 }
 
 async fn release(app: &App, client: &Client, address: String) -> Result<()> {
@@ -83,14 +80,12 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
     match verb {
         Pool::Add { cidr } => {
             let added = add_pool(client, cidr).await?;
-            let pools = std::slice::from_ref(&added);
-            app.output.message(&added, |style| pool_table(style, pools))
+            app.output.row(&added)
         }
         Pool::List => {
             let request = ListAddressPoolsRequest {};
             let all = client.call("list address pools", request).await?;
-            app.output
-                .message(&all, |style| pool_table(style, &all.pools))
+            app.output.list(&all, &all.pools)
         }
         Pool::Remove { cidr } => {
             let say = format!("removed address pool {}\n", escape(&cidr));
@@ -113,68 +108,13 @@ pub async fn add_pool(client: &Client, cidr: String) -> Result<AddressPool> {
     client.call("add address pool", request).await
 }
 
-fn table(style: Style, addresses: &[Address]) -> String {
-    let header = ["NAME", "ADDRESS", "TARGET", ">PRICE/H", "ID", "+CREATED"];
-    let mut table = Table::new(style, &header);
-    for held in addresses {
-        let mark = if held.ephemeral { " (ephemeral)" } else { "" };
-        table.row([
-            held.name.as_str().into(),
-            held.address.as_str().into(),
-            (or_dash(&held.target_name) + mark).into(),
-            money(held.price_nanos_per_hour, 4).into(),
-            held.id.as_str().into(),
-            time(held.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no addresses; `cloudctl address allocate NAME` allocates one")
-}
-
-fn details(held: &Address) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &held.name);
-    fields.add("address", &held.address);
-    fields.add("id", &held.id);
-    let kind = match held.load_balancer_id.as_str() {
-        "" => "instance",
-        _ => "load balancer",
-    };
-    let target = match held.target_name.as_str() {
-        "" => "nothing".to_owned(),
-        name => format!("{kind} {name}"),
-    };
-    fields.add("target", target);
-    if held.ephemeral {
-        fields.add(
-            "ephemeral",
-            "released when its instance is deleted or gets another address",
-        );
-    }
-    let price = money(held.price_nanos_per_hour, 4);
-    fields.add(
-        "price",
-        format!("{price} {} per hour until it is released", held.currency),
-    );
-    fields.add("labels", super::label::text(&held.labels));
-    fields.add("created", time(held.created_at_ms));
-    fields.render()
-}
-
-fn pool_table(style: Style, pools: &[AddressPool]) -> String {
-    let mut table = Table::new(style, &["RANGE", ">ADDRESSES", ">HELD"]);
-    for pool in pools {
-        table.row([
-            pool.cidr.as_str().into(),
-            pool.addresses_total.to_string().into(),
-            pool.addresses_held.to_string().into(),
-        ]);
-    }
-    table.render_or("no ranges; `cloudctl address pool add RANGE` adds one")
-}
-
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::Address;
+
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     #[test]
     fn addresses_are_golden() {
@@ -197,9 +137,9 @@ mod test {
         };
         let style = Style::default();
         let text = [
-            table(style, std::slice::from_ref(&held)),
+            list(style, std::slice::from_ref(&held)),
             details(&held),
-            pool_table(style, &[pool]),
+            list(style, &[pool]),
         ];
         crate::golden::check_narrow("address", &text.join("\n"));
     }

@@ -9,20 +9,19 @@ use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Exit, Result};
-use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
+use nube_present::resource::backup::volume_backups;
+use nube_present::text::escape;
 use nube_proto::rpc;
 use nube_proto::v1::{
-    Backup, BackupSchedule, BackupSource, CreateBackupRequest, DeleteBackupRequest,
-    DeleteBackupScheduleRequest, GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest,
-    SetBackupScheduleRequest,
+    Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, DeleteBackupScheduleRequest,
+    GetBackupRequest, ListBackupSchedulesRequest, ListBackupsRequest, SetBackupScheduleRequest,
 };
 use nube_types::{Labels, VolumeId};
 
 use self::args::{Backup as Verb, Take};
 use super::volume::args::{Create, Limits};
-use super::{App, instance, label, operation, snapshot, volume, whoami};
+use super::{App, instance, operation, snapshot, volume, whoami};
 use crate::output::progress::Progress;
-use crate::output::table::{Fields, Style, Table};
 
 /// The controller answers when it has read the whole backup.
 const VERIFY_MAX: Duration = Duration::from_secs(3600);
@@ -39,7 +38,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List { source, filter } => list(app, &client, source.into(), filter.labels()).await,
         Verb::Show(backup) => {
             let backup = get(&client, backup.name).await?;
-            app.output.message(&backup, |_| details(&backup))
+            app.output.details(&backup)
         }
         Verb::Verify(backup) => verify(app, &client, backup.name).await,
         Verb::Restore {
@@ -62,7 +61,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let mut say = format!("deleted {}\n", escape(&backup.name));
             // A repeated request finds no backup, and the delete itself reports any other error.
             let known = get(&client, backup.name.clone()).await;
-            if let Some(parts) = known.ok().map(|it| parts(&it)).filter(|it| !it.is_empty()) {
+            if let Some(parts) = known
+                .ok()
+                .map(|it| volume_backups(&it))
+                .filter(|it| !it.is_empty())
+            {
                 say += &format!("the backups of its volumes stay: {}\n", escape(&parts));
             }
             let request = DeleteBackupRequest {
@@ -82,8 +85,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Schedules => {
             let request = ListBackupSchedulesRequest::default();
             let all = client.all("list backup schedules", request).await?;
-            app.output
-                .message(&all, |style| schedules(style, &all.schedules))
+            app.output.list(&all, &all.schedules)
         }
     }
 }
@@ -109,15 +111,13 @@ pub async fn create(
         volume::warn_of_left_out(client, &instance, "backup").await;
     }
     if take.wait.no_wait {
-        return app
-            .output
-            .message(&one[0], |style| operation::table(style, &one));
+        return app.output.list(&one[0], &one);
     }
     operation::follow_all(client, &mut one, take.wait).await?;
     let [ended] = one;
     let backup = get(client, ended.backup_id).await?;
     snapshot::warn_if_crash_consistent(backup.disk_use());
-    app.output.message(&backup, |_| details(&backup))
+    app.output.details(&backup)
 }
 
 /// A controller of 0.2.0 would ignore the request's field, and copy only the root disk.
@@ -126,16 +126,6 @@ async fn check_support(client: &Client, all_disks: bool) -> Result<()> {
         true => whoami::require_0_3(client, "back up all disks at once").await,
         false => Ok(()),
     }
-}
-
-/// The names of the backups of volumes that were taken with this one.
-fn parts(backup: &Backup) -> String {
-    let disks = backup
-        .instance
-        .iter()
-        .flat_map(|it| it.disks.iter().skip(1));
-    let names = disks.map(|it| it.backup_name.as_str());
-    Vec::from_iter(names.filter(|it| !it.is_empty())).join(", ")
 }
 
 async fn get(client: &Client, backup: String) -> Result<Backup> {
@@ -162,7 +152,7 @@ async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) 
             .retain(|backup| was_its(backup) || ids.contains(&backup.source_id));
     }
     all.backups.sort_by_key(|backup| backup.created_at_ms);
-    app.output.message(&all, |style| table(style, &all.backups))
+    app.output.list(&all, &all.backups)
 }
 
 /// Whether `source` meant the backup's disk when the backup was made.
@@ -219,8 +209,7 @@ async fn schedule(
     if !instance.is_empty() && !all_disks {
         volume::warn_of_left_out(client, &instance, "schedule").await;
     }
-    app.output
-        .message(&set, |style| schedules(style, std::slice::from_ref(&set)))
+    app.output.row(&set)
 }
 
 async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<()> {
@@ -232,102 +221,4 @@ async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<
     let done = client.call("end backup schedule", request).await?;
     let say = format!("{disk} has no backup schedule now; its backups stay\n");
     app.output.message(&done, |_| say)
-}
-
-/// As `--every` takes it.
-fn interval(seconds: u64) -> String {
-    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
-    let exact = units
-        .into_iter()
-        .find(|(unit, _)| seconds.is_multiple_of(*unit));
-    let (unit, letter) = exact.unwrap_or((1, 's'));
-    format!("{}{letter}", seconds / unit)
-}
-
-fn made_by(backup: &Backup) -> &'static str {
-    if backup.scheduled {
-        "schedule"
-    } else {
-        "request"
-    }
-}
-
-fn table(style: Style, backups: &[Backup]) -> String {
-    let header = [
-        "NAME", "OF", ">SIZE", ">STORED", "CREATED", "+BY", "+>MONTH", "+ID",
-    ];
-    let mut table = Table::new(style, &header);
-    for backup in backups {
-        table.row([
-            backup.name.as_str().into(),
-            backup.source_name.as_str().into(),
-            mib(backup.size_mib).into(),
-            amount_mib(backup.stored_mib).into(),
-            time(backup.created_at_ms).into(),
-            made_by(backup).into(),
-            style.money(backup.price_nanos_per_month).into(),
-            backup.id.as_str().into(),
-        ]);
-    }
-    table.render_or("no backups; `cloudctl backup create INSTANCE` makes one")
-}
-
-fn schedules(style: Style, schedules: &[BackupSchedule]) -> String {
-    let header = ["OF", ">EVERY", ">KEEP", "NEXT", "PROBLEM", "+ID", "+DISKS"];
-    let mut table = Table::new(style, &header);
-    for schedule in schedules {
-        table.row([
-            or_dash(&schedule.source_name).into(),
-            interval(schedule.every_seconds).into(),
-            schedule.keep.to_string().into(),
-            time(schedule.next_at_ms).into(),
-            or_dash(&schedule.problem).into(),
-            schedule.source_id.as_str().into(),
-            if schedule.all_disks { "all" } else { "one" }.into(),
-        ]);
-    }
-    table.render_or(
-        "no schedules; `cloudctl backup schedule INSTANCE --every 1d --keep 7` makes one",
-    )
-}
-
-fn details(backup: &Backup) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &backup.name);
-    fields.add("id", &backup.id);
-    fields.add(
-        "of",
-        format!("{} ({})", backup.source_name, backup.source_id),
-    );
-    fields.add("size", mib(backup.size_mib));
-    let (stored, price) = (
-        amount_mib(backup.stored_mib),
-        money(backup.price_nanos_per_month, 4),
-    );
-    fields.add(
-        "stored",
-        format!("{stored}, {price} {} a month", backup.currency),
-    );
-    fields.add("copy", nube_present::image::consistency(backup.disk_use()));
-    fields.add(
-        "bootable",
-        if backup.image_id.is_empty() {
-            ""
-        } else {
-            "yes"
-        },
-    );
-    fields.add("image", &backup.image_id);
-    if let Some(instance) = &backup.instance {
-        fields.add("type", &instance.instance_type);
-        fields.add("network", &instance.network_id);
-        fields.add("subnet", &instance.subnet_id);
-        fields.add("security groups", instance.security_group_ids.join(", "));
-        fields.add("volumes", parts(backup));
-    }
-    fields.add("taken with", &backup.root_backup_id);
-    fields.add("made by", made_by(backup));
-    fields.add("labels", label::text(&backup.labels));
-    fields.add("created", time(backup.created_at_ms));
-    fields.render()
 }

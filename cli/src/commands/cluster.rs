@@ -156,11 +156,11 @@ pub fn members(style: Style, cluster: &Cluster) -> String {
 }
 
 fn role(cluster: &Cluster, member: &Member) -> Value {
-    let word = nube_present::node::controller_role(cluster, member);
+    let word = nube_present::resource::node::controller_role(cluster, member);
     match word.as_str() {
         "leader" => Value::new("* leader", Tone::Good),
         "joining" | "leaving" => Value::new(format!("  {word}"), Tone::Busy),
-        _ => Value::new(format!("  {word}"), Tone::Plain),
+        _ => Value::new(format!("  {word}"), Tone::Neutral),
     }
 }
 

@@ -12,17 +12,15 @@ use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::image::{boot, consistency, sharing};
-use nube_present::text::{amount_mib, enum_word, escape, mib, money, or_dash, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
-    CreateImageRequest, Datasource, DeleteImageRequest, DiskFormat, GetImageRequest, Image,
-    ListImagesRequest, ListImagesResponse, UserDataSupport,
+    CreateImageRequest, DeleteImageRequest, GetImageRequest, Image, ListImagesRequest,
+    ListImagesResponse,
 };
 use nube_types::Labels;
 
 use self::args::{Image as Verb, ImportOptions};
 use super::{App, snapshot};
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -41,7 +39,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         } => {
             let image = create(&client, name, from, version).await?;
             snapshot::warn_if_crash_consistent(image.disk_use());
-            app.output.message(&image, |_| details(&image))
+            app.output.details(&image)
         }
         Verb::Import { .. } | Verb::Catalog(_) => Ok(()),
         Verb::Pull {
@@ -50,7 +48,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             catalog,
         } => {
             let image = catalog::pull(&client, &image, name, &catalog).await?;
-            app.output.message(&image, |_| details(&image))
+            app.output.details(&image)
         }
         Verb::Build { request, version } => {
             // Check that the cluster responds before a build that takes minutes.
@@ -68,11 +66,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         } => export::run(&client, get(&client, image).await?, file, format).await,
         Verb::List(filter) => {
             let all = list_all(&client, filter.labels()).await?;
-            app.output.message(&all, |style| table(style, &all.images))
+            app.output.list(&all, &all.images)
         }
         Verb::Show { image } => {
             let image = get(&client, image).await?;
-            app.output.message(&image, |_| details(&image))
+            app.output.details(&image)
         }
         Verb::Publish { image } => offer::set_public(app, &client, image, true).await,
         Verb::Unpublish { image } => offer::set_public(app, &client, image, false).await,
@@ -91,7 +89,7 @@ async fn import_all(app: &App, source: String, options: ImportOptions) -> Result
         import::run(app, source, options).await?;
     }
     let image = import::run(app, source, options).await?;
-    app.output.message(&image, |_| details(&image))
+    app.output.details(&image)
 }
 
 /// Copying a large disk on a slow host takes a long time.
@@ -138,122 +136,13 @@ async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -
     app.output.message(&done, say)
 }
 
-fn table(style: Style, images: &[Image]) -> String {
-    let header = [
-        "NAME",
-        "VERSION",
-        "+ARCH",
-        "USER",
-        "BOOT",
-        "SHARED",
-        "+>MEMORY MIN",
-        "+>DISK MIN",
-        ">STORED",
-        ">A MONTH",
-        "+ID",
-        "+CREATED",
-    ];
-    let mut table = Table::new(style, &header);
-    for image in images {
-        table.row([
-            image.name.as_str().into(),
-            or_dash(&image.version).into(),
-            or_dash(&image.architecture).into(),
-            or_dash(&image.user).into(),
-            boot(image).into(),
-            offer::summary(image).into(),
-            mib(image.memory_mib_min).into(),
-            mib(image.disk_mib_min).into(),
-            amount_mib(image.stored_mib).into(),
-            match image.offered_by.as_str() {
-                "" => money(image.price_nanos_per_month, 4).into(),
-                // The owning project pays for the storage.
-                _ => or_dash("").into(),
-            },
-            image.id.as_str().into(),
-            time(image.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no images; `cloudctl image import DIR` registers one")
-}
-
-/// An older controller leaves the field unset; its guests read the seed.
-fn datasource(image: &Image) -> &'static str {
-    match image.datasource() {
-        Datasource::Ec2 => "ec2",
-        Datasource::Nocloud => "nocloud",
-        Datasource::NocloudNet => "nocloud-net",
-        Datasource::ConfigDrive => "config-drive",
-        Datasource::Unspecified | Datasource::Seed => "seed",
-    }
-}
-
-fn details(i: &Image) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &i.name);
-    fields.add("id", &i.id);
-    fields.add("version", &i.version);
-    fields.add("architecture", &i.architecture);
-    fields.add("login user", &i.user);
-    fields.add("boot", boot(i));
-    fields.add("hardware", nube_present::hardware::line(i.hardware));
-    fields.add("datasource", datasource(i));
-    fields.add("listens on", i.exposed_ports.join(", "));
-    for (name, blob) in [
-        ("disk", &i.disk),
-        ("kernel", &i.kernel),
-        ("initrd", &i.initrd),
-    ] {
-        let Some(blob) = blob else { continue };
-        let mut text = format!("{} bytes", blob.size_bytes);
-        if !blob.sha256.is_empty() {
-            text = format!("{text}, sha256 {}", blob.sha256);
-        }
-        fields.add(name, text);
-    }
-    let format = DiskFormat::try_from(i.disk_format).unwrap_or_default();
-    fields.add(
-        "disk format",
-        enum_word(format.as_str_name(), "DISK_FORMAT"),
-    );
-    fields.add(
-        "disk size",
-        format!("{} bytes in the guest", i.virtual_size_bytes),
-    );
-    fields.add("cmdline", &i.cmdline);
-    let least = format!(
-        "{} memory, {} disk",
-        mib(i.memory_mib_min),
-        mib(i.disk_mib_min)
-    );
-    fields.add("at least", least);
-    let memory =
-        (i.default_memory_mib > 0).then(|| format!("{} memory", mib(i.default_memory_mib)));
-    let vcpus = (i.default_vcpus > 0).then(|| format!("{} vCPU", i.default_vcpus));
-    let defaults: Vec<String> = memory.into_iter().chain(vcpus).collect();
-    fields.add("by default", defaults.join(", "));
-    let user_data = match i.user_data_support() {
-        UserDataSupport::Unspecified => "",
-        UserDataSupport::None => "no cloud-init found",
-        UserDataSupport::Scripts => "scripts",
-        UserDataSupport::CloudInit => "cloud-init",
-    };
-    fields.add("user-data", user_data);
-    fields.add("copy", consistency(i.disk_use()));
-    let mut stored = amount_mib(i.stored_mib);
-    if i.offered_by.is_empty() {
-        stored = format!("{stored}, {} a month", money(i.price_nanos_per_month, 4));
-    }
-    fields.add("stored", stored);
-    fields.add("shared", sharing(i));
-    fields.add("labels", super::label::text(&i.labels));
-    fields.add("created", time(i.created_at_ms));
-    fields.render()
-}
-
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::DiskFormat;
+
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
     use nube_proto::v1::Blob;
 
     #[test]
@@ -311,7 +200,7 @@ mod test {
             exposed_ports: vec!["53/udp".into(), "8080/tcp".into()],
             ..image.clone()
         };
-        let list = table(
+        let list = list(
             Style::default(),
             &[image, own.clone(), public.clone(), shared],
         );

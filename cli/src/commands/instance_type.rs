@@ -4,15 +4,14 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{escape, kind_word, mib, money};
+use nube_present::text::escape;
 use nube_proto::v1::{
-    CreateInstanceTypeRequest, InstanceKind, InstanceType, ListInstanceTypesRequest,
-    SetInstanceTypeAliasRequest, SetInstanceTypeRetiredRequest,
+    CreateInstanceTypeRequest, InstanceKind, ListInstanceTypesRequest, SetInstanceTypeAliasRequest,
+    SetInstanceTypeRetiredRequest,
 };
 
 use self::args::Type as Verb;
 use super::App;
-use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -24,8 +23,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 include_retired: all,
             };
             let all = client.call("list types", request).await?;
-            let table = |style| table(style, &all.instance_types);
-            return app.output.message(&all, table);
+            return app.output.list(&all, &all.instance_types);
         }
         Verb::Create(args) => {
             let kind = match args.containers {
@@ -56,8 +54,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             client.call("type", request).await?
         }
     };
-    let table = |style| table(style, std::slice::from_ref(&size));
-    app.output.message(&size, table)
+    app.output.row(&size)
 }
 
 /// An empty `name` removes the alias.
@@ -75,55 +72,12 @@ async fn set_alias(app: &App, client: &Client, alias: String, name: String) -> R
     app.output.message(&done, |_| escape(&text))
 }
 
-fn disk_limits(size: &InstanceType) -> String {
-    let limits = [
-        (size.disk_iops, "IOPS"),
-        (size.disk_mib_per_second, "MiB/s"),
-    ];
-    let set = limits.iter().filter(|(limit, _)| *limit > 0);
-    Vec::from_iter(set.map(|(limit, unit)| format!("{limit} {unit}"))).join(", ")
-}
-
-fn table(style: Style, types: &[InstanceType]) -> String {
-    let aliases = match types.iter().all(|it| it.aliases.is_empty()) {
-        true => "+ALIASES",
-        false => "ALIASES",
-    };
-    let header = [
-        "NAME",
-        "FOR",
-        ">VCPUS",
-        ">MEMORY",
-        ">DISK",
-        ">PRICE/HOUR",
-        ">PRICE/MONTH",
-        "CURRENCY",
-        aliases,
-        "",
-        "+DISK LIMITS",
-    ];
-    let mut table = Table::new(style, &header);
-    for size in types {
-        table.row([
-            size.name.as_str().into(),
-            kind_word(size.kind()).into(),
-            size.vcpus.to_string().into(),
-            mib(size.memory_mib).into(),
-            mib(size.disk_mib).into(),
-            money(size.price_nanos_per_hour, 4).into(),
-            money(size.price_nanos_per_month, 2).into(),
-            size.currency.as_str().into(),
-            size.aliases.join(" ").into(),
-            if size.retired { "retired" } else { "" }.into(),
-            disk_limits(size).into(),
-        ]);
-    }
-    table.render_or("no instance types")
-}
-
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::InstanceType;
+
     use super::*;
+    use crate::output::table::{Style, list};
 
     #[test]
     fn prices_stand_beside_sizes() {
@@ -144,6 +98,6 @@ mod test {
             size("n1.micro", InstanceKind::Machine, 1, 2_000_000),
             size("n1.large", InstanceKind::Machine, 8, 61_500_000),
         ];
-        crate::golden::check("type_list", &table(Style::default(), &types));
+        crate::golden::check("type_list", &list(Style::default(), &types));
     }
 }

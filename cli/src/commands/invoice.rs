@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
-use nube_present::text::{escape, or_dash, time};
+use nube_present::text::{escape, time};
 use nube_present::{invoice as document, json};
 use nube_proto::v1::{
     CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest, GetInvoiceRequest, Invoice,
@@ -18,7 +18,6 @@ use self::args::{Credit, Download, Format, Invoice as Verb};
 pub use self::details::get as details;
 use super::App;
 use crate::args::Confirm;
-use crate::output::table::{Style, Table, Tone, Value};
 use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -32,8 +31,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             all_projects,
         } => {
             let all = list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
-            app.output
-                .message(&all, |style| table(style, &all.invoices))
+            app.output.list(&all, &all.invoices)
         }
         Verb::Show { invoice } => {
             let invoice = get(&client, invoice).await?;
@@ -48,8 +46,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 paid: !undo,
             };
             let invoice = client.call("invoice", request).await?;
-            let table = |style| table(style, std::slice::from_ref(&invoice));
-            app.output.message(&invoice, table)
+            app.output.row(&invoice)
         }
         Verb::Close { month } => {
             let text = format!(
@@ -108,8 +105,7 @@ async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
         reissue: args.reissue,
     };
     let new = client.call("credit", request).await?;
-    app.output
-        .message(&new, |style| table(style, &new.invoices))
+    app.output.list(&new, &new.invoices)
 }
 
 async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
@@ -167,35 +163,6 @@ async fn download(client: &Client, args: Download) -> Result<()> {
     };
     let name = document::file_name(&invoice) + ending;
     files::save(&args.file.unwrap_or_else(|| name.into()), &bytes)
-}
-
-fn status(invoice: &Invoice) -> Value {
-    match document::status(invoice) {
-        (text, None) => text.into(),
-        (text, Some(true)) => Value::new(text, Tone::Good),
-        (text, Some(false)) => Value::new(text, Tone::Busy),
-    }
-}
-
-fn table(style: Style, invoices: &[Invoice]) -> String {
-    let header = [
-        "NUMBER", "MONTH", "PROJECT", "+>NET", ">TOTAL", "", "STATUS", "+ISSUED",
-    ];
-    let mut table = Table::new(style, &header);
-    for invoice in invoices {
-        let money = |nanos: i64| document::signed(invoice, nanos).into();
-        table.row([
-            or_dash(&invoice.number).into(),
-            invoice.month.as_str().into(),
-            invoice.project_name.as_str().into(),
-            money(invoice.net_nanos),
-            money(invoice.gross_nanos),
-            invoice.currency.as_str().into(),
-            status(invoice),
-            invoice.issue_day.as_str().into(),
-        ]);
-    }
-    table.render_or("no invoices; `cloudctl invoice show` shows this month's draft")
 }
 
 fn show(invoice: &Invoice) -> String {

@@ -91,12 +91,6 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
     })
 }
 
-/// Labels on one line.
-pub fn text(labels: &Labels) -> String {
-    let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
-    pairs.collect::<Vec<_>>().join(",")
-}
-
 /// The labels to set, and the keys to remove.
 pub fn merge(edits: Vec<LabelEdit>) -> Result<(Labels, Vec<String>)> {
     let (mut set, mut remove) = (Labels::new(), Vec::new());

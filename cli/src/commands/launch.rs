@@ -120,7 +120,7 @@ pub async fn follow_all(
     }
     let ports = exposed_ports(client, &answer).await;
     app.output.message(&answer, |style| {
-        let table = instance::list_table(style, &answer.instances, now_ms());
+        let table = crate::output::table::list(style, &answer.instances);
         table + &epilogue(&answer, &ports)
     })
 }

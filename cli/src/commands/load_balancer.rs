@@ -4,8 +4,7 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::load_balancer::{health_check, healthy, listeners};
-use nube_present::text::{escape, or_dash, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
     ListLoadBalancersRequest, LoadBalancer, SetTargetDrainingRequest,
@@ -13,7 +12,6 @@ use nube_proto::v1::{
 
 use self::args::{Create, LoadBalancer as Verb, Target};
 use super::App;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -29,8 +27,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list load balancers", request).await?;
-            let balancers = &all.load_balancers;
-            return app.output.message(&all, |style| table(style, balancers));
+            return app.output.list(&all, &all.load_balancers);
         }
         Verb::Show { load_balancer } => {
             let request = GetLoadBalancerRequest { load_balancer };
@@ -48,8 +45,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.message(&done, |_| say);
         }
     };
-    app.output
-        .message(&balancer, |style| details(style, &balancer))
+    app.output.details(&balancer)
 }
 
 fn request(client: &Client, args: Create) -> CreateLoadBalancerRequest {
@@ -79,68 +75,13 @@ async fn drain(client: &Client, target: Target, draining: bool) -> Result<LoadBa
     client.call("drain target", request).await
 }
 
-fn table(style: Style, balancers: &[LoadBalancer]) -> String {
-    let header = [
-        "NAME",
-        "ADDRESS",
-        "ELASTIC",
-        "LISTENERS",
-        ">HEALTHY",
-        "+ID",
-        "+CREATED",
-    ];
-    let mut table = Table::new(style, &header);
-    for one in balancers {
-        table.row([
-            one.name.as_str().into(),
-            one.private_ip.as_str().into(),
-            or_dash(&one.elastic_address).into(),
-            listeners(one).into(),
-            healthy(one).into(),
-            one.id.as_str().into(),
-            time(one.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no load balancers")
-}
-
-fn details(style: Style, one: &LoadBalancer) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &one.name);
-    fields.add("id", &one.id);
-    fields.add("network", &one.network_id);
-    fields.add("address", &one.private_ip);
-    fields.add("elastic", &one.elastic_address);
-    fields.add("listeners", listeners(one));
-    let labels = one.target_labels.iter().map(|(k, v)| format!("{k}={v}"));
-    fields.add("targets", labels.collect::<Vec<_>>().join(","));
-    fields.add("health", health_check(one));
-    fields.add("labels", super::label::text(&one.labels));
-    fields.add("created", time(one.created_at_ms));
-    let mut table = Table::new(style, &["TARGET", "ADDRESS", "STATE", "REASON", "+ID"]);
-    for target in &one.targets {
-        let tone = match target.state.as_str() {
-            "healthy" => Tone::Good,
-            "unhealthy" => Tone::Bad,
-            _ => Tone::Busy,
-        };
-        table.row([
-            target.instance_name.as_str().into(),
-            target.private_ip.as_str().into(),
-            Value::new(target.state.as_str(), tone),
-            or_dash(&target.reason).into(),
-            target.instance_id.as_str().into(),
-        ]);
-    }
-    let targets = table.render_or("no instance of the network carries these labels");
-    format!("{}\n{targets}", fields.render())
-}
-
 #[cfg(test)]
 mod test {
     use nube_proto::v1::Listener;
 
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     #[test]
     fn load_balancers_are_golden() {
@@ -175,7 +116,7 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..LoadBalancer::default()
         };
-        let text = table(Style::default(), std::slice::from_ref(&one)) + "\n";
-        crate::golden::check_narrow("load_balancer", &(text + &details(Style::default(), &one)));
+        let text = list(Style::default(), std::slice::from_ref(&one)) + "\n";
+        crate::golden::check_narrow("load_balancer", &(text + &details(&one)));
     }
 }

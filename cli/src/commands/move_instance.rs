@@ -49,8 +49,7 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
     if !args.wait.no_wait && !begun[0].live {
         await_restart(&client, &begun[0].resource_id).await?;
     }
-    app.output
-        .message(&begun[0], |style| operation::table(style, &begun))
+    app.output.list(&begun[0], &begun)
 }
 
 /// A cold move has succeeded before its instance runs again. The start has a deadline.
@@ -79,6 +78,6 @@ pub async fn evacuate(
     app.output
         .message(&answer, |style| match answer.operations.as_slice() {
             [] => "the host is drained, and has nothing to move".to_owned(),
-            all => operation::table(style, all),
+            all => crate::output::table::list(style, all),
         })
 }

@@ -6,17 +6,15 @@ use std::path::{Path, PathBuf};
 
 use nube_client::Client;
 use nube_client::error::{Context, Result};
-use nube_present::network::ranges;
-use nube_present::text::{escape, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
     CreateNetworkRequest, DeleteNetworkRequest, GetNetworkMapRequest, GetNetworkRequest,
-    ListNetworksRequest, Network, SetInternetGatewayRequest,
+    ListNetworksRequest, SetInternetGatewayRequest,
 };
 
 use self::args::Network as Verb;
-use super::{App, subnet};
+use super::App;
 use crate::output::print;
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -37,7 +35,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let made = client.call("create network", request).await?;
-            app.output.message(&made, |style| details(style, &made))
+            app.output.details(&made)
         }
         Verb::List(filter) => {
             let request = ListNetworksRequest {
@@ -45,13 +43,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list networks", request).await?;
-            app.output
-                .message(&all, |style| table(style, &all.networks))
+            app.output.list(&all, &all.networks)
         }
         Verb::Show { network } => {
             let request = GetNetworkRequest { network };
             let one = client.call("show network", request).await?;
-            app.output.message(&one, |style| details(style, &one))
+            app.output.details(&one)
         }
         Verb::AttachGateway { network } => gateway(app, &client, network, true).await,
         Verb::DetachGateway { network } => gateway(app, &client, network, false).await,
@@ -75,7 +72,7 @@ async fn gateway(app: &App, client: &Client, network: String, attached: bool) ->
         attached,
     };
     let now = client.call("change the gateway", request).await?;
-    app.output.message(&now, |style| details(style, &now))
+    app.output.details(&now)
 }
 
 async fn map(
@@ -103,59 +100,6 @@ async fn map(
                 .message(&map, |_| format!("written to {shown}\n"))
         }
     }
-}
-
-fn way_out(network: &Network) -> &'static str {
-    match network.internet_gateway {
-        true => "attached",
-        false => "none",
-    }
-}
-
-fn table(style: Style, networks: &[Network]) -> String {
-    let header = [
-        "NAME",
-        "RANGES",
-        "GATEWAY",
-        ">INSTANCES",
-        ">NUMBER",
-        "+ID",
-        "+IPV6",
-        "+CREATED",
-    ];
-    let mut table = Table::new(style, &header);
-    for network in networks {
-        table.row([
-            network.name.as_str().into(),
-            ranges(network).join(",").into(),
-            way_out(network).into(),
-            network.instances.to_string().into(),
-            network.number.to_string().into(),
-            network.id.as_str().into(),
-            network.ipv6_cidr.as_str().into(),
-            time(network.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no networks")
-}
-
-fn details(style: Style, network: &Network) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &network.name);
-    fields.add("id", &network.id);
-    fields.add("range", &network.cidr);
-    fields.add("gateway", way_out(network));
-    fields.add("instances", network.instances.to_string());
-    fields.add("ipv6", &network.ipv6_cidr);
-    fields.add("number", network.number.to_string());
-    fields.add("mtu", network.mtu.to_string());
-    fields.add("labels", super::label::text(&network.labels));
-    fields.add("created", time(network.created_at_ms));
-    format!(
-        "{}\n{}",
-        fields.render(),
-        subnet::table(style, &network.subnets)
-    )
 }
 
 #[cfg(test)]

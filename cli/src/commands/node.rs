@@ -4,9 +4,7 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::health::Verdict;
-use nube_present::node::vcpus;
-use nube_present::text::{enum_word, escape, gib_of, or_dash};
+use nube_present::text::escape;
 use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
@@ -19,7 +17,6 @@ use super::label::LabelEdit;
 use super::{App, member, move_instance};
 use crate::args::Confirm;
 use crate::confirm;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -27,7 +24,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let node = match verb {
         Verb::List => {
             let all = list_all(&client).await?;
-            return app.output.message(&all, |style| table(style, &all.nodes));
+            return app.output.list(&all, &all.nodes);
         }
         Verb::Add { name, ceiling } => {
             return member::add(app, &client, JoinRole::Agent, &name, Some(ceiling.into())).await;
@@ -60,7 +57,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Label { node, labels } => label(&client, node, labels).await?,
     };
-    app.output.message(&node, |_| details(&node))
+    app.output.details(&node)
 }
 
 impl From<args::Ceiling> for NodeCeiling {
@@ -142,63 +139,11 @@ async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<N
     client.call("label", request).await
 }
 
-pub fn state_value(node: &Node) -> Value {
-    match nube_present::node::state(node) {
-        (text, Verdict::Ok) => Value::new(text, Tone::Good),
-        (text, Verdict::Warn) => Value::new(text, Tone::Busy),
-        (text, Verdict::Fail) => Value::new(text, Tone::Bad),
-    }
-}
-
-fn details(node: &Node) -> String {
-    let mut fields = Fields::default();
-    for (name, value) in nube_present::node::details(node) {
-        fields.add(name, value);
-    }
-    fields.render()
-}
-
-pub fn table(style: Style, nodes: &[Node]) -> String {
-    let header = [
-        "NODE",
-        "STATE",
-        ">VCPUS",
-        ">MEMORY GIB",
-        ">DISK GIB",
-        "ACCEL",
-        ">INSTANCES",
-        "+ZONE",
-        "+ISOLATION",
-        "+ID",
-        "+AGENT",
-        "+HYPERVISOR",
-        "+KERNEL",
-    ];
-    let mut table = Table::new(style, &header);
-    for node in nodes {
-        let isolation = node.isolation();
-        table.row([
-            node.name.as_str().into(),
-            state_value(node),
-            vcpus(node).into(),
-            gib_of(node.memory_mib_used, node.memory_mib_total).into(),
-            gib_of(node.disk_mib_used, node.disk_mib_total).into(),
-            or_dash(&node.accelerator).into(),
-            node.instances.to_string().into(),
-            or_dash(&node.zone).into(),
-            enum_word(isolation.as_str_name(), "ISOLATION_CLASS_OFFERED").into(),
-            node.id.as_str().into(),
-            or_dash(&node.agent_version).into(),
-            or_dash(&node.hypervisor_version).into(),
-            or_dash(&node.kernel_version).into(),
-        ]);
-    }
-    table.render_or("no nodes; an agent joins with its first session")
-}
-
 #[cfg(test)]
 pub mod test {
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
     use nube_proto::v1::{IsolationClassOffered, NodeState};
 
     pub fn sample(name: &str, state: NodeState) -> Node {
@@ -235,7 +180,7 @@ pub mod test {
             drained,
             sample("node-3", NodeState::Unreachable),
         ];
-        let text = table(Style::default(), &nodes);
+        let text = list(Style::default(), &nodes);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"
@@ -249,7 +194,7 @@ pub mod test {
         let nodes = [lost, back];
         let text = format!(
             "{}\n{}\n{}",
-            table(Style::default(), &nodes),
+            list(Style::default(), &nodes),
             details(&nodes[0]),
             details(&nodes[1])
         );

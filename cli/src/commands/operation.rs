@@ -6,7 +6,8 @@ use clap::{Args, Subcommand};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
-use nube_present::operation::{copied, hosts, is_running, stage, summary};
+use nube_present::resource::operation::{copied, hosts, is_running, stage, summary};
+use nube_present::resource::operation::{kind, name};
 use nube_present::text::{age, enum_word, or_dash, time};
 use nube_proto::v1::{
     CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationState,
@@ -74,9 +75,7 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
             };
             let mut all = client.all("list operations", request).await?;
             all.operations.sort_by_key(|one| one.created_at_ms);
-            return app
-                .output
-                .message(&all, |style| table(style, &all.operations));
+            return app.output.list(&all, &all.operations);
         }
         OperationCommand::Show { id } => get(&client, &id).await?,
         OperationCommand::Wait { id, wait_timeout } => {
@@ -97,7 +96,7 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
             client.call("cancel operation", request).await?
         }
     };
-    app.output.message(&operation, |_| details(&operation))
+    app.output.details(&operation)
 }
 
 pub async fn get(client: &Client, id: &str) -> Result<Operation> {
@@ -187,69 +186,8 @@ fn outcome(ended: &[Operation]) -> Result<()> {
     }
 }
 
-fn name(one: &Operation) -> &str {
-    match one.resource_name.as_str() {
-        "" => &one.resource_id,
-        name => name,
-    }
-}
-
-fn kind(one: &Operation) -> String {
-    enum_word(one.kind().as_str_name(), "OPERATION_KIND")
-}
-
 fn subject(one: &Operation) -> String {
     format!("the {} of `{}`", kind(one), name(one))
-}
-
-pub fn tone(one: &Operation) -> Tone {
-    match one.state() {
-        OperationState::Running => Tone::Busy,
-        OperationState::Succeeded => Tone::Good,
-        OperationState::Failed => Tone::Bad,
-        _ => Tone::Plain,
-    }
-}
-
-pub fn table(style: Style, all: &[Operation]) -> String {
-    let header = [
-        "ID", "KIND", "RESOURCE", "STATE", "COPIED", "HOSTS", ">AGE", "+PROBLEM",
-    ];
-    let mut table = Table::new(style, &header);
-    for one in all {
-        table.row([
-            one.id.as_str().into(),
-            kind(one).into(),
-            name(one).into(),
-            Value::new(stage(one), tone(one)),
-            or_dash(&copied(one)).into(),
-            or_dash(&hosts(one)).into(),
-            age(one.created_at_ms, now_ms()).into(),
-            or_dash(&one.problem).into(),
-        ]);
-    }
-    table.render_or("no operations; moves and backups are listed for a day")
-}
-
-fn details(one: &Operation) -> String {
-    let mut fields = Fields::default();
-    fields.add("id", &one.id);
-    fields.add("kind", kind(one) + if one.live { ", live" } else { "" });
-    fields.add(
-        "resource",
-        format!("{} ({})", or_dash(&one.resource_name), one.resource_id),
-    );
-    fields.add("state", stage(one));
-    fields.add("problem", &one.problem);
-    fields.add("copied", copied(one));
-    fields.add("hosts", hosts(one));
-    fields.add("backup", &one.backup_id);
-    fields.add("created", time(one.created_at_ms));
-    match is_running(one) {
-        true => fields.add("deadline", time(one.deadline_ms)),
-        false => fields.add("ended", time(one.ended_at_ms)),
-    }
-    fields.render()
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ fn quota(style: Style, quota: &[QuotaLeft]) -> String {
             UNLIMITED => UNLIMITED,
             _ => part.left,
         };
-        let tone = if fits { Tone::Plain } else { Tone::Bad };
+        let tone = if fits { Tone::Neutral } else { Tone::Bad };
         table.row([
             name.into(),
             text(part.used).into(),

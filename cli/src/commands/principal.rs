@@ -4,16 +4,15 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::text::{enum_word, escape, or_dash, role, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
     AccessRole, CreatePrincipalRequest, DeletePrincipalRequest, GetPrincipalRequest,
-    ListPrincipalsRequest, Principal, PrincipalKind, RoleBinding, SetRoleRequest, WhoAmIRequest,
+    ListPrincipalsRequest, PrincipalKind, SetRoleRequest, WhoAmIRequest,
 };
 
 use self::args::{Principal as Verb, Role};
 use super::App;
 use crate::config::named;
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -34,9 +33,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::List => {
             let request = ListPrincipalsRequest::default();
             let all = client.all("list principals", request).await?;
-            return app
-                .output
-                .message(&all, |style| table(style, &all.principals));
+            return app.output.list(&all, &all.principals);
         }
         Verb::Show { name } => {
             let request = GetPrincipalRequest { principal: name };
@@ -66,7 +63,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.message(&done, say);
         }
     };
-    app.output.message(&principal, |_| details(&principal))
+    app.output.details(&principal)
 }
 
 /// The scope of a role or key: --project, else the context's project, else the caller's own. Empty
@@ -97,56 +94,13 @@ fn access_role(role: Role) -> AccessRole {
     }
 }
 
-fn kind(principal: &Principal) -> String {
-    enum_word(principal.kind().as_str_name(), "PRINCIPAL_KIND")
-}
-
-/// Formats roles as `web:member`, with the cluster role first.
-fn bindings(roles: &[RoleBinding]) -> Vec<String> {
-    let mut sorted: Vec<_> = roles.iter().collect();
-    sorted.sort_by_key(|one| (!one.project_id.is_empty(), one.project_name.clone()));
-    let text = |one: &RoleBinding| {
-        let place = match (one.project_id.as_str(), one.project_name.as_str()) {
-            ("", _) => "cluster",
-            (id, "") => id,
-            (_, name) => name,
-        };
-        format!("{place}:{}", role(one.role()))
-    };
-    sorted.into_iter().map(text).collect()
-}
-
-fn table(style: Style, principals: &[Principal]) -> String {
-    let mut table = Table::new(style, &["NAME", "KIND", "ROLES", "+ID", "+CREATED"]);
-    for principal in principals {
-        table.row([
-            principal.name.as_str().into(),
-            kind(principal).into(),
-            or_dash(&bindings(&principal.roles).join(" ")).into(),
-            principal.id.as_str().into(),
-            time(principal.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no principals; `cloudctl principal create NAME` makes one")
-}
-
-fn details(principal: &Principal) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &principal.name);
-    fields.add("id", &principal.id);
-    fields.add("kind", kind(principal));
-    fields.add("created", time(principal.created_at_ms));
-    fields.add("revision", principal.revision.to_string());
-    match principal.roles.is_empty() {
-        true => fields.add("roles", "none: it may do nothing"),
-        false => fields.add("roles", bindings(&principal.roles).join(" ")),
-    }
-    fields.render()
-}
-
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::{Principal, RoleBinding};
+
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     fn sample(name: &str, roles: &[(&str, &str, AccessRole)]) -> Principal {
         let binding = |(id, name, role): &(&str, &str, AccessRole)| RoleBinding {
@@ -175,7 +129,7 @@ mod test {
         robot.kind = PrincipalKind::Service as i32;
         let all = [sample("alice", &alice), robot, sample("new", &[])];
         let text =
-            table(Style::default(), &all) + "\n" + &details(&all[0]) + "\n" + &details(&all[2]);
+            list(Style::default(), &all) + "\n" + &details(&all[0]) + "\n" + &details(&all[2]);
         crate::golden::check_narrow("principal", &text);
     }
 }

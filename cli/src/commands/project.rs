@@ -24,8 +24,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
         Verb::Create { name, quota } => {
             let project = create(&client, name, &quota).await?;
-            app.output
-                .message(&project, |style| details(style, &project))
+            app.output.details(&project)
         }
         Verb::Onboard(args) => onboard(app, &client, args).await,
         Verb::List(filter) => {
@@ -34,13 +33,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list projects", request).await?;
-            app.output
-                .message(&all, |style| table(style, &all.projects))
+            app.output.list(&all, &all.projects)
         }
         Verb::Show { name } => {
             let project = get(&client, name.unwrap_or_default()).await?;
-            app.output
-                .message(&project, |style| details(style, &project))
+            app.output.details(&project)
         }
         Verb::Quota { name, quota } => {
             let project = get(&client, name.unwrap_or_default()).await?;
@@ -48,8 +45,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 true => project,
                 false => set(&client, &project, &quota).await?,
             };
-            app.output
-                .message(&project, |style| quota_table(style, &project))
+            app.output.list(&project, &usage(&project))
         }
         Verb::Isolation { name, min, binding } => {
             let project = get(&client, name.unwrap_or_default()).await?;
@@ -57,8 +53,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 None => project,
                 Some(min) => set_isolation(&client, &project, min, binding).await?,
             };
-            app.output
-                .message(&project, |style| details(style, &project))
+            app.output.details(&project)
         }
         Verb::Delete { name, confirm } => delete(app, &client, name, confirm).await,
     }
@@ -244,106 +239,11 @@ impl Flags {
     }
 }
 
-/// Formats `used/limit`, highlighted at or above the limit.
-fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
-    match limit {
-        UNLIMITED => text(used, 0).split('/').next().unwrap_or("").into(),
-        _ if used > limit => Value::new(text(used, limit), Tone::Bad),
-        _ if used == limit => Value::new(text(used, limit), Tone::Busy),
-        _ => text(used, limit).into(),
-    }
-}
-
-fn table(style: Style, projects: &[Project]) -> String {
-    let header = [
-        "NAME",
-        ">INSTANCES",
-        ">VCPUS",
-        ">MEMORY GIB",
-        ">DISK GIB",
-        ">KEYS",
-        ">IMAGES",
-        "+ID",
-        "+CREATED",
-    ];
-    let count = |used: u64, limit: u64| format!("{used}/{limit}");
-    let mut table = Table::new(style, &header);
-    for project in projects {
-        let limit = project.quota.unwrap_or_default();
-        let used = project.used.unwrap_or_default();
-        table.row([
-            project.name.as_str().into(),
-            part(used.instances, limit.instances, count),
-            part(used.vcpus, limit.vcpus, count),
-            part(used.memory_mib, limit.memory_mib, gib_of),
-            part(used.disk_mib, limit.disk_mib, gib_of),
-            part(used.ssh_keys, limit.ssh_keys, count),
-            part(used.images, limit.images, count),
-            project.id.as_str().into(),
-            time(project.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no projects")
-}
-
-fn quota_table(style: Style, project: &Project) -> String {
-    let mut table = Table::new(style, &["QUOTA", ">USED", ">LIMIT", ">LEFT"]);
-    for Usage {
-        name,
-        used,
-        limit,
-        text,
-    } in usage(project)
-    {
-        let left = limit.saturating_sub(used);
-        let tone = match left {
-            0 if used > limit => Tone::Bad,
-            0 => Tone::Busy,
-            _ => Tone::Plain,
-        };
-        let (limit, left) = match limit {
-            UNLIMITED => ("unlimited".to_owned(), "unlimited".to_owned()),
-            limit => (text(limit), text(left)),
-        };
-        table.row([
-            name.into(),
-            text(used).into(),
-            limit.into(),
-            Value::new(left, tone),
-        ]);
-    }
-    table.render()
-}
-
-/// The stricter of the project's and the cluster's minimum.
-fn isolation(project: &Project) -> String {
-    let word = |class| match class {
-        IsolationClass::Hardware => Some((2, "hardware")),
-        IsolationClass::SharedKernel => Some((1, "shared-kernel")),
-        IsolationClass::None | IsolationClass::Unspecified => None,
-    };
-    let own = word(project.isolation_min());
-    match word(project.isolation_min_binding()).max(own) {
-        None => "any".to_owned(),
-        Some(min) if Some(min) == own => format!("{} at least", min.1),
-        Some(min) => format!("{} at least, required by the cluster", min.1),
-    }
-}
-
-fn details(style: Style, project: &Project) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &project.name);
-    fields.add("id", &project.id);
-    fields.add("isolation", isolation(project));
-    fields.add("labels", super::label::text(&project.labels));
-    fields.add("created", time(project.created_at_ms));
-    fields.add("revision", project.revision.to_string());
-    format!("{}\n{}", fields.render(), quota_table(style, project))
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     fn sample(name: &str) -> Project {
         Project {
@@ -391,7 +291,7 @@ mod test {
             image_mib: UNLIMITED,
         });
         let all = [free.clone(), sample("web")];
-        let text = table(Style::default(), &all) + "\n" + &details(Style::default(), &all[1]);
+        let text = list(Style::default(), &all) + "\n" + &details(&all[1]);
         crate::golden::check_narrow("project", &text);
         let text = quota_table(Style::default(), &free);
         assert_eq!(text.matches("unlimited").count(), 14, "{text}");

@@ -4,17 +4,15 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::text::{escape, or_dash};
+use nube_present::text::escape;
 use nube_proto::v1::{
     AttachGatewayRequest, CreateGatewayRequest, CreateRouteTableRequest, DeleteGatewayRequest,
-    DeleteRouteTableRequest, Gateway, ListGatewaysRequest, ListGatewaysResponse,
-    ListRouteTablesRequest, ListRouteTablesResponse, RouteTable, SetDefaultRouteRequest,
-    SetSubnetRouteTableRequest,
+    DeleteRouteTableRequest, ListGatewaysRequest, ListGatewaysResponse, ListRouteTablesRequest,
+    ListRouteTablesResponse, RouteTable, SetDefaultRouteRequest, SetSubnetRouteTableRequest,
 };
 
 use self::args::{Gateway as GatewayVerb, RouteTable as TableVerb};
-use super::{App, label};
-use crate::output::table::{Style, Table};
+use super::App;
 
 pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -30,9 +28,7 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
         }
         GatewayVerb::List => {
             let all = gateways(&client).await?;
-            return app
-                .output
-                .message(&all, |style| gateway_rows(style, &all.gateways));
+            return app.output.list(&all, &all.gateways);
         }
         GatewayVerb::Attach { gateway, network } => {
             let request = AttachGatewayRequest {
@@ -60,9 +56,7 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
             return app.output.message(&done, |_| text);
         }
     };
-    app.output.message(&now, |style| {
-        gateway_rows(style, std::slice::from_ref(&now))
-    })
+    app.output.row(&now)
 }
 
 pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
@@ -79,9 +73,7 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
         }
         TableVerb::List => {
             let all = tables(&client).await?;
-            return app
-                .output
-                .message(&all, |style| table_rows(style, &all.route_tables));
+            return app.output.list(&all, &all.route_tables);
         }
         TableVerb::SetRoute { table, gateway } => {
             let gateway = match gateway {
@@ -109,8 +101,7 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
             return app.output.message(&done, |_| text);
         }
     };
-    app.output
-        .message(&now, |style| table_rows(style, std::slice::from_ref(&now)))
+    app.output.row(&now)
 }
 
 async fn gateways(client: &Client) -> Result<ListGatewaysResponse> {
@@ -167,45 +158,10 @@ async fn associate(
     client.call("change the route table", request).await
 }
 
-fn gateway_rows(style: Style, gateways: &[Gateway]) -> String {
-    let mut table = Table::new(style, &["GATEWAY", "NETWORK", "+LABELS"]);
-    for gateway in gateways {
-        table.row([
-            gateway.id.as_str().into(),
-            or_dash(&gateway.network_name).into(),
-            or_dash(&label::text(&gateway.labels)).into(),
-        ]);
-    }
-    table.render_or("no gateways")
-}
-
-fn table_rows(style: Style, tables: &[RouteTable]) -> String {
-    let header = ["TABLE", "NETWORK", "DEFAULT ROUTE", "SUBNETS", "+LABELS"];
-    let mut table = Table::new(style, &header);
-    for one in tables {
-        let route = match one.gateway_id.as_str() {
-            id if id.is_empty() || one.has_internet => or_dash(id),
-            id => format!("{id} (not attached)"),
-        };
-        let main = one.is_main.then_some("(main)");
-        let subnets: Vec<_> = main
-            .into_iter()
-            .chain(one.subnet_ids.iter().map(String::as_str))
-            .collect();
-        table.row([
-            one.id.as_str().into(),
-            one.network_name.as_str().into(),
-            route.into(),
-            or_dash(&subnets.join(" ")).into(),
-            or_dash(&label::text(&one.labels)).into(),
-        ]);
-    }
-    table.render_or("no route tables")
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::output::table::Style;
 
     #[test]
     fn a_route_to_a_detached_gateway_is_marked() {
@@ -215,7 +171,7 @@ mod test {
                 has_internet,
                 ..RouteTable::default()
             };
-            table_rows(Style::default(), &[table])
+            crate::output::table::list(Style::default(), &[table])
         };
         assert!(text(false).contains("igw-0000000000000001 (not attached)"));
         assert!(!text(true).contains("not attached"));

@@ -9,20 +9,18 @@ use std::time::{Duration, Instant};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
-use nube_present::scaling_group::{cpu_target, member_count, member_state, state, summary, timing};
-use nube_present::text::{age, escape, mib, or_dash, plural, time};
+use nube_present::resource::scaling_group::{member_count, summary};
+use nube_present::text::{escape, plural};
 use nube_proto::v1::{
     CreateScalingGroupRequest, DeleteScalingGroupRequest, GetScalingGroupRequest,
-    ListScalingGroupMembersRequest, ListScalingGroupsRequest, ScalingGroup, ScalingGroupMember,
-    ScalingGroupState, ScalingPolicy, UpdateScalingGroupRequest,
+    ListScalingGroupMembersRequest, ListScalingGroupsRequest, ScalingGroup, ScalingGroupState,
+    ScalingPolicy, UpdateScalingGroupRequest,
 };
 
 use self::args::{Create, Policy, Scale, ScalingGroup as Verb, Update, Wait};
-use super::{App, label, launch};
+use super::{App, launch};
 use crate::args::Confirm;
-use crate::output::now_ms;
 use crate::output::progress::Progress;
-use crate::output::table::{Fields, Style, Table};
 
 /// A blocked group tries every 10 seconds, and members that were just deleted free their quota.
 const BLOCKED_MAX: Duration = Duration::from_secs(12);
@@ -36,7 +34,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Delete { group, confirm } => delete(app, &client, &group.name, confirm).await,
         Verb::Show(group) => {
             let group = get(&client, &group.name).await?;
-            app.output.message(&group, |_| details(&group))
+            app.output.details(&group)
         }
         Verb::List(filter) => {
             let request = ListScalingGroupsRequest {
@@ -44,8 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list scaling groups", request).await?;
-            app.output
-                .message(&all, |style| table(style, &all.scaling_groups))
+            app.output.list(&all, &all.scaling_groups)
         }
         Verb::Members(group) => {
             let request = ListScalingGroupMembersRequest {
@@ -53,8 +50,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list members", request).await?;
-            app.output
-                .message(&all, |style| members(style, &all.members, now_ms()))
+            app.output.list(&all, &all.members)
         }
     }
 }
@@ -176,90 +172,5 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
         }
         group = get(client, &group.id).await?;
     }
-    app.output
-        .message(&group, |style| table(style, std::slice::from_ref(&group)))
-}
-
-fn table(style: Style, groups: &[ScalingGroup]) -> String {
-    let header = [
-        "NAME", "STATE", ">HEALTHY", ">SIZE", "RANGE", ">CPU", "IMAGE", "TYPE", "+ID",
-    ];
-    let mut table = Table::new(style, &header);
-    for group in groups {
-        let policy = group.policy.unwrap_or_default();
-        let template = group.template.clone().unwrap_or_default();
-        let target = match policy.cpu_target_percent() {
-            0 => "-".to_owned(),
-            percent => format!("{percent}%"),
-        };
-        table.row([
-            group.name.as_str().into(),
-            state(group).into(),
-            group.healthy.to_string().into(),
-            group.desired.to_string().into(),
-            format!("{}-{}", policy.min.unwrap_or(0), policy.max.unwrap_or(0)).into(),
-            target.into(),
-            or_dash(&template.image_name).into(),
-            template.instance_type.into(),
-            group.id.as_str().into(),
-        ]);
-    }
-    table.render_or("no scaling groups; `cloudctl scaling-group create NAME IMAGE` makes one")
-}
-
-fn members(style: Style, members: &[ScalingGroupMember], now_ms: u64) -> String {
-    let header = ["NAME", "STATE", ">FOR", "TEMPLATE", "ZONE", "REASON", "+ID"];
-    let mut table = Table::new(style, &header);
-    for member in members {
-        table.row([
-            member.instance_name.as_str().into(),
-            member_state(member).into(),
-            age(member.since_ms, now_ms).into(),
-            if member.outdated {
-                "outdated"
-            } else {
-                "current"
-            }
-            .into(),
-            member.zone.as_str().into(),
-            or_dash(&member.reason).into(),
-            member.instance_id.as_str().into(),
-        ]);
-    }
-    table.render_or("no members; `cloudctl scale GROUP N` adds some")
-}
-
-fn details(group: &ScalingGroup) -> String {
-    let policy = group.policy.unwrap_or_default();
-    let template = group.template.clone().unwrap_or_default();
-    let mut fields = Fields::default();
-    fields.add("name", &group.name);
-    fields.add("id", &group.id);
-    fields.add("state", state(group));
-    fields.add("problem", &group.problem);
-    fields.add("members", summary(group));
-    let (min, max) = (policy.min.unwrap_or(0), policy.max.unwrap_or(0));
-    fields.add("range", format!("{min} to {max}"));
-    fields.add("CPU target", cpu_target(&policy));
-    fields.add("timing", timing(&policy));
-    fields.add("load balancer", &group.load_balancer_id);
-    fields.add(
-        "image",
-        format!("{} ({})", or_dash(&template.image_name), template.image_id),
-    );
-    fields.add("type", &template.instance_type);
-    if template.disk_mib > 0 {
-        fields.add("disk", mib(template.disk_mib));
-    }
-    fields.add("zone", &template.zone);
-    fields.add("network", &template.network_id);
-    fields.add("subnet", &template.subnet_id);
-    fields.add("security groups", template.security_group_ids.join(", "));
-    fields.add("SSH keys", template.ssh_key_ids.join(", "));
-    fields.add("user-data", if template.has_user_data { "yes" } else { "" });
-    fields.add("member labels", label::text(&template.labels));
-    fields.add("labels", label::text(&group.labels));
-    fields.add("resized", time(group.scaled_at_ms));
-    fields.add("created", time(group.created_at_ms));
-    fields.render()
+    app.output.row(&group)
 }

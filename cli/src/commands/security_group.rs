@@ -5,8 +5,8 @@ pub mod args;
 use nube_client::Client;
 use nube_client::error::Result;
 use nube_client::security_group::{add_rules, get, remove_rule};
-use nube_present::security_group::{peer, ports, protocol, rules};
-use nube_present::text::{enum_word, escape, or_dash, time};
+use nube_present::resource::security_group::rules;
+use nube_present::text::escape;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
     SecurityGroup, SetInstanceSecurityGroupsRequest, TrafficDirection,
@@ -14,7 +14,6 @@ use nube_proto::v1::{
 
 use self::args::{AddRule, Members, SecurityGroup as Verb};
 use super::{App, instance};
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -40,8 +39,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list security groups", request).await?;
-            let groups = &all.security_groups;
-            return app.output.message(&all, |style| table(style, groups));
+            return app.output.list(&all, &all.security_groups);
         }
         Verb::Show { group } => get(&client, group).await?,
         Verb::AddRule(args) => add(&client, args).await?,
@@ -60,7 +58,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.message(&done, say);
         }
     };
-    app.output.message(&group, |style| details(style, &group))
+    app.output.details(&group)
 }
 
 async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
@@ -103,64 +101,13 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
     app.output.message(&now, say)
 }
 
-fn table(style: Style, groups: &[SecurityGroup]) -> String {
-    let header = ["NAME", ">RULES", ">INSTANCES", "ID", "+NETWORK", "+CREATED"];
-    let mut table = Table::new(style, &header);
-    for group in groups {
-        table.row([
-            group.name.as_str().into(),
-            group.rules.len().to_string().into(),
-            group.instances.to_string().into(),
-            group.id.as_str().into(),
-            or_dash(&group.network_id).into(),
-            time(group.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no security groups")
-}
-
-fn details(style: Style, group: &SecurityGroup) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &group.name);
-    fields.add("id", &group.id);
-    fields.add("description", &group.description);
-    fields.add("network", &group.network_id);
-    fields.add("instances", group.instances.to_string());
-    fields.add("labels", super::label::text(&group.labels));
-    fields.add("created", time(group.created_at_ms));
-    let description = match group.rules.iter().all(|it| it.description.is_empty()) {
-        true => "+DESCRIPTION",
-        false => "DESCRIPTION",
-    };
-    let header = [
-        "RULE",
-        "DIRECTION",
-        "PROTOCOL",
-        "PORTS",
-        "PEER",
-        description,
-    ];
-    let mut table = Table::new(style, &header);
-    for rule in &group.rules {
-        let direction = rule.direction().as_str_name();
-        table.row([
-            rule.id.as_str().into(),
-            enum_word(direction, "TRAFFIC_DIRECTION").into(),
-            protocol(rule).into(),
-            ports(rule).into(),
-            peer(rule).into(),
-            rule.description.as_str().into(),
-        ]);
-    }
-    let rules = table.render_or("no rules: nothing passes");
-    format!("{}\n{rules}", fields.render())
-}
-
 #[cfg(test)]
 mod test {
     use nube_proto::v1::SecurityRule;
 
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     #[test]
     fn groups_are_golden() {
@@ -185,10 +132,7 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..SecurityGroup::default()
         };
-        let text = table(Style::default(), std::slice::from_ref(&group)) + "\n";
-        crate::golden::check_narrow(
-            "security_group",
-            &(text + &details(Style::default(), &group)),
-        );
+        let text = list(Style::default(), std::slice::from_ref(&group)) + "\n";
+        crate::golden::check_narrow("security_group", &(text + &details(&group)));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
-use nube_present::image::{consistency, file_mib};
+use nube_present::resource::image::{consistency, file_mib};
 use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
 use nube_proto::v1::{
     CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, DiskUse, GetSnapshotRequest,
@@ -42,9 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let all = client.all("list snapshots", request).await?;
-            return app
-                .output
-                .message(&all, |style| table(style, &all.snapshots));
+            return app.output.list(&all, &all.snapshots);
         }
         Verb::Show { snapshot } => {
             let request = GetSnapshotRequest { snapshot };
@@ -52,7 +50,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Delete { snapshot } => return delete(app, &client, snapshot).await,
     };
-    app.output.message(&snapshot, |_| details(&snapshot))
+    app.output.details(&snapshot)
 }
 
 async fn create(client: &Client, name: String, instance: String) -> Result<Snapshot> {
@@ -109,36 +107,6 @@ async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
     app.output.message(&done, |_| say)
 }
 
-fn table(style: Style, snapshots: &[Snapshot]) -> String {
-    let header = [
-        "NAME", "INSTANCE", "COPY", ">DISK", ">STORED", ">A MONTH", "CREATED", "+ID",
-    ];
-    let mut table = Table::new(style, &header);
-    for snapshot in snapshots {
-        table.row([
-            snapshot.name.as_str().into(),
-            or_dash(&snapshot.instance_name).into(),
-            disk_use(snapshot.disk_use()).into(),
-            mib(snapshot.virtual_size_bytes >> 20).into(),
-            amount_mib(file_mib(snapshot)).into(),
-            money(snapshot.price_nanos_per_month, 4).into(),
-            time(snapshot.created_at_ms).into(),
-            snapshot.id.as_str().into(),
-        ]);
-    }
-    table.render_or("no snapshots; `cloudctl snapshot create NAME --from INSTANCE` makes one")
-}
-
-/// Short label for the consistency of a disk copy.
-fn disk_use(of: DiskUse) -> &'static str {
-    match of {
-        DiskUse::Unspecified => "-",
-        DiskUse::AtRest => "rest",
-        DiskUse::WrittenTo => "cut",
-        DiskUse::Off => "off",
-    }
-}
-
 pub fn warn_if_crash_consistent(of: DiskUse) {
     if of == DiskUse::WrittenTo {
         crate::output::progress::warn(
@@ -148,29 +116,11 @@ pub fn warn_if_crash_consistent(of: DiskUse) {
     }
 }
 
-fn details(snapshot: &Snapshot) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &snapshot.name);
-    fields.add("id", &snapshot.id);
-    let whose = match snapshot.instance_name.as_str() {
-        "" => format!("{}, deleted", snapshot.instance_id),
-        name => format!("{name} ({})", snapshot.instance_id),
-    };
-    fields.add("instance", whose);
-    fields.add("image", &snapshot.image_id);
-    fields.add("disk", mib(snapshot.virtual_size_bytes >> 20));
-    let price = money(snapshot.price_nanos_per_month, 4);
-    let stored = format!("{}, {price} a month", amount_mib(file_mib(snapshot)));
-    fields.add("stored", stored);
-    fields.add("copy", consistency(snapshot.disk_use()));
-    fields.add("labels", super::label::text(&snapshot.labels));
-    fields.add("created", time(snapshot.created_at_ms));
-    fields.render()
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
     use nube_proto::v1::Blob;
 
     #[test]
@@ -194,7 +144,7 @@ mod test {
         orphan.instance_name.clear();
         orphan.disk_use = DiskUse::WrittenTo.into();
         let text = [
-            table(Style::default(), &[snapshot.clone(), orphan.clone()]),
+            list(Style::default(), &[snapshot.clone(), orphan.clone()]),
             details(&snapshot),
             details(&orphan),
         ];

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
-use nube_present::text::{escape, time};
+use nube_present::text::escape;
+use nube_present::view::View;
 use nube_proto::v1::{
     DeleteSshKeyRequest, DeleteSshKeyResponse, GenerateSshKeyRequest, GenerateSshKeyResponse,
     GetSshKeyRequest, ImportSshKeyRequest, ListSshKeysRequest, ListSshKeysResponse, SshKey,
@@ -19,7 +20,7 @@ use self::args::SshKey as Verb;
 use super::App;
 use crate::files;
 use crate::output::print;
-use crate::output::table::{Fields, Style, Table};
+use crate::output::table::{lines, list};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -36,12 +37,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Status(filter) => installed::status(app, filter.labels()).await,
         Verb::List(filter) => {
             let all = list_all(&app.client()?, filter.labels()).await?;
-            app.output
-                .message(&all, |style| table(style, &all.ssh_keys))
+            app.output.list(&all, &all.ssh_keys)
         }
         Verb::Show { key } => {
             let key = get(&app.client()?, key).await?;
-            app.output.message(&key, |_| details(&key))
+            app.output.details(&key)
         }
         Verb::Delete { key } => delete(app, key).await,
     }
@@ -70,11 +70,11 @@ async fn import_file(app: &App, name: &str, file: &Path, allow_duplicate: bool) 
         }
     }
     if let [key] = &all.ssh_keys[..] {
-        return app.output.message(key, |_| details(key));
+        return app.output.details(key);
     }
     let next = "with several keys, `launch` needs --ssh-key for each that may log in\n";
     app.output
-        .message(&all, |style| table(style, &all.ssh_keys) + next)
+        .message(&all, |style| list(style, &all.ssh_keys) + next)
 }
 
 async fn import(
@@ -119,7 +119,7 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     // Print only the metadata, so that the private key cannot end up in a log of this output.
     app.output.message(&key, |_| {
         let path = escape(&saved.display().to_string());
-        format!("{}private key in {path}\n", details(&key))
+        format!("{}private key in {path}\n", lines(key.details()))
     })
 }
 
@@ -189,36 +189,11 @@ async fn delete(app: &App, ssh_key: String) -> Result<()> {
     app.output.message(&done, say)
 }
 
-fn table(style: Style, keys: &[SshKey]) -> String {
-    let header = ["NAME", "ALGORITHM", "FINGERPRINT", "+ID", "+CREATED"];
-    let mut table = Table::new(style, &header);
-    for key in keys {
-        table.row([
-            key.name.as_str().into(),
-            key.algorithm.as_str().into(),
-            key.fingerprint.as_str().into(),
-            key.id.as_str().into(),
-            time(key.created_at_ms).into(),
-        ]);
-    }
-    table.render_or("no keys; `cloudctl ssh-key generate NAME` makes one")
-}
-
-fn details(key: &SshKey) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &key.name);
-    fields.add("id", &key.id);
-    fields.add("algorithm", &key.algorithm);
-    fields.add("fingerprint", &key.fingerprint);
-    fields.add("public key", &key.public_key);
-    fields.add("labels", super::label::text(&key.labels));
-    fields.add("created", time(key.created_at_ms));
-    fields.render()
-}
-
 #[cfg(test)]
 mod test {
     use super::*;
+    use crate::golden::details;
+    use crate::output::table::{Style, list};
 
     #[test]
     fn keys_are_golden() {
@@ -231,7 +206,7 @@ mod test {
             created_at_ms: 1_790_000_000_000,
             ..SshKey::default()
         };
-        let text = table(Style::default(), std::slice::from_ref(&key)) + "\n" + &details(&key);
+        let text = list(Style::default(), std::slice::from_ref(&key)) + "\n" + &details(&key);
         assert!(
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"

@@ -68,7 +68,7 @@ fn view(
     format!(
         "{}\n{}\n{}{}",
         cluster::members(style, cluster),
-        node::table(style, nodes),
+        crate::output::table::list(style, nodes),
         project(style, states, bill),
         upgrade(cluster, nodes),
     )

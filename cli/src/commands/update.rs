@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args};
 use nube_client::error::Result;
 use nube_present::expiry::Expiry;
 use nube_present::text::escape;
+use nube_present::view::View;
 use nube_proto::v1::{
     DesiredState, LaunchInstancesResponse, RebuildInstanceRequest, UpdateInstanceRequest,
 };
@@ -15,6 +16,7 @@ use nube_types::hardware::VERSION_LATEST;
 use super::instance::args::Wait;
 use super::{App, hardware, instance, launch};
 use crate::args::{Confirm, parse_seconds};
+use crate::output::table::lines;
 use crate::{complete, confirm};
 
 /// Change an instance's name, delete protection, expiry time, user-data or hardware.
@@ -126,7 +128,7 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         hardware: wanted,
         ..UpdateInstanceRequest::default()
     };
-    send(app, request, instance::details).await
+    send(app, request, |it| lines(it.details())).await
 }
 
 pub async fn rename(app: &App, args: Rename) -> Result<()> {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
+use nube_present::resource::volume::{backend, content, limits, state};
 use nube_present::text::{escape, mib, money, or_dash, time};
-use nube_present::volume::{backend, content, limits, state};
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
@@ -49,11 +49,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Create(args) => return create(app, &client, args).await,
         Verb::List { instance, filter } => {
             let all = list(&client, instance.unwrap_or_default(), filter.labels()).await?;
-            return app.output.message(&all, |style| table(style, &all.volumes));
+            return app.output.list(&all, &all.volumes);
         }
         Verb::Show(volume) => {
             let volume = get(&client, &volume.name).await?;
-            return app.output.message(&volume, |_| details(&volume));
+            return app.output.details(&volume);
         }
         Verb::Delete { volume, confirm } => {
             return delete(app, &client, &volume.name, confirm).await;
@@ -97,7 +97,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
     };
     let volume = settle(&client, volume, goal, wait).await?;
-    app.output.message(&volume, |_| details(&volume))
+    app.output.details(&volume)
 }
 
 pub async fn get(client: &Client, name: &str) -> Result<Volume> {
@@ -179,7 +179,7 @@ pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
             .map_err(|error| error.hint(hint))?;
         volume = get(client, &volume.id).await?;
     }
-    app.output.message(&volume, |_| details(&volume))
+    app.output.details(&volume)
 }
 
 async fn attach(
@@ -277,7 +277,7 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
             Verdict::Reached => break,
             Verdict::Failed => {
                 let why = match problem.as_str() {
-                    "" => format!("it is now {}", state(&volume)),
+                    "" => format!("it is now {}", state(&volume).text),
                     problem => problem.to_owned(),
                 };
                 return Err(Error::failed(format!("`{name}` was not {done}: {why}")).hint(look));
@@ -302,76 +302,4 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
     }
     track.done(done);
     Ok(volume)
-}
-
-fn table(style: Style, volumes: &[Volume]) -> String {
-    let header = [
-        "NAME", "STATE", ">SIZE", "BACKEND", "INSTANCE", ">MONTH", "+PATH", "+>IOPS", "+>MIB/S",
-        "+ZONE", "+ID",
-    ];
-    let mut table = Table::new(style, &header);
-    for volume in volumes {
-        let tone = match volume.state() {
-            VolumeState::Lost => Tone::Bad,
-            VolumeState::Attaching | VolumeState::Detaching => Tone::Busy,
-            VolumeState::Attached => Tone::Good,
-            VolumeState::Available | VolumeState::Unspecified => Tone::Plain,
-        };
-        table.row([
-            volume.name.as_str().into(),
-            Value::new(state(volume), tone),
-            mib(volume.size_mib).into(),
-            backend(volume).into(),
-            or_dash(&volume.instance_name).into(),
-            style.money(volume.price_nanos_per_month).into(),
-            or_dash(if volume.is_root { "/" } else { &volume.path }).into(),
-            volume.iops.to_string().into(),
-            volume.mib_per_second.to_string().into(),
-            or_dash(&volume.zone).into(),
-            volume.id.as_str().into(),
-        ]);
-    }
-    table.render_or("no volumes; `cloudctl volume create NAME --size 10GiB` makes one")
-}
-
-fn details(volume: &Volume) -> String {
-    let mut fields = Fields::default();
-    fields.add("name", &volume.name);
-    fields.add("id", &volume.id);
-    fields.add("state", state(volume));
-    fields.add("problem", &volume.problem);
-    if volume.awaits_start {
-        let name = &volume.instance_name;
-        fields.add(
-            "next",
-            format!("its disk bus has no hot plug; `cloudctl reboot {name}`"),
-        );
-    }
-    fields.add("size", mib(volume.size_mib));
-    fields.add("backend", backend(volume));
-    fields.add("content", content(volume));
-    fields.add(
-        "bootable",
-        if volume.image_id.is_empty() {
-            ""
-        } else {
-            "yes"
-        },
-    );
-    fields.add("image", &volume.image_id);
-    let role = if volume.is_root {
-        "root of"
-    } else {
-        "instance"
-    };
-    fields.add(role, &volume.instance_name);
-    fields.add("path", &volume.path);
-    fields.add("limits", limits(volume));
-    fields.add("zone", &volume.zone);
-    fields.add("host", &volume.node_name);
-    let price = money(volume.price_nanos_per_month, 2);
-    fields.add("price", format!("{price} {} a month", volume.currency));
-    fields.add("labels", label::text(&volume.labels));
-    fields.add("created", time(volume.created_at_ms));
-    fields.render()
 }

@@ -3,6 +3,8 @@
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table as Comfy};
 use nube_present::text::{amount, escape, money};
+use nube_present::view::{self, Heading, List, View};
+pub use nube_present::view::{Tone, Value};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Style {
@@ -25,82 +27,33 @@ impl Style {
     }
 }
 
-/// What a value means to the reader, which decides its colour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
-    Plain,
-    Good,
-    Busy,
-    Bad,
-}
-
 /// Colours a text by its meaning, if colours are wanted. The text must be escaped
 /// already.
 #[must_use]
 pub fn paint(style: Style, text: &str, tone: Tone) -> String {
     let code = match tone {
         _ if !style.color => return text.to_owned(),
-        Tone::Plain => return text.to_owned(),
+        Tone::Neutral => return text.to_owned(),
         Tone::Good => 32,
-        Tone::Busy => 33,
+        Tone::Busy | Tone::Warning => 33,
         Tone::Bad => 31,
     };
     format!("\u{1b}[{code}m{text}\u{1b}[0m")
 }
 
-/// A cell of a table.
-#[derive(Debug, Clone)]
-pub struct Value {
-    text: String,
-    tone: Tone,
-}
-
-impl Value {
-    pub fn new(text: impl Into<String>, tone: Tone) -> Self {
-        Self {
-            text: text.into(),
-            tone,
-        }
-    }
-}
-
-impl<T: Into<String>> From<T> for Value {
-    fn from(text: T) -> Self {
-        Self::new(text, Tone::Plain)
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
-    Left,
-    Right,
-}
-
 #[derive(Debug)]
 pub struct Table {
     style: Style,
-    columns: Vec<(&'static str, Side, bool)>,
+    columns: Vec<Heading>,
     rows: Vec<Vec<Value>>,
 }
 
 impl Table {
-    /// Takes the header, one word per column. A `>` before a word aligns the column to
-    /// the right, for numbers; a `+` shows it only with `-o wide`.
-    #[must_use]
+    /// Takes the header, with the marks of [`Heading`].
     pub fn new(style: Style, header: &[&'static str]) -> Self {
-        let column = |word: &&'static str| {
-            let wide_only = word.starts_with('+');
-            let word = word.trim_start_matches('+');
-            let side = if word.starts_with('>') {
-                Side::Right
-            } else {
-                Side::Left
-            };
-            (word.trim_start_matches('>'), side, wide_only)
-        };
         Self {
             style,
-            columns: header.iter().map(column).collect(),
+            columns: header.iter().copied().map(Heading).collect(),
             rows: Vec::new(),
         }
     }
@@ -129,8 +82,11 @@ impl Table {
     /// The table as text. Each line ends with a newline.
     #[must_use]
     pub fn render(&self) -> String {
-        let shown = |column: &(&str, Side, bool)| self.style.wide || !column.2;
-        let keep: Vec<bool> = self.columns.iter().map(shown).collect();
+        let shown = |(at, column): (usize, &Heading)| {
+            let is_unused = column.has("?") && self.rows.iter().all(|it| it[at].text.is_empty());
+            !column.has("/") && (self.style.wide || !(column.has("+*") || is_unused))
+        };
+        let keep: Vec<bool> = self.columns.iter().enumerate().map(shown).collect();
         let mut table = Comfy::new();
         table.load_style(comfy_table::presets::NOTHING);
         let fold = self.style.terminal && !self.style.wide;
@@ -147,16 +103,16 @@ impl Table {
         if fold && !self.style.color {
             table.set_width(Comfy::new().width().unwrap_or(80));
         }
-        let header = self.columns.iter().map(|column| column.0);
+        let header = self.columns.iter().map(|column| column.name());
         table.set_header(pick(&keep, header));
         for row in &self.rows {
             let cells = row.iter().map(|value| self.cell(value));
             table.add_row(pick(&keep, cells));
         }
-        let sides = pick(&keep, self.columns.iter().map(|column| column.1));
-        for (column, side) in table.column_iter_mut().zip(sides) {
+        let sides = pick(&keep, self.columns.iter().map(|column| column.has(">")));
+        for (column, is_right) in table.column_iter_mut().zip(sides) {
             column.set_padding((0, 2));
-            if side == Side::Right {
+            if is_right {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
@@ -164,12 +120,13 @@ impl Table {
     }
 
     fn cell(&self, value: &Value) -> Cell {
-        let cell = Cell::new(escape(&value.text));
-        match value.tone {
+        let exact = value.exact.as_ref().filter(|_| self.style.wide);
+        let cell = Cell::new(escape(exact.unwrap_or(&value.text)));
+        match value.tone.unwrap_or(Tone::Neutral) {
             _ if !self.style.color => cell,
-            Tone::Plain => cell,
+            Tone::Neutral => cell,
             Tone::Good => cell.fg(Color::Green),
-            Tone::Busy => cell.fg(Color::Yellow),
+            Tone::Busy | Tone::Warning => cell.fg(Color::Yellow),
             Tone::Bad => cell.fg(Color::Red),
         }
     }
@@ -198,6 +155,35 @@ impl Fields {
         let line = |(name, value): &(&str, String)| format!("{name:width$}  {}\n", escape(value));
         self.lines.iter().map(line).collect()
     }
+}
+
+pub fn list<V: View>(style: Style, all: &[V]) -> String {
+    render(style, List::of(all, super::now_ms()))
+}
+
+pub fn render(style: Style, list: List) -> String {
+    let mut table = Table::new(style, &[]);
+    for row in list.rows {
+        let (columns, values) = row.0.into_iter().unzip();
+        table.columns = columns;
+        table.rows.push(values);
+    }
+    let footnotes = list.footnotes.iter().map(|it| escape(it) + "\n");
+    table.render_or(list.none) + &footnotes.collect::<String>()
+}
+
+/// One resource, and its parts below.
+pub fn details(style: Style, one: &impl View) -> String {
+    let parts = one.parts().map(|it| format!("\n{}", render(style, it)));
+    lines(one.details()) + &parts.unwrap_or_default()
+}
+
+pub fn lines(details: view::Fields) -> String {
+    let mut fields = Fields::default();
+    for (heading, value) in details.0.into_iter().filter(|it| !it.0.has("/")) {
+        fields.add(heading.name(), value.text);
+    }
+    fields.render()
 }
 
 fn pick<T>(keep: &[bool], all: impl Iterator<Item = T>) -> Vec<T> {

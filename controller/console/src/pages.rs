@@ -8,6 +8,7 @@ mod budget;
 mod choice;
 mod controller;
 mod firewall;
+mod gateway;
 mod group;
 mod health;
 mod host;
@@ -21,6 +22,7 @@ mod network;
 mod overview;
 mod price;
 mod project;
+mod route_table;
 mod snapshot;
 mod ssh_key;
 mod volume;
@@ -36,6 +38,7 @@ pub fn routes() -> Vec<Route> {
         budget::routes,
         controller::routes,
         firewall::routes,
+        gateway::routes,
         group::routes,
         health::routes,
         host::routes,
@@ -49,6 +52,7 @@ pub fn routes() -> Vec<Route> {
         overview::routes,
         price::routes,
         project::routes,
+        route_table::routes,
         snapshot::routes,
         ssh_key::routes,
         volume::routes,

@@ -21,6 +21,7 @@ use crate::visit::{Context, Visit, base_of};
 use crate::{Access, access, login};
 
 pub type Call<T> = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<T>> + Send + Sync>;
+type Varied<V, F> = fn(Visit, V) -> F;
 type Handler = Arc<dyn Fn(Visit, Parts) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 pub struct Route {
@@ -81,6 +82,24 @@ impl Route {
         S: Future<Output = Result<Done>> + Send + 'static,
     {
         Self::of_action(path, boxed(form), boxed(submit))
+    }
+
+    /// One of several actions that share their functions and differ in `variant`.
+    pub fn variant<V: Copy + Send + Sync + 'static, F, S>(
+        path: &'static str,
+        variant: V,
+        (form, submit): (Varied<V, F>, Varied<V, S>),
+    ) -> Self
+    where
+        F: Future<Output = Result<Form>> + Send + 'static,
+        S: Future<Output = Result<Done>> + Send + 'static,
+    {
+        let form = Arc::new(move |visit| form(visit, variant).boxed());
+        Self::of_action(
+            path,
+            form,
+            Arc::new(move |visit| submit(visit, variant).boxed()),
+        )
     }
 
     fn of_action(path: &'static str, form: Call<Form>, submit: Call<Done>) -> Self {

@@ -6,6 +6,7 @@ mod form;
 mod frame;
 mod page;
 mod part;
+mod resource;
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -14,9 +15,9 @@ use nube_client::error::{Error, Exit};
 
 pub use self::field::{Choice, Control, Field};
 pub use self::form::{Command, Filled, Form};
-pub use self::frame::respond;
+pub use self::frame::{place_of, respond};
 pub use self::page::{Button, Card, Page};
-pub use self::part::{Meter, Part, Table, Tile, Tone, Value};
+pub use self::part::{Meter, Part, Table, Tile, Tone, Value, class};
 use crate::login::Asked;
 use crate::visit::Visit;
 

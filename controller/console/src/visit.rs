@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
+use nube_proto::rpc::Paged;
 use nube_proto::v1::{AccessRole, WhoAmIResponse};
 
 use crate::Access;
@@ -123,6 +124,12 @@ impl Context {
             "/" if !self.base.is_empty() => self.base.clone(),
             _ => format!("{}{path}", self.base),
         }
+    }
+
+    /// The page of a list that the URL asks for.
+    pub async fn list<R: Paged>(&self, what: &str, mut request: R) -> Result<R::Response> {
+        request.set_page(PAGE_SIZE, self.get("page"));
+        self.client.call(what, request).await
     }
 
     /// This page with its filters, at another page token. `None` for an empty token.

@@ -374,6 +374,8 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::Backup(one) => Object::Backup(storage::backup(view, one)),
         Watched::Operation(one) => Object::Operation(storage::operation(view, one, sees_hosts)),
         Watched::Snapshot(one) => Object::Snapshot(snapshot(view, one)),
+        Watched::Gateway(one) => Object::Gateway(gateway(view, one)),
+        Watched::RouteTable(one) => Object::RouteTable(route_table(view, one)),
         Watched::LoadBalancer(one) => Object::LoadBalancer(load_balancer(view, one)),
     }
 }

@@ -10,6 +10,7 @@ use nube_types::{GatewayId, NetworkId, ProjectId};
 use crate::event::Note;
 use crate::reference::{OnDelete, Reference, Referrer};
 use crate::table::Record;
+use crate::watched::{Stamp, Watchable};
 use crate::{Kind, Network, Outcome, Refusal, State, label, network, project, resource};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -41,6 +42,17 @@ impl Record for Gateway {
             project: Some(self.project),
             name: self.id.to_string(),
         }
+    }
+}
+
+impl Watchable for Gateway {
+    fn id(&self) -> String {
+        self.id.to_string()
+    }
+
+    fn stamp(&self) -> Stamp {
+        let (project, revision) = (Some(self.project), self.revision);
+        Stamp { project, revision }
     }
 }
 

@@ -13,6 +13,7 @@ use nube_types::{GatewayId, NetworkId, ProjectId, RouteTableId, SubnetId};
 use crate::event::Note;
 use crate::reference::{OnDelete, Reference, Referrer};
 use crate::table::Record;
+use crate::watched::{Stamp, Watchable};
 use crate::{Kind, Network, Outcome, Refusal, State, gateway, label, network, resource, subnet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -67,6 +68,17 @@ impl Record for RouteTable {
             project: Some(self.project),
             name: self.id.to_string(),
         }
+    }
+}
+
+impl Watchable for RouteTable {
+    fn id(&self) -> String {
+        self.id.to_string()
+    }
+
+    fn stamp(&self) -> Stamp {
+        let (project, revision) = (Some(self.project), self.revision);
+        Stamp { project, revision }
     }
 }
 

@@ -121,7 +121,7 @@ kinds! {
 macro_rules! owner {
     (watched) => {
         fn owner(&self) -> Option<ProjectId> {
-            crate::Resource::project(self)
+            crate::watched::Watchable::stamp(self).project
         }
     };
 }
@@ -246,8 +246,8 @@ tables! {
     44: backup_schedules: BackupSchedule;
     45: operations: Operation, watched;
     46: ended_sessions: EndedSessions;
-    47: gateways: Gateway;
-    48: route_tables: RouteTable;
+    47: gateways: Gateway, watched;
+    48: route_tables: RouteTable, watched;
     49: overruns: Overrun;
     50: released: Released;
 }

@@ -5,6 +5,31 @@ use nube_types::ProjectId;
 use crate::event::Event;
 use crate::table::{Change, Listed};
 
+/// A record that watches report.
+pub trait Watchable {
+    fn id(&self) -> String;
+    fn stamp(&self) -> Stamp;
+}
+
+pub struct Stamp {
+    /// The owner; `None` for the cluster.
+    pub project: Option<ProjectId>,
+    /// Log index of the last change that is visible to users. Records are also written for internal
+    /// changes.
+    pub revision: u64,
+}
+
+impl<R: crate::Resource> Watchable for R {
+    fn id(&self) -> String {
+        self.key().to_string()
+    }
+
+    fn stamp(&self) -> Stamp {
+        let (project, revision) = (self.project(), self.revision());
+        Stamp { project, revision }
+    }
+}
+
 /// Generates [`Watched`] from the tables that are marked `watched`.
 macro_rules! watched {
     // The arms select a watched table, skip another one, and generate the code.
@@ -22,7 +47,7 @@ macro_rules! watched {
         }
 
         impl Watched {
-            pub const KINDS: &[$crate::Kind] = &[$(<$record as $crate::Resource>::KIND),*];
+            pub const KINDS: &[$crate::Kind] = &[$($crate::Kind::$record),*];
 
             pub(crate) fn decode(table: u8, bytes: &[u8]) -> Option<Self> {
                 match table {
@@ -39,34 +64,29 @@ macro_rules! watched {
                     $(.chain(state.$field.iter().cloned().map(|one| Self::$record(Box::new(one)))))*
             }
 
-            #[must_use]
             pub fn kind(&self) -> $crate::Kind {
                 match self {
-                    $(Self::$record(_) => <$record as $crate::Resource>::KIND,)*
+                    $(Self::$record(_) => $crate::Kind::$record,)*
                 }
             }
 
-            #[must_use]
+            pub fn project(&self) -> Option<nube_types::ProjectId> {
+                self.stamp().project
+            }
+
+            pub fn revision(&self) -> u64 {
+                self.stamp().revision
+            }
+
+            fn stamp(&self) -> $crate::watched::Stamp {
+                match self {
+                    $(Self::$record(one) => $crate::watched::Watchable::stamp(one.as_ref()),)*
+                }
+            }
+
             pub fn id(&self) -> String {
                 match self {
-                    $(Self::$record(one) => $crate::table::Record::key(one.as_ref()).to_string(),)*
-                }
-            }
-
-            /// The owner; `None` for the cluster.
-            #[must_use]
-            pub fn project(&self) -> Option<nube_types::ProjectId> {
-                match self {
-                    $(Self::$record(one) => $crate::Resource::project(one.as_ref()),)*
-                }
-            }
-
-            /// Log index of the last change that is visible to users. Records are also written for
-            /// internal changes.
-            #[must_use]
-            pub fn revision(&self) -> u64 {
-                match self {
-                    $(Self::$record(one) => $crate::Resource::revision(one.as_ref()),)*
+                    $(Self::$record(one) => $crate::watched::Watchable::id(one.as_ref()),)*
                 }
             }
         }

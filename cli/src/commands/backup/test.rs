@@ -1,6 +1,7 @@
 //! Tests of the `backup` commands.
 
 use clap::Parser;
+use nube_present::resource::backup::interval;
 
 use super::*;
 

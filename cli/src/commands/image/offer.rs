@@ -2,7 +2,7 @@
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{escape, or_dash};
+use nube_present::text::escape;
 use nube_proto::v1::{Image, SetImagePublicRequest, SetImageShareRequest};
 
 use crate::commands::App;
@@ -49,15 +49,4 @@ pub async fn set_share(
 /// Name and version, which shows the version that a plain name resolved to.
 fn title(image: &Image) -> String {
     escape(format!("{} {}", image.name, image.version).trim_end())
-}
-
-/// Short form for a table column: the image's owner, or who it is shared with.
-pub fn summary(image: &Image) -> String {
-    match (image.offered_by.as_str(), image.shared_with.as_slice()) {
-        ("", _) if image.public => "public".to_owned(),
-        ("", []) => or_dash(""),
-        ("", [one]) => format!("with {one}"),
-        ("", more) => format!("with {}", more.len()),
-        (owner, _) => format!("from {owner}"),
-    }
 }

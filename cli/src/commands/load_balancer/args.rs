@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use nube_present::load_balancer::parse_listener;
+use nube_present::resource::load_balancer::parse_listener;
 use nube_proto::v1::Listener;
 use nube_types::{Labels, label};
 

@@ -1,9 +1,10 @@
 //! Tests of network tables, the tree and the SVG diagram.
 
 use nube_present::network_map::{picture, tree};
-use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, NetworkMap, Subnet};
+use nube_proto::v1::{MappedLoadBalancer, MappedNetwork, MappedPort, Network, NetworkMap, Subnet};
 
-use super::*;
+use crate::golden::details;
+use crate::output::table::{Style, list};
 
 fn network(name: &str, internet_gateway: bool) -> Network {
     Network {
@@ -67,7 +68,7 @@ fn sample() -> NetworkMap {
 #[test]
 fn networks_are_golden() {
     let all = [network("default", true), network("island", false)];
-    let text = table(Style::default(), &all) + "\n" + &details(Style::default(), &all[0]);
+    let text = list(Style::default(), &all) + "\n" + &details(&all[0]);
     crate::golden::check_narrow("network", &text);
 }
 

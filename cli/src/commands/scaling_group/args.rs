@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use nube_present::scaling_group::{parse_target, parse_time};
+use nube_present::resource::scaling_group::{parse_target, parse_time};
 
 use crate::args::{Confirm, parse_seconds};
 use crate::commands::instance::args::Template;

@@ -1,8 +1,10 @@
 //! Golden texts of scaling groups and their members.
 
-use nube_proto::v1::{ScalingMemberState, ScalingTemplate};
+use nube_proto::v1::{ScalingGroupMember, ScalingMemberState, ScalingTemplate};
 
 use super::*;
+use crate::golden::{details, list_at};
+use crate::output::table::{Style, list};
 
 const NOW_MS: u64 = 1_790_000_000_000;
 
@@ -55,8 +57,8 @@ fn groups_are_golden() {
         ..web()
     };
     let text = [
-        table(Style::default(), &[]),
-        table(Style::default(), &[web(), blocked.clone()]),
+        list::<ScalingGroup>(Style::default(), &[]),
+        list(Style::default(), &[web(), blocked.clone()]),
         details(&web()),
         details(&blocked),
     ];
@@ -82,8 +84,8 @@ fn members_are_golden() {
         member(5, ScalingMemberState::Leaving, ""),
     ];
     let text = [
-        members(Style::default(), &[], NOW_MS),
-        members(Style::default(), &all, NOW_MS),
+        list_at::<ScalingGroupMember>(Style::default(), &[], NOW_MS),
+        list_at(Style::default(), &all, NOW_MS),
     ];
     crate::golden::check_narrow("scaling_group_members", &text.join("\n"));
 }

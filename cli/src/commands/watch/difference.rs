@@ -36,15 +36,13 @@ impl Known {
             return Seen {
                 name: was.map(|(name, _)| name).unwrap_or_default(),
                 what: "removed".to_owned(),
-                tone: Tone::Plain,
+                tone: Tone::Neutral,
             };
         };
         let fields = fields(change);
-        let (name, summary, tone) = summary(object).unwrap_or_else(|| {
-            let name = fields.get("name").and_then(Json::as_str);
-            let name = name.unwrap_or_default().to_owned();
-            (name, String::new(), Tone::Plain)
-        });
+        let (name, summary) = nube_present::resource::summary(object);
+        let (name, tone) = (name.to_owned(), summary.tone.unwrap_or(Tone::Neutral));
+        let summary = summary.text;
         if let Object::Event(_) = object {
             // Events never change, so they need not be stored.
             let what = summary;
@@ -61,87 +59,6 @@ impl Known {
             (None, false) => summary,
         };
         Seen { name, what, tone }
-    }
-}
-
-/// Name, current state and tone. `None` for kinds that have no state worth showing.
-fn summary(object: &Object) -> Option<(String, String, Tone)> {
-    Some(match object {
-        Object::Instance(one) => instance(one),
-        Object::Node(one) => {
-            let state = enum_word(one.state().as_str_name(), "NODE_STATE");
-            let drained = if one.drained { ", drained" } else { "" };
-            let tone = match one.state() {
-                NodeState::Ready if one.drained => Tone::Busy,
-                NodeState::Ready => Tone::Good,
-                _ => Tone::Bad,
-            };
-            (one.name.clone(), state + drained, tone)
-        }
-        Object::Image(one) => (one.name.clone(), one.version.clone(), Tone::Plain),
-        Object::SshKey(one) => (one.name.clone(), one.algorithm.clone(), Tone::Plain),
-        Object::Subnet(one) => (one.name.clone(), one.cidr.clone(), Tone::Plain),
-        Object::SecurityGroup(one) => {
-            let rules = format!("{} rules", one.rules.len());
-            (one.name.clone(), rules, Tone::Plain)
-        }
-        Object::Address(one) => {
-            let what = match one.target_name.as_str() {
-                "" => one.address.clone(),
-                target => format!("{} to {target}", one.address),
-            };
-            (one.name.clone(), what, Tone::Plain)
-        }
-        Object::LoadBalancer(one) => {
-            let healthy = one.targets.iter().filter(|t| t.state == "healthy").count();
-            let what = format!("{healthy} of {} targets healthy", one.targets.len());
-            (one.name.clone(), what, Tone::Plain)
-        }
-        Object::ScalingGroup(one) => {
-            let what = format!("{} of {} members healthy", one.healthy, one.desired);
-            (one.name.clone(), what, Tone::Plain)
-        }
-        Object::Snapshot(one) => {
-            let whose = format!("of {}", one.instance_name);
-            (one.name.clone(), whose, Tone::Plain)
-        }
-        Object::Volume(one) => {
-            let what = enum_word(one.state().as_str_name(), "VOLUME_STATE");
-            (one.name.clone(), what, Tone::Plain)
-        }
-        Object::Operation(one) => (
-            one.resource_name.clone(),
-            nube_present::operation::summary(one),
-            operation::tone(one),
-        ),
-        Object::AccessKey(one) => {
-            let whose = format!("of {}", one.principal_name);
-            (one.id.clone(), whose, Tone::Plain)
-        }
-        Object::Event(one) => (one.resource_name.clone(), event(one), Tone::Plain),
-        _ => return None,
-    })
-}
-
-fn instance(one: &Instance) -> (String, String, Tone) {
-    let state = enum_word(one.state().as_str_name(), "INSTANCE_STATE");
-    let tone = match one.state() {
-        InstanceState::Running => Tone::Good,
-        InstanceState::Failed => Tone::Bad,
-        InstanceState::Stopped | InstanceState::Deleted => Tone::Plain,
-        _ => Tone::Busy,
-    };
-    let place = match one.node_name.as_str() {
-        "" => String::new(),
-        node => format!(" on {node}"),
-    };
-    (one.name.clone(), state + &place, tone)
-}
-
-fn event(one: &Event) -> String {
-    match one.detail.as_str() {
-        "" => format!("{} by {}", one.action, one.actor),
-        detail => format!("{} by {}: {detail}", one.action, one.actor),
     }
 }
 

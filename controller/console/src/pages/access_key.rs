@@ -2,7 +2,8 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_present::expiry::parse_ttl;
-use nube_present::text::{role, scope};
+use nube_present::text::role;
+use nube_present::view::View;
 use nube_proto::v1::{
     AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
 };
@@ -10,10 +11,8 @@ use nube_proto::v1::{
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
-use crate::view::{
-    Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone, Value,
-};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
 
 const PATH: &str = "/access-keys";
 const ROLES: [(AccessRole, &str); 4] = [
@@ -34,39 +33,24 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-fn expires(key: &AccessKey) -> Value {
-    let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-    match key.expires_at_ms {
-        _ if key.asleep => Value::badge("suspended", Tone::Bad),
-        0 => "Never".into(),
-        at if at <= now_ms => Value::badge("expired", Tone::Bad).detail(Value::time(at).text),
-        at => Value::time(at),
-    }
-}
-
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListAccessKeysRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-    };
-    let list = visit.client.call("list access keys", request).await?;
-    let row = |key: &AccessKey| {
+    let request = ListAccessKeysRequest::default();
+    let list = visit.list("list access keys", request).await?;
+    let delete = |key: &AccessKey| {
         let is_own = key.id == visit.who.access_key_id;
-        let delete = Button::new("Delete", format!("{PATH}/{}/delete", segment(&key.id)));
-        vec![
-            Value::code(&key.id).detail(if is_own { "This login" } else { "" }),
-            Value::from(&key.principal_name),
-            Value::from(role(key.role())).detail(scope(key)),
-            Value::time(key.created_at_ms),
-            expires(key),
-            Value::buttons([delete]),
-        ]
+        let label = if is_own {
+            "Delete this login's key"
+        } else {
+            "Delete"
+        };
+        [Button::new(
+            label,
+            format!("{PATH}/{}/delete", segment(&key.id)),
+        )]
     };
     let create = Button::new("Create a key", "/access-keys/create").primary();
     let next = "Create a key for each program or person, so that you can revoke one at a time.";
-    let headings = ["Key", "Owner", "Role", "Created", "Expires", "Actions"];
-    let table = Table::new("Access keys", &headings)
-        .rows(list.access_keys.iter().map(row))
+    let table = Table::with_actions("Access keys", &list.access_keys, delete)
         .paged(&visit, &list.next_page_token)
         .or(Part::empty(
             "No access keys yet",
@@ -102,12 +86,7 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
     Card::new("Access key")
         .with(Part::note(Tone::Warning, warning))
         .with(Part::code("Token", token))
-        .with(Part::facts([
-            ("Key", Value::code(&key.id)),
-            ("Owner", Value::from(&key.principal_name)),
-            ("Role", Value::from(role(key.role())).detail(scope(key))),
-            ("Expires", expires(key)),
-        ]))
+        .with(key.details())
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {

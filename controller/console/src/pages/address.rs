@@ -1,7 +1,6 @@
 //! Public addresses: list, allocate, associate, disassociate and release.
 
 use nube_client::error::Result;
-use nube_present::text::money;
 use nube_proto::v1::{
     Address, AllocateAddressRequest, AssociateAddressRequest, DisassociateAddressRequest,
     GetAddressRequest, ListAddressesRequest, ReleaseAddressRequest,
@@ -10,8 +9,8 @@ use nube_proto::v1::{
 use super::{choice, label, price};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
 
 const LIST: &str = "/addresses";
 
@@ -37,28 +36,20 @@ async fn get(visit: &Visit) -> Result<Address> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListAddressesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list addresses", request).await?;
+    let request = ListAddressesRequest::default();
+    let list = visit.list("list addresses", request).await?;
     let allocate = visit
         .button(Role::Member, "Allocate an address", "/addresses/create")
         .primary();
     let next =
         "Allocate an address, so that the internet can reach an instance or a load balancer.";
-    let table = Table::new(
-        "Addresses",
-        &["Address", "Target", "Labels", ">Per hour", "Actions"],
-    )
-    .rows(list.addresses.iter().map(|it| row(&visit, it)))
-    .paged(&visit, &list.next_page_token)
-    .or(Part::empty(
-        "No addresses yet",
-        next,
-        Some(allocate.clone()),
-    ));
+    let table = Table::with_actions("Addresses", &list.addresses, |it| actions(&visit, it))
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty(
+            "No addresses yet",
+            next,
+            Some(allocate.clone()),
+        ));
     Ok(Page::new("Addresses")
         .summary("Public IPv4 addresses. Each is billed until you release it.")
         .button(allocate)
@@ -67,40 +58,21 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["address", "instance", "load_balancer"]))
 }
 
-fn row(visit: &Visit, held: &Address) -> Vec<Value> {
+fn actions(visit: &Visit, held: &Address) -> Vec<Button> {
     let button =
         |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", held.id));
-    let link = |list, id| Value::link(&held.target_name, format!("{list}/{id}"));
-    let disassociate = button("Disassociate", "disassociate");
-    let (target, mut buttons) = match (held.instance_id.as_str(), held.load_balancer_id.as_str()) {
-        ("", "") => (
-            Value::badge("unused", Tone::Neutral),
-            vec![
-                button("Associate", "associate"),
-                button("Release", "release"),
-            ],
-        ),
-        ("", id) => (
-            link("/load-balancers", id).detail("load balancer"),
-            vec![disassociate.disabled_if(true, "A load balancer listens on it")],
-        ),
-        (id, _) if held.ephemeral => (
-            link("/instances", id).detail("ephemeral: released with this instance"),
-            vec![button("Release", "release")],
-        ),
-        (id, _) => (
-            link("/instances", id).detail("instance"),
-            vec![button("Move", "associate?move=1"), disassociate],
-        ),
+    let (disassociate, release) = (
+        button("Disassociate", "disassociate"),
+        button("Release", "release"),
+    );
+    let mut buttons = match (held.instance_id.as_str(), held.load_balancer_id.as_str()) {
+        ("", "") => vec![button("Associate", "associate"), release],
+        ("", _) => vec![disassociate.disabled_if(true, "A load balancer listens on it")],
+        _ if held.ephemeral => vec![release],
+        _ => vec![button("Move", "associate?move=1"), disassociate],
     };
     buttons.push(label::button(visit, "address", &held.id));
-    vec![
-        Value::code(&held.address).detail(&held.name),
-        target,
-        Value::labels(&held.labels),
-        format!("{} {}", money(held.price_nanos_per_hour, 4), held.currency).into(),
-        Value::buttons(buttons),
-    ]
+    buttons
 }
 
 async fn form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {

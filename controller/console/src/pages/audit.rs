@@ -6,7 +6,7 @@ use nube_proto::v1::{Event, ListEventsRequest};
 use crate::route::Route;
 use crate::values::with_query;
 use crate::view::{Card, Choice, Command, Field, Page, Part, Table, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![Route::page("/audit", list)]
@@ -44,13 +44,12 @@ async fn list(visit: Visit) -> Result<Page> {
         command = command.argument(&resource);
     }
     let request = ListEventsRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
         resource,
         actor: visit.get("actor"),
         all_projects,
+        ..Default::default()
     };
-    let list = visit.client.call("list events", request).await?;
+    let list = visit.list("list events", request).await?;
     let scopes = [
         Choice::new("", "This project"),
         Choice::new("1", "All projects and the cluster"),

@@ -3,7 +3,7 @@
 use nube_client::error::{Error, Exit, Result};
 use nube_present::health::Verdict;
 use nube_present::health::cluster::{Standing, best_view, known_margin, standing};
-use nube_present::node::controller_role;
+use nube_present::resource::node::controller_role;
 use nube_present::text::capitalized;
 use nube_proto::v1::{Cluster, GetClusterRequest, Member};
 use nube_report::survey;

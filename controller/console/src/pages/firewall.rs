@@ -3,16 +3,14 @@
 mod action;
 
 use nube_client::error::Result;
-use nube_present::security_group::{is_default, ports, protocol};
-use nube_proto::v1::{
-    Instance, ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection,
-};
+use nube_present::resource::security_group::is_default;
+use nube_proto::v1::{ListSecurityGroupsRequest, SecurityGroup, SecurityRule, TrafficDirection};
 
-use super::{choice, instance, label};
+use super::{choice, label};
 use crate::route::Route;
 use crate::values::with_query;
-use crate::view::{Button, Card, Command, Page, Part, Table, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Command, Page, Part, Table};
+use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -35,16 +33,6 @@ fn button(visit: &Visit, group: &SecurityGroup, label: &str, verb: &str) -> Butt
     visit.button(Role::Member, label, format!("{}/{verb}", path(group)))
 }
 
-fn rules_of(
-    group: &SecurityGroup,
-    direction: TrafficDirection,
-) -> impl Iterator<Item = &SecurityRule> {
-    group
-        .rules
-        .iter()
-        .filter(move |it| it.direction() == direction)
-}
-
 /// Rules refer to groups by id, so their names come from this list.
 async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     let request = ListSecurityGroupsRequest {
@@ -55,61 +43,32 @@ async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     Ok(list.security_groups)
 }
 
-fn peer(rule: &SecurityRule, groups: &[SecurityGroup]) -> Value {
-    match rule.cidr.as_str() {
-        "" => {
-            let found = groups.iter().find(|it| it.id == rule.group);
-            let name = found.map_or(&rule.group, |it| &it.name);
-            Value::from(name).detail("instances with this security group")
+/// The group's rules, with the names of groups instead of their ids.
+fn named_rules(group: &SecurityGroup, groups: &[SecurityGroup]) -> Vec<SecurityRule> {
+    let mut rules = group.rules.clone();
+    for rule in &mut rules {
+        if let Some(found) = groups.iter().find(|it| it.id == rule.group) {
+            rule.group.clone_from(&found.name);
         }
-        range @ "0.0.0.0/0" => Value::code(range).detail("any IPv4 address"),
-        range @ "::/0" => Value::code(range).detail("any IPv6 address"),
-        range => Value::code(range),
     }
+    rules
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListSecurityGroupsRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list security groups", request).await?;
-    let row = |group: &SecurityGroup| {
-        let role = if is_default(group) {
-            "for instances without another group"
-        } else {
-            ""
-        };
-        vec![
-            Value::link(&group.name, path(group)).detail(role),
-            rules_of(group, TrafficDirection::Ingress).count().into(),
-            rules_of(group, TrafficDirection::Egress).count().into(),
-            group.instances.into(),
-            Value::buttons([button(&visit, group, "Add a rule", "rules/add")]),
-        ]
-    };
+    let request = ListSecurityGroupsRequest::default();
+    let list = visit.list("list security groups", request).await?;
+    let add = |it: &SecurityGroup| [button(&visit, it, "Add a rule", "rules/add")];
     let create = visit
         .button(Role::Member, "Create a group", "/firewall/create")
         .primary();
     let next = "Create a group, add rules, and apply it to instances.";
-    let table = Table::new(
-        "Security groups",
-        &[
-            "Security group",
-            ">Inbound rules",
-            ">Outbound rules",
-            ">Instances",
-            "Actions",
-        ],
-    )
-    .rows(list.security_groups.iter().map(row))
-    .paged(&visit, &list.next_page_token)
-    .or(Part::empty(
-        "No security groups",
-        next,
-        Some(create.clone()),
-    ));
+    let table = Table::with_actions("Security groups", &list.security_groups, add)
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty(
+            "No security groups",
+            next,
+            Some(create.clone()),
+        ));
     Ok(Page::new("Firewall")
         .summary(
             "Security groups allow traffic to and from instances. All other traffic is dropped.",
@@ -126,19 +85,6 @@ async fn show(visit: Visit) -> Result<Page> {
     let delete = button(&visit, &group, "Delete", "delete")
         .disabled_if(is_default(&group), "The default group cannot be deleted")
         .disabled_if(group.instances > 0, "Remove it from its instances first");
-    let network = match group.network_id.as_str() {
-        "" => Value::from("any"),
-        id => Value::link(id, format!("/networks/{id}")),
-    };
-    let details = Card::new("Details")
-        .button(label::button(&visit, "security_group", &group.id))
-        .with(Part::facts([
-            ("Description", group.description.as_str().into()),
-            ("Network", network),
-            ("Labels", Value::labels(&group.labels)),
-            ("Created", Value::time(group.created_at_ms)),
-            ("Id", Value::code(&group.id)),
-        ]));
     Ok(Page::new(&group.name)
         .summary("Replies to allowed traffic pass. Changes reach running instances at once.")
         .parent("Firewall", "/firewall")
@@ -146,7 +92,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .card(rules(&visit, &group, &groups, TrafficDirection::Ingress))
         .card(rules(&visit, &group, &groups, TrafficDirection::Egress))
         .card(instances(&visit, &group).await?)
-        .card(details)
+        .card(label::details(&visit, "security_group", &group.id, &group))
         .command(Command::new("security-group show").argument(&group.name))
         .watch(&["security_group", "instance"]))
 }
@@ -157,23 +103,26 @@ fn rules(
     groups: &[SecurityGroup],
     direction: TrafficDirection,
 ) -> Card {
-    let (title, other_end, word) = match direction {
-        TrafficDirection::Egress => ("Outbound rules", "To", "outbound"),
-        _ => ("Inbound rules", "From", "inbound"),
+    let (title, word) = match direction {
+        TrafficDirection::Egress => ("Outbound rules", "outbound"),
+        _ => ("Inbound rules", "inbound"),
     };
-    let row = |rule: &SecurityRule| {
-        let remove = button(visit, group, "Remove", &format!("rules/{}/remove", rule.id));
-        vec![
-            Value::from(protocol(rule)).detail(&rule.description),
-            ports(rule).into(),
-            peer(rule, groups),
-            Value::buttons([remove]),
-        ]
+    let mut rules = named_rules(group, groups);
+    rules.retain(|it| it.direction() == direction);
+    let remove = |it: &SecurityRule| {
+        [button(
+            visit,
+            group,
+            "Remove",
+            &format!("rules/{}/remove", it.id),
+        )]
     };
     let next = format!("This group allows no {word} traffic. Add a rule to allow some.");
-    let table = Table::new(title, &["Protocol", "Ports", other_end, "Actions"])
-        .rows(rules_of(group, direction).map(row))
-        .or(Part::empty(format!("No {word} rules"), next, None));
+    let table = Table::with_actions(title, &rules, remove).or(Part::empty(
+        format!("No {word} rules"),
+        next,
+        None,
+    ));
     let add = button(
         visit,
         group,
@@ -187,20 +136,12 @@ fn rules(
 async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
     let mut found = choice::first_instances(visit).await?.instances;
     found.retain(|it| it.security_groups.contains(&group.name));
-    let row = |it: &Instance| {
+    let table = Table::with_actions("Instances", &found, |it| {
         let remove = with_query("remove", [("instance", it.name.as_str())]);
         let is_last = is_default(group) && it.security_groups.len() == 1;
-        let remove = button(visit, group, "Remove", &remove)
-            .disabled_if(is_last, "Apply another group to it first");
-        vec![
-            Value::link(&it.name, format!("/instances/{}", it.id)),
-            instance::state(it),
-            Value::code(&it.private_ip),
-            Value::buttons([remove]),
-        ]
-    };
-    let table = Table::new("Instances", &["Name", "State", "Address", "Actions"])
-        .rows(found.iter().map(row));
+        [button(visit, group, "Remove", &remove)
+            .disabled_if(is_last, "Apply another group to it first")]
+    });
     let card = Card::new("Instances").button(button(visit, group, "Apply to an instance", "apply"));
     if found.len() < group.instances as usize {
         let text = format!(

@@ -2,12 +2,13 @@
 
 use nube_client::error::Result;
 use nube_present::health::Check;
+use nube_present::resource::{node, operation};
 use nube_present::text::{amount_mib, plural};
-use nube_present::{node, operation};
+use nube_present::view::View;
 use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, EvacuateNodeRequest, GetNodeRequest, ListNodesRequest,
-    ListOperationsRequest, Node, Operation,
+    ListOperationsRequest, Node,
 };
 
 use super::{audit, health};
@@ -17,7 +18,7 @@ use crate::values::segment;
 use crate::view::{
     Button, Card, Choice, Command, Control, Field, Form, Meter, Page, Part, Table, Value,
 };
-use crate::visit::{PAGE_SIZE, Visit, base_of};
+use crate::visit::{PAGE_SIZE, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -32,20 +33,11 @@ fn path(id: &str) -> String {
     format!("/hosts/{}", segment(id))
 }
 
-fn state(host: &Node) -> Value {
-    let (text, verdict) = node::state(host);
-    Value::badge(text, health::tone(verdict))
-}
-
 fn drain_button(host: &Node) -> Button {
     match host.drained {
         true => Button::new("Undrain", path(&host.id) + "/undrain"),
         false => Button::new("Drain", path(&host.id) + "/drain"),
     }
-}
-
-fn size_of_total(used_mib: u64, total_mib: u64) -> Value {
-    format!("{} of {}", amount_mib(used_mib), amount_mib(total_mib)).into()
 }
 
 fn capacity(hosts: &[Node]) -> Part {
@@ -81,40 +73,10 @@ fn capacity(hosts: &[Node]) -> Part {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListNodesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-    };
-    let list = visit.client.call("list nodes", request).await?;
-    let row = |host: &Node| {
-        let problems = match host.problems.len() {
-            0 => String::new(),
-            count => plural(count, "problem"),
-        };
-        vec![
-            Value::link(&host.name, path(&host.id)).detail(&host.zone),
-            state(host).detail(problems),
-            Value::from(host.accelerator.to_uppercase()),
-            host.instances.into(),
-            format!("{} of {}", host.vcpus_used, node::vcpus_max(host)).into(),
-            size_of_total(host.memory_mib_used, host.memory_mib_total),
-            size_of_total(host.disk_mib_used, host.disk_mib_total),
-            Value::buttons([drain_button(host)]),
-        ]
-    };
-    let headings = [
-        "Name",
-        "State",
-        "Accelerator",
-        ">Instances",
-        ">vCPUs",
-        ">Memory",
-        ">Disk",
-        "Actions",
-    ];
+    let request = ListNodesRequest::default();
+    let list = visit.list("list nodes", request).await?;
     let next = "Run `cloudctl node add NAME`, which prints the command that joins a host.";
-    let table = Table::new("Hosts", &headings)
-        .rows(list.nodes.iter().map(row))
+    let table = Table::with_actions("Hosts", &list.nodes, |it| [drain_button(it)])
         .paged(&visit, &list.next_page_token)
         .or(Part::empty("No hosts yet", next, None));
     let mut page = Page::new("Hosts").summary("The hosts that run instances.");
@@ -148,7 +110,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let problems: Vec<Check> = host.problems.iter().map(problem).collect();
     let page = Page::new(&host.name)
         .parent("Hosts", "/hosts")
-        .status(state(&host))
+        .status(Value::of(node::status(&host)))
         .button(Button::new("Events", audit::cluster_path(&host.id)))
         .button(evacuate)
         .button(drain_button(&host));
@@ -158,15 +120,8 @@ async fn show(visit: Visit) -> Result<Page> {
     if !moves.rows.is_empty() {
         page = page.card(Card::new("Latest moves from this host").with(moves));
     }
-    let details = node::details(&host).into_iter();
-    let details = details.filter(|it| match it.0 {
-        "name" | "problem" | "memory" | "revision" => false,
-        // The meter does not show the overcommit.
-        "disk" => host.disk_overcommit_percent > 100,
-        _ => true,
-    });
     Ok(page
-        .card(Card::new("Details").with(Part::details(details)))
+        .card(Card::new("Details").with(host.details()))
         .command(Command::new("node show").argument(&host.name))
         .watch_cluster(&["node", "operation"])
         .every(15))
@@ -184,16 +139,8 @@ async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
         .operations;
     all.retain(|it| it.source_node_name == host.name);
     all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
-    let row = |it: &Operation| {
-        vec![
-            Value::from(&it.resource_name).detail(&it.resource_id),
-            Value::link(&it.project_id, base_of(&it.project_id)),
-            Value::from(operation::summary(it)).detail(&it.problem),
-            Value::time(it.created_at_ms),
-        ]
-    };
-    let table = Table::new("Moves", &["Resource", "Project", "Progress", "Requested"]);
-    Ok(table.rows(all.iter().take(PAGE_SIZE as usize).map(row)))
+    all.truncate(PAGE_SIZE as usize);
+    Ok(Table::of("Moves", &all))
 }
 
 /// Whether to evacuate, and whether to stop VMs for it.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use nube_client::error::Result;
-use nube_present::image::{boot, consistency, sharing};
-use nube_present::text::{amount, amount_mib, mib};
+use nube_present::resource::image::boot;
+use nube_present::view::View;
 use nube_proto::v1::{
     DeleteImageRequest, DiskFormat, GetImageRequest, Image, ListImagesRequest,
     SetImagePublicRequest, SetImageShareRequest,
@@ -15,7 +15,7 @@ use crate::action::Done;
 use crate::route::Route;
 use crate::values::{segment, with_query};
 use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::visit::{Role, Visit};
 
 const FOREIGN: &str = "It belongs to another project";
 
@@ -24,26 +24,10 @@ pub fn routes() -> Vec<Route> {
         Route::page("/images", list),
         Route::page("/images/{id}", show),
         Route::action("/images/{id}/delete", delete_form, delete),
-        Route::action(
-            "/images/{id}/share",
-            |it| share_form(it, true),
-            |it| share(it, true),
-        ),
-        Route::action(
-            "/images/{id}/unshare",
-            |it| share_form(it, false),
-            |it| share(it, false),
-        ),
-        Route::action(
-            "/images/{id}/publish",
-            |it| publish_form(it, true),
-            |it| publish(it, true),
-        ),
-        Route::action(
-            "/images/{id}/unpublish",
-            |it| publish_form(it, false),
-            |it| publish(it, false),
-        ),
+        Route::variant("/images/{id}/share", true, (share_form, share)),
+        Route::variant("/images/{id}/unshare", false, (share_form, share)),
+        Route::variant("/images/{id}/publish", true, (publish_form, publish)),
+        Route::variant("/images/{id}/unpublish", false, (publish_form, publish)),
     ]
 }
 
@@ -105,47 +89,15 @@ fn path(image: &Image, rest: &str) -> String {
     format!("/images/{}{rest}", segment(&image.id))
 }
 
-/// Only the owner pays for the storage. An image for clones or a snapshot has no price of its own.
-fn stored(image: &Image, currency: &str) -> Value {
-    let size = Value::from(amount_mib(image.stored_mib));
-    let price = amount(image.price_nanos_per_month);
-    match image.offered_by.is_empty() && image.clones_of.is_empty() {
-        true => size.detail(format!("{price} {currency} per month")),
-        false => size,
-    }
-}
-
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListImagesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let mut list = visit.client.call("list images", request).await?;
+    let request = ListImagesRequest::default();
+    let mut list = visit.list("list images", request).await?;
     list.images.sort_by_cached_key(title);
     let currency = launch::prices(&visit).await?.currency;
-    let row = |it: &Image| {
-        let purpose = if it.clones_of.is_empty() {
-            ""
-        } else {
-            "holds a snapshot or clones"
-        };
-        vec![
-            Value::link(&it.name, path(it, "")).detail(&it.version),
-            Value::from(kind(it)).detail(purpose),
-            sharing(it).into(),
-            stored(it, &currency),
-            Value::time(it.created_at_ms),
-            Value::buttons([launch::button(&visit, "Launch", &it.id)]),
-        ]
-    };
-    let table = Table::new(
-        "Images",
-        &["Name", "Kind", "Shared", ">Stored", "Created", "Actions"],
-    )
-    .rows(list.images.iter().map(row))
-    .paged(&visit, &list.next_page_token)
-    .or(none());
+    let launch = |it: &Image| [launch::button(&visit, "Launch", &it.id)];
+    let table = Table::with_actions("Images", &list.images, launch)
+        .paged(&visit, &list.next_page_token)
+        .or(none());
     let how = "The command line converts and uploads a disk, an exported VM, an installer or a \
                container image. The source is a file, a URL, or a name such as `docker://nginx`.";
     let import = Card::new("Import an image")
@@ -154,7 +106,9 @@ async fn list(visit: Visit) -> Result<Page> {
             Command::new("image import").argument("SOURCE"),
         ));
     Ok(Page::new("Images")
-        .summary("What instances boot from: your own images, and those that are shared with you.")
+        .summary(format!(
+            "What instances boot from, including shared images. Prices are in {currency}."
+        ))
         .card(Card::untitled().with(table))
         .card(import)
         .command(Command::new("image list"))
@@ -163,40 +117,14 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let it = get(&visit, &visit.parameter("id")).await?;
-    let currency = launch::prices(&visit).await?.currency;
     let is_foreign = !it.offered_by.is_empty();
-    let least = format!(
-        "{} memory, {} disk",
-        mib(it.memory_mib_min),
-        mib(it.disk_mib_min)
-    );
-    let digest = it.disk.as_ref().map_or("", |disk| &disk.sha256);
-    let facts = Part::facts([
-        ("Kind", kind(&it).into()),
-        (
-            "Boot",
-            if kind(&it) == "VM" { boot(&it) } else { "" }.into(),
-        ),
-        ("Hardware", nube_present::hardware::line(it.hardware).into()),
-        ("Architecture", Value::from(&it.architecture)),
-        ("Login user", Value::code(&it.user)),
-        ("Needs at least", least.into()),
-        ("Listens on", it.exposed_ports.join(", ").into()),
-        ("Copy", consistency(it.disk_use()).into()),
-        ("Stored", stored(&it, &currency)),
-        ("Shared", sharing(&it).into()),
-        ("Labels", Value::labels(&it.labels)),
-        ("Created", Value::time(it.created_at_ms)),
-        ("SHA-256", Value::code(digest)),
-        ("Id", Value::code(&it.id)),
-    ]);
     let labels = label::button(&visit, "image", &it.id).disabled_if(is_foreign, FOREIGN);
     let delete = visit.button(Role::Member, "Delete", path(&it, "/delete"));
     let page = Page::new(title(&it))
         .parent("Images", "/images")
         .button(launch::button(&visit, "Launch", &it.id).primary())
         .button(delete.danger().disabled_if(is_foreign, FOREIGN))
-        .card(Card::new("Image").button(labels).with(facts))
+        .card(Card::new("Image").button(labels).with(it.details()))
         .command(Command::new("image show").argument(&it.id))
         .watch(&["image"]);
     Ok(if is_foreign {

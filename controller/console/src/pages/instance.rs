@@ -8,8 +8,7 @@ mod power;
 
 use nube_client::error::Result;
 use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
-use nube_present::instance::is_paused;
-use nube_present::text::{enum_word, kind_word, mib, money};
+use nube_present::resource::instance::{state, word};
 use nube_proto::v1::{
     DesiredState, GetInstanceRequest, Instance, InstanceKind, InstanceState, ListInstancesRequest,
 };
@@ -18,8 +17,8 @@ use super::launch;
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
-use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
+use crate::visit::{Role, Visit};
 
 const PROTECTED: &str = "It is protected; edit it first";
 const STATES: [InstanceState; 8] = [
@@ -42,26 +41,10 @@ pub fn routes() -> Vec<Route> {
         Route::page("/instances/{id}/timeline", activity::timeline),
         Route::page("/instances/{id}/log", activity::log),
         Route::page("/instances/{id}/terminal", activity::terminal),
-        Route::action(
-            "/instances/{id}/start",
-            |it| form(it, Start),
-            |it| submit(it, Start),
-        ),
-        Route::action(
-            "/instances/{id}/stop",
-            |it| form(it, Stop),
-            |it| submit(it, Stop),
-        ),
-        Route::action(
-            "/instances/{id}/reboot",
-            |it| form(it, Reboot),
-            |it| submit(it, Reboot),
-        ),
-        Route::action(
-            "/instances/{id}/delete",
-            |it| form(it, Delete),
-            |it| submit(it, Delete),
-        ),
+        Route::variant("/instances/{id}/start", Start, (form, submit)),
+        Route::variant("/instances/{id}/stop", Stop, (form, submit)),
+        Route::variant("/instances/{id}/reboot", Reboot, (form, submit)),
+        Route::variant("/instances/{id}/delete", Delete, (form, submit)),
         Route::action(
             "/instances/{id}/resize",
             change::resize_form,
@@ -94,20 +77,6 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-pub fn state(instance: &Instance) -> Value {
-    let badge = |tone| Value::badge(word(instance.state()), tone);
-    match instance.state() {
-        _ if is_paused(instance) => Value::badge("paused", Tone::Bad),
-        InstanceState::Running if !instance.node_reachable => {
-            badge(Tone::Warning).detail("unconfirmed: its host is unreachable")
-        }
-        InstanceState::Running => badge(Tone::Good),
-        InstanceState::Failed => badge(Tone::Bad),
-        InstanceState::Stopped | InstanceState::Deleted => badge(Tone::Neutral),
-        _ => badge(Tone::Busy),
-    }
-}
-
 pub fn is_container(instance: &Instance) -> bool {
     matches!(
         instance.kind(),
@@ -118,17 +87,6 @@ pub fn is_container(instance: &Instance) -> bool {
 /// Leads to the instance's page. Its name ends the notice.
 pub fn done(instance: &Instance, notice: &str) -> Done {
     Done::go(path(instance, ""), format!("{notice} `{}`.", instance.name))
-}
-
-fn word(state: InstanceState) -> String {
-    enum_word(state.as_str_name(), "INSTANCE_STATE")
-}
-
-fn kind(instance: &Instance) -> String {
-    match instance.kind() {
-        InstanceKind::Machine => "VM".to_owned(),
-        other => kind_word(other),
-    }
 }
 
 fn path(instance: &Instance, rest: &str) -> String {
@@ -183,7 +141,7 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
     let delete = offer("Delete", "/delete").disabled_if(instance.delete_protection, PROTECTED);
     Page::new(&instance.name)
         .parent("Instances", "/instances")
-        .status(state(instance))
+        .status(Value::of(state(instance)))
         .button(power)
         .button(offer("Reboot", "/reboot").disabled_if(!is_running, "It is not running"))
         .button(delete.danger())
@@ -195,44 +153,19 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
         .watch(&["instance"])
 }
 
-fn row(it: &Instance) -> Vec<Value> {
-    let state = match it.reason.as_str() {
-        "" => state(it),
-        reason => state(it).detail(reason),
-    };
-    let size = format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib));
-    let price = format!("{} {}", money(it.price_nanos_per_hour, 4), it.currency);
-    let condition = match it.state() {
-        InstanceState::Running if !is_paused(it) => "",
-        _ => "only while it runs",
-    };
-    vec![
-        Value::link(&it.name, path(it, "")),
-        state,
-        Value::from(&it.instance_type).detail(size),
-        Value::from(&it.image_name).detail(kind(it)),
-        Value::code(&it.private_ip).detail(&it.elastic_address),
-        Value::labels(&it.labels),
-        Value::from(price).detail(condition),
-    ]
-}
-
 async fn list(visit: Visit) -> Result<Page> {
     let wanted = STATES
         .into_iter()
         .find(|it| word(*it) == visit.values.get("state"));
     let include_deleted = wanted == Some(InstanceState::Deleted);
     let request = ListInstancesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
         search: visit.get("search"),
         state: wanted.unwrap_or_default().into(),
         include_deleted,
         ..Default::default()
     };
-    let is_narrowed =
-        wanted.is_some() || !request.search.is_empty() || !request.page_token.is_empty();
-    let mut list = visit.client.call("list instances", request).await?;
+    let is_narrowed = wanted.is_some() || !request.search.is_empty() || visit.is_checked("page");
+    let mut list = visit.list("list instances", request).await?;
     list.instances.sort_by(|a, b| a.name.cmp(&b.name));
     let launch = launch::button(&visit, "Launch an instance", "").primary();
     let empty = match is_narrowed {
@@ -256,17 +189,7 @@ async fn list(visit: Visit) -> Result<Page> {
             .choices(STATES.map(|it| Choice::plain(word(it))));
         card = card.with(Part::filter(&visit, [search, states]));
     }
-    let headings = [
-        "Name",
-        "State",
-        "Type",
-        "Image",
-        "Address",
-        "Labels",
-        ">Price per hour",
-    ];
-    let table = Table::new("Instances", &headings)
-        .rows(list.instances.iter().map(row))
+    let table = Table::of("Instances", &list.instances)
         .paged(&visit, &list.next_page_token)
         .or(empty);
     Ok(Page::new("Instances")

@@ -2,13 +2,14 @@
 
 use nube_client::error::{Error, Result};
 use nube_present::invoice::{self, Document};
+use nube_present::resource::invoice::status;
 use nube_proto::v1::{GetInvoiceRequest, Invoice, ListInvoicesRequest};
 
 use super::bill::section;
 use crate::route::{Download, Route};
 use crate::values::segment;
-use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Visit};
+use crate::view::{Button, Card, Command, Page, Part, Table, Value};
+use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -23,40 +24,13 @@ fn path(id: &str) -> String {
     format!("/bill/invoices/{}", segment(id))
 }
 
-fn status(invoice: &Invoice) -> Value {
-    match invoice::status(invoice) {
-        (text, None) => Value::badge(text, Tone::Neutral),
-        (text, Some(true)) => Value::badge(text, Tone::Good),
-        (text, Some(false)) => Value::badge(text, Tone::Warning),
-    }
-}
-
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListInvoicesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list invoices", request).await?;
-    let row = |it: &Invoice| {
-        let money = |nanos| format!("{} {}", invoice::signed(it, nanos), it.currency).into();
-        vec![
-            Value::link(&it.number, path(&it.number)).detail(invoice::title(it)),
-            Value::from(&it.month),
-            Value::from(&it.issue_day),
-            status(it),
-            money(it.net_nanos),
-            money(it.gross_nanos),
-            Value::buttons([Button::new("PDF", path(&it.number) + "/pdf")]),
-        ]
-    };
+    let request = ListInvoicesRequest::default();
+    let list = visit.list("list invoices", request).await?;
+    let pdf = |it: &Invoice| [Button::new("PDF", path(&it.number) + "/pdf")];
     let draft = Button::new("This month's draft", path("draft"));
     let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
-    let headings = [
-        "Number", "Month", "Issued", "Status", ">Net", ">Total", "Actions",
-    ];
-    let table = Table::new("Invoices", &headings)
-        .rows(list.invoices.iter().map(row))
+    let table = Table::with_actions("Invoices", &list.invoices, pdf)
         .paged(&visit, &list.next_page_token)
         .or(Part::empty("No invoices yet", next, Some(draft.clone())));
     Ok(section()
@@ -99,7 +73,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let obstacle = invoice::ubl(&invoice).err();
     Ok(Page::new(document.heading())
         .parent("Invoices", "/bill/invoices")
-        .status(status(&invoice))
+        .status(Value::of(status(&invoice)))
         .button(ubl.disabled_if(obstacle.is_some(), obstacle.unwrap_or_default()))
         .button(Button::new("Download PDF", path(&id) + "/pdf").primary())
         .card(Card::new("Parties").half().with(parties))

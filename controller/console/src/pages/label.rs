@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use nube_client::error::{Error, Result};
 use nube_present::text::capitalized;
+use nube_present::view::View;
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
 use nube_types::{Labels, label};
 
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
-use crate::view::{Button, Command, Control, Field, Form};
+use crate::view::{Button, Card, Command, Control, Field, Form, place_of};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
@@ -30,6 +31,19 @@ pub fn parse(visit: &Visit) -> Result<Labels> {
 pub fn button(visit: &Visit, kind: &str, id: &str) -> Button {
     let path = format!("/labels/{kind}/{}", segment(id));
     visit.button(Role::Member, "Edit labels", path)
+}
+
+/// A resource's details, with the button that edits its labels.
+pub fn details(visit: &Visit, kind: &str, id: &str, one: &impl View) -> Card {
+    let card = Card::new("Details").button(button(visit, kind, id));
+    card.with(one.details())
+}
+
+/// The id in the URL, if the project has such a resource. For kinds without a call that gets one.
+pub async fn existing(visit: &Visit, kind: &str) -> Result<String> {
+    let (kind, resource) = (kind.to_owned(), visit.parameter("id"));
+    let request = GetLabelsRequest { kind, resource };
+    Ok(visit.client.call("show", request).await?.id)
 }
 
 fn area() -> Field {
@@ -69,23 +83,6 @@ fn changes(before: &str, after: &str) -> Result<(Labels, Vec<String>)> {
     Ok((set, remove))
 }
 
-/// The page that shows the resource.
-fn origin(kind: &str, id: &str) -> String {
-    let id = segment(id);
-    match kind {
-        "instance" | "image" | "network" | "volume" => format!("/{kind}s/{id}"),
-        "security_group" => format!("/firewall/{id}"),
-        "load_balancer" => format!("/load-balancers/{id}"),
-        "scaling_group" => format!("/groups/{id}"),
-        "snapshot" => "/snapshots".to_owned(),
-        "ssh_key" => "/ssh-keys".to_owned(),
-        "subnet" => "/networks".to_owned(),
-        "address" => "/addresses".to_owned(),
-        "backup" => "/volumes".to_owned(),
-        _ => "/".to_owned(),
-    }
-}
-
 async fn edit_form(visit: Visit) -> Result<Form> {
     let request = GetLabelsRequest {
         kind: visit.parameter("kind"),
@@ -107,14 +104,14 @@ async fn edit_form(visit: Visit) -> Result<Form> {
     };
     Ok(Form::new("Edit labels", "Save labels", command)
         .summary("Past usage keeps the labels that it had.")
-        .parent(back, origin(&now.kind, &now.id))
+        .parent(back, place_of(&now.kind, &now.id))
         .field(area().initially(&text))
         .field(Field::new(Control::Hidden, "before", "").initially(text)))
 }
 
 async fn edit(visit: Visit) -> Result<Done> {
     let (kind, resource) = (visit.parameter("kind"), visit.parameter("id"));
-    let path = origin(&kind, &resource);
+    let path = place_of(&kind, &resource);
     let (labels, remove) = changes(&visit.get("before"), &visit.get("labels"))?;
     if labels.is_empty() && remove.is_empty() {
         return Ok(Done::go(path, "The labels are unchanged."));

@@ -3,16 +3,15 @@
 mod action;
 
 use nube_client::error::Result;
-use nube_present::network::{has_first_subnet, is_private, ranges};
 use nube_present::network_map::picture;
-use nube_proto::v1::{
-    GetNetworkMapRequest, GetNetworkRequest, ListNetworksRequest, Network, Subnet,
-};
+use nube_present::resource;
+use nube_present::resource::network::has_first_subnet;
+use nube_proto::v1::{GetNetworkMapRequest, GetNetworkRequest, ListNetworksRequest, Network};
 
 use super::label;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Command, Page, Part, Table, Value};
+use crate::visit::{Role, Visit};
 
 /// The map has a line for each, and is drawn again after every change.
 const MAPPED_INSTANCES_MAX: u64 = 200;
@@ -44,16 +43,6 @@ fn button(visit: &Visit, network: &Network, label: &str, verb: &str) -> Button {
     visit.button(Role::Member, label, format!("{}/{verb}", path(network)))
 }
 
-fn internet(network: &Network) -> Value {
-    match network.internet_gateway {
-        true if network.subnets.iter().all(is_private) => {
-            Value::badge("no route to its gateway", Tone::Neutral)
-        }
-        true => Value::badge("internet access", Tone::Good),
-        false => Value::badge("isolated", Tone::Neutral),
-    }
-}
-
 /// `network` is empty for all networks.
 async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
     let card = Card::new("Map");
@@ -80,30 +69,13 @@ async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListNetworksRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list networks", request).await?;
-    let row = |network: &Network| {
-        let chips = ranges(network);
-        vec![
-            Value::link(&network.name, path(network)),
-            internet(network),
-            Value {
-                chips,
-                ..Value::default()
-            },
-            network.instances.into(),
-        ]
-    };
+    let request = ListNetworksRequest::default();
+    let list = visit.list("list networks", request).await?;
     let create = visit
         .button(Role::Member, "Create a network", "/networks/create")
         .primary();
     let next = "Create a network for instances that must reach each other.";
-    let table = Table::new("Networks", &["Name", "Internet", "Ranges", ">Instances"])
-        .rows(list.networks.iter().map(row))
+    let table = Table::of("Networks", &list.networks)
         .paged(&visit, &list.next_page_token)
         .or(Part::empty("No networks", next, Some(create.clone())));
     let page = Page::new("Networks")
@@ -134,26 +106,12 @@ async fn show(visit: Visit) -> Result<Page> {
         .disabled_if(network.is_default, "The default network cannot be deleted")
         .disabled_if(network.instances > 0, "Delete its instances first")
         .disabled_if(network.subnets.len() > own, obstacle);
-    let details = Card::new("Details")
-        .button(label::button(&visit, "network", &network.id))
-        .with(Part::facts([
-            ("Instances", network.instances.into()),
-            (
-                "DNS names",
-                Value::code(format!("INSTANCE.{}.internal", network.name)),
-            ),
-            ("IPv6 range", Value::code(&network.ipv6_cidr)),
-            ("MTU", network.mtu.into()),
-            ("Labels", Value::labels(&network.labels)),
-            ("Created", Value::time(network.created_at_ms)),
-            ("Id", Value::code(&network.id)),
-        ]));
     Ok(Page::new(&network.name)
         .parent("Networks", "/networks")
-        .status(internet(&network))
+        .status(Value::of(resource::network::gateway(&network)))
         .button(gateway)
         .button(delete.danger())
-        .card(details)
+        .card(label::details(&visit, "network", &network.id, &network))
         .card(subnets(&visit, &network))
         .card(map(&visit, &network.name, network.instances.into()).await?)
         .command(Command::new("network show").argument(&network.name))
@@ -161,34 +119,22 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 fn subnets(visit: &Visit, network: &Network) -> Card {
-    let row = |(index, subnet): (usize, &Subnet)| {
+    let first = network
+        .subnets
+        .first()
+        .filter(|_| has_first_subnet(network));
+    let table = Table::with_actions("Subnets", &network.subnets, |it| {
         let delete = button(
             visit,
             network,
             "Delete",
-            &format!("subnets/{}/delete", subnet.id),
-        )
-        .disabled_if(
-            index == 0 && has_first_subnet(network),
-            "The first subnet is deleted with its network",
+            &format!("subnets/{}/delete", it.id),
         );
-        vec![
-            Value::from(&subnet.name).detail(&subnet.zone),
-            Value::code(&subnet.cidr).detail(if is_private(subnet) {
-                "no internet access"
-            } else {
-                ""
-            }),
-            Value::code(&subnet.gateway),
-            subnet.addresses_free.into(),
-            Value::buttons([delete]),
-        ]
-    };
-    let table = Table::new(
-        "Subnets",
-        &["Name", "Range", "Gateway", ">Free addresses", "Actions"],
-    )
-    .rows(network.subnets.iter().enumerate().map(row))
+        [delete.disabled_if(
+            first == Some(it),
+            "The first subnet is deleted with its network",
+        )]
+    })
     .or(Part::empty(
         "No subnets",
         "Add a subnet before you launch instances.",

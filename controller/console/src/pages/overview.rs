@@ -4,11 +4,10 @@ use std::cmp::Reverse;
 
 use nube_client::error::Result;
 use nube_client::event::newest;
-use nube_proto::v1::{Instance, ListEventsRequest, ListInstancesRequest, Quota};
+use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
-use super::{audit, budget, instance, project};
+use super::{audit, budget, project};
 use crate::route::Route;
-use crate::values::segment;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
@@ -89,18 +88,8 @@ async fn instances(visit: &Visit) -> Result<Card> {
         true => "Recent instances",
         false => "Instances",
     };
-    let row = |it: &Instance| {
-        vec![
-            Value::link(&it.name, format!("/instances/{}", segment(&it.id))),
-            instance::state(it),
-            Value::from(&it.instance_type),
-            Value::from(&it.image_name),
-            Value::code(&it.private_ip),
-            Value::time(it.created_at_ms),
-        ]
-    };
-    let headings = ["Name", "State", "Type", "Image", "Address", "Launched"];
-    let table = Table::new(title, &headings).rows(list.instances.iter().take(ROWS).map(row));
+    list.instances.truncate(ROWS);
+    let table = Table::of(title, &list.instances);
     Ok(Card::new(title)
         .button(Button::new("All instances", "/instances"))
         .with(table))

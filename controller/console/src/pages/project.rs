@@ -92,38 +92,20 @@ async fn list(visit: Visit) -> Result<Page> {
         ..Default::default()
     };
     let report = nube_client::bill::report(&visit.client, request).await?;
-    let request = ListProjectsRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list projects", request).await?;
+    let request = ListProjectsRequest::default();
+    let list = visit.list("list projects", request).await?;
     let money = |nanos| Value::from(cost(nanos, &report.currency));
-    let row = |project: &Project| {
-        let revenue = report.rows.iter().find(|it| it.key == project.id);
-        let mut row = vec![Value::link(&project.name, base_of(&project.name)).detail(&project.id)];
-        row.extend(
-            quota::usage(project)
-                .iter()
-                .take(4)
-                .map(|it| used(it).into()),
-        );
-        let nanos = revenue.map_or(0, |it| it.amount_nanos);
-        row.push(listed_cost(nanos, &report.currency).into());
-        row.push(Value::buttons([quota_button(&visit, project)]));
-        row
-    };
-    let headings = [
-        "Name",
-        ">Instances",
-        ">vCPUs",
-        ">Memory",
-        ">Disk",
-        ">This month",
-        "Actions",
-    ];
-    let table = Table::new("Projects", &headings)
-        .rows(list.projects.iter().map(row))
+    let revenue = list.projects.iter().map(|project| {
+        let row = report.rows.iter().find(|it| it.key == project.id);
+        listed_cost(row.map_or(0, |it| it.amount_nanos), &report.currency).into()
+    });
+    let actions = list
+        .projects
+        .iter()
+        .map(|it| Value::buttons([quota_button(&visit, it)]));
+    let table = Table::of("Projects", &list.projects)
+        .column(">This month", revenue)
+        .column("Actions", actions)
         .paged(&visit, &list.next_page_token);
     let net = report.total_nanos.saturating_add(report.adjustment_nanos);
     let tiles = Part::Tiles(vec![

@@ -2,8 +2,7 @@
 
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
-use nube_present::image::{consistency, file_mib};
-use nube_present::text::{amount, amount_mib, time};
+use nube_present::text::time;
 use nube_proto::v1::{
     DeleteSnapshotRequest, GetSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
     Snapshot,
@@ -13,8 +12,8 @@ use super::{instance, label, launch};
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
-use crate::view::{Button, Card, Command, Form, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::view::{Button, Card, Command, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -25,30 +24,26 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListSnapshotsRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let mut list = visit.client.call("list snapshots", request).await?;
+    let request = ListSnapshotsRequest::default();
+    let mut list = visit.list("list snapshots", request).await?;
     list.snapshots
         .sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
     let currency = launch::prices(&visit).await?.currency;
     let next = "Open an instance and take a snapshot, such as before an upgrade.";
     let instances = Button::new("Show instances", "/instances").primary();
-    let headings = ["Name", "Instance", "Taken", ">Stored", "Labels", "Actions"];
-    let table = Table::new("Snapshots", &headings)
-        .rows(list.snapshots.iter().map(|it| row(&visit, it, &currency)))
+    let table = Table::with_actions("Snapshots", &list.snapshots, |it| actions(&visit, it))
         .paged(&visit, &list.next_page_token)
         .or(Part::empty("No snapshots yet", next, Some(instances)));
     Ok(Page::new("Snapshots")
-        .summary("Copies of instance disks that you can restore, or launch as new instances.")
+        .summary(format!(
+            "Copies of disks to restore or to launch from. Prices are in {currency}."
+        ))
         .card(Card::untitled().with(table))
         .command(Command::new("snapshot list"))
         .watch(&["snapshot", "instance"]))
 }
 
-fn row(visit: &Visit, it: &Snapshot, currency: &str) -> Vec<Value> {
+fn actions(visit: &Visit, it: &Snapshot) -> [Button; 4] {
     let action = |label, verb| {
         visit.button(
             Role::Member,
@@ -57,26 +52,11 @@ fn row(visit: &Visit, it: &Snapshot, currency: &str) -> Vec<Value> {
         )
     };
     let is_orphan = it.instance_name.is_empty();
-    let source = match is_orphan {
-        true => Value::from("deleted"),
-        false => Value::link(
-            &it.instance_name,
-            format!("/instances/{}", segment(&it.instance_id)),
-        ),
-    };
-    let price = format!("{} {currency} per month", amount(it.price_nanos_per_month));
-    vec![
-        Value::from(&it.name),
-        source,
-        Value::time(it.created_at_ms).detail(consistency(it.disk_use())),
-        Value::from(amount_mib(file_mib(it))).detail(price),
-        Value::labels(&it.labels),
-        Value::buttons([
-            action("Restore", "restore").disabled_if(is_orphan, "Its instance was deleted"),
-            launch::button(visit, "Launch", &it.image_id),
-            label::button(visit, "snapshot", &it.id),
-            action("Delete", "delete"),
-        ]),
+    [
+        action("Restore", "restore").disabled_if(is_orphan, "Its instance was deleted"),
+        launch::button(visit, "Launch", &it.image_id),
+        label::button(visit, "snapshot", &it.id),
+        action("Delete", "delete"),
     ]
 }
 

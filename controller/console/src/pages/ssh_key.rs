@@ -10,7 +10,7 @@ use super::label;
 use crate::action::Done;
 use crate::route::Route;
 use crate::view::{Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -40,37 +40,20 @@ pub fn offer(reason: &str) -> Part {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListSshKeysRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list keys", request).await?;
-    let row = |key: &SshKey| {
-        let revoke = visit.button(
-            Role::Member,
-            "Revoke",
-            format!("/ssh-keys/{}/revoke", key.id),
-        );
-        vec![
-            Value::from(&key.name),
-            Value::code(&key.fingerprint).detail(&key.algorithm),
-            Value::labels(&key.labels),
-            Value::time(key.created_at_ms),
-            Value::buttons([label::button(&visit, "ssh_key", &key.id), revoke]),
-        ]
+    let request = ListSshKeysRequest::default();
+    let list = visit.list("list keys", request).await?;
+    let actions = |key: &SshKey| {
+        let path = format!("/ssh-keys/{}/revoke", key.id);
+        let revoke = visit.button(Role::Member, "Revoke", path);
+        [label::button(&visit, "ssh_key", &key.id), revoke]
     };
     let add = visit
         .button(Role::Member, "Add a key", "/ssh-keys/add")
         .primary();
     let next = "Add your public key, so that you can log in to the instances that you launch.";
-    let table = Table::new(
-        "SSH keys",
-        &["Name", "Fingerprint", "Labels", "Added", "Actions"],
-    )
-    .rows(list.ssh_keys.iter().map(row))
-    .paged(&visit, &list.next_page_token)
-    .or(Part::empty("No SSH keys yet", next, Some(add.clone())));
+    let table = Table::with_actions("SSH keys", &list.ssh_keys, actions)
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty("No SSH keys yet", next, Some(add.clone())));
     Ok(Page::new("SSH keys")
         .summary("Public keys that Nube installs in your instances.")
         .button(visit.button(Role::Member, "Generate a key", "/ssh-keys/generate"))

@@ -4,14 +4,14 @@ mod action;
 mod backup;
 
 use nube_client::error::Result;
-use nube_present::text::{amount, mib};
-use nube_present::volume as words;
+use nube_present::resource::volume as words;
+use nube_present::view::View;
 use nube_proto::v1::{GetVolumeRequest, ListVolumesRequest, Volume, VolumeState};
 
 use super::label;
 use crate::route::Route;
 use crate::view::{Button, Card, Command, Field, Page, Part, Problem, Table, Tone, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit};
+use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -32,37 +32,6 @@ async fn get(visit: &Visit) -> Result<Volume> {
 
 fn path(volume: &Volume) -> String {
     format!("/volumes/{}", volume.id)
-}
-
-pub fn state(volume: &Volume) -> Value {
-    let tone = match volume.state() {
-        VolumeState::Lost => Tone::Bad,
-        _ if !volume.problem.is_empty() => Tone::Warning,
-        VolumeState::Attaching | VolumeState::Detaching => Tone::Busy,
-        VolumeState::Attached => Tone::Good,
-        VolumeState::Available | VolumeState::Unspecified => Tone::Neutral,
-    };
-    Value::badge(words::state(volume), tone)
-}
-
-fn instance(volume: &Volume) -> Value {
-    if volume.instance_id.is_empty() {
-        return Value::default();
-    }
-    let place = if volume.is_root {
-        "root disk"
-    } else {
-        &volume.path
-    };
-    Value::link(
-        &volume.instance_name,
-        format!("/instances/{}", volume.instance_id),
-    )
-    .detail(place)
-}
-
-fn monthly(nanos: i64, currency: &str) -> Value {
-    format!("{} {currency}", amount(nanos)).into()
 }
 
 fn button(visit: &Visit, volume: &Volume, label: &str, verb: &str) -> Button {
@@ -116,34 +85,13 @@ async fn list(visit: Visit) -> Result<Page> {
         ),
     };
     let request = ListVolumesRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
         labels,
         ..Default::default()
     };
-    let list = visit.client.call("list volumes", request).await?;
-    let row = |volume: &Volume| {
-        vec![
-            Value::link(&volume.name, path(volume)).detail(words::backend(volume)),
-            state(volume),
-            instance(volume),
-            mib(volume.size_mib).into(),
-            monthly(volume.price_nanos_per_month, &volume.currency),
-            Value::buttons([attach_or_detach(&visit, volume)]),
-        ]
-    };
-    let table = Table::new(
-        "Volumes",
-        &[
-            "Name",
-            "State",
-            "Instance",
-            ">Size",
-            ">Per month",
-            "Actions",
-        ],
-    )
-    .rows(list.volumes.iter().map(row))
+    let list = visit.list("list volumes", request).await?;
+    let table = Table::with_actions("Volumes", &list.volumes, |it| {
+        [attach_or_detach(&visit, it)]
+    })
     .paged(&visit, &list.next_page_token);
     Ok(page.card(card.with(table.or(empty))))
 }
@@ -154,37 +102,15 @@ async fn show(visit: Visit) -> Result<Page> {
     if !volume.problem.is_empty() {
         details = details.with(Part::note(Tone::Warning, &volume.problem));
     }
-    let bootable = if volume.image_id.is_empty() {
-        ""
-    } else {
-        "yes"
-    };
-    let details = details.with(Part::facts([
-        ("Size", mib(volume.size_mib).into()),
-        ("Instance", instance(&volume)),
-        (
-            "Per month",
-            monthly(volume.price_nanos_per_month, &volume.currency),
-        ),
-        ("Backend", words::backend(&volume).into()),
-        ("Content", words::content(&volume).into()),
-        ("Bootable", bootable.into()),
-        ("Limits", words::limits(&volume).into()),
-        ("Zone", Value::from(&volume.zone)),
-        ("Host", Value::from(&volume.node_name)),
-        ("Labels", Value::labels(&volume.labels)),
-        ("Created", Value::time(volume.created_at_ms)),
-        ("Id", Value::code(&volume.id)),
-    ]));
     let delete = button(&visit, &volume, "Delete", "delete")
         .disabled_if(!volume.instance_id.is_empty(), "Detach it first");
     Ok(Page::new(&volume.name)
         .parent("Volumes", "/volumes")
-        .status(state(&volume))
+        .status(Value::of(words::state(&volume)))
         .button(attach_or_detach(&visit, &volume))
         .button(button(&visit, &volume, "Resize", "resize"))
         .button(delete.danger())
-        .card(details)
+        .card(details.with(volume.details()))
         .card(backup::card(&visit, &volume).await?)
         .command(Command::new("volume show").argument(&volume.name))
         .watch(&["volume", "backup", "operation"]))

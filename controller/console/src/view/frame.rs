@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Button, Control, Page, Part};
 use crate::guard::TERMINAL_POLICY;
-use crate::values::with_query;
-use crate::visit::{Role, Visit};
+use crate::values::{segment, with_query};
+use crate::visit::{Role, Visit, base_of};
 
 /// Label and path.
 type Entry = (&'static str, &'static str);
@@ -31,6 +31,8 @@ const TENANT: &[(&str, &[Entry])] = &[
         "Network",
         &[
             ("Networks", "/networks"),
+            ("Gateways", "/gateways"),
+            ("Route tables", "/route-tables"),
             ("Firewall", "/firewall"),
             ("Addresses", "/addresses"),
             ("Load balancers", "/load-balancers"),
@@ -56,6 +58,27 @@ const OPERATOR: (&str, &[Entry]) = (
         ("Prices", "/prices"),
     ],
 );
+
+/// The page that shows a resource: its own, or else its list.
+pub fn place_of(kind: &str, id: &str) -> String {
+    let own = |list: &str| format!("{list}/{}", segment(id));
+    match kind {
+        "instance" | "image" | "network" | "volume" => own(&format!("/{kind}s")),
+        "security_group" => own("/firewall"),
+        "load_balancer" => own("/load-balancers"),
+        "scaling_group" => own("/groups"),
+        "node" => own("/hosts"),
+        "invoice" => own("/bill/invoices"),
+        "project" => base_of(id),
+        "snapshot" | "ssh_key" | "gateway" | "route_table" => {
+            format!("/{}s", kind.replace('_', "-"))
+        }
+        "subnet" => "/networks".to_owned(),
+        "address" => "/addresses".to_owned(),
+        "backup" => "/volumes".to_owned(),
+        _ => "/".to_owned(),
+    }
+}
 
 #[derive(Template)]
 #[template(path = "page.html")]

@@ -1,9 +1,9 @@
 //! The contents of cards. In sentences, text between backticks is shown as code.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use nube_present::text;
+pub use nube_present::view::Tone;
 
 use super::{Button, Command, Field, Filled, Problem};
 use crate::visit::Visit;
@@ -99,26 +99,8 @@ impl Part {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
-    Good,
-    /// A change is in progress, such as a start.
-    Busy,
-    Warning,
-    Bad,
-    Neutral,
-}
-
-impl Tone {
-    pub fn class(self) -> &'static str {
-        match self {
-            Self::Good => "good",
-            Self::Busy => "busy",
-            Self::Warning => "warning",
-            Self::Bad => "bad",
-            Self::Neutral => "neutral",
-        }
-    }
+pub fn class(tone: &Tone) -> String {
+    format!("{tone:?}").to_lowercase()
 }
 
 /// A table's field, or a fact.
@@ -184,14 +166,6 @@ impl Value {
         }
     }
 
-    pub fn labels(labels: &BTreeMap<String, String>) -> Self {
-        let chips = labels.iter().map(|(key, value)| format!("{key}={value}"));
-        Self {
-            chips: chips.collect(),
-            ..Self::default()
-        }
-    }
-
     pub fn buttons(buttons: impl IntoIterator<Item = Button>) -> Self {
         Self {
             buttons: buttons.into_iter().collect(),
@@ -254,7 +228,7 @@ pub struct Table {
     /// For screen readers.
     pub label: String,
     /// Heading and CSS class.
-    pub columns: Vec<(&'static str, &'static str)>,
+    pub columns: Vec<(String, &'static str)>,
     pub rows: Vec<Vec<Value>>,
     pub next_page: Option<String>,
 }
@@ -263,9 +237,9 @@ impl Table {
     /// A heading that starts with `>` is that of a column of numbers. `Actions` is for buttons.
     pub fn new(label: impl Display, headings: &[&'static str]) -> Self {
         let column = |heading: &&'static str| match heading.strip_prefix('>') {
-            Some(heading) => (heading, "number"),
-            None if *heading == "Actions" => (*heading, "actions"),
-            None => (*heading, ""),
+            Some(heading) => (heading.to_owned(), "number"),
+            None if *heading == "Actions" => (heading.to_string(), "actions"),
+            None => (heading.to_string(), ""),
         };
         let columns = headings.iter().map(column).collect();
         Self {

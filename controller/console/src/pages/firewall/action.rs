@@ -2,14 +2,15 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_client::security_group as calls;
-use nube_present::security_group::{default_name, ports, protocol, rules};
+use nube_present::resource::security_group::{default_name, rules};
+use nube_present::view::View;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, GetInstanceRequest, SecurityGroup,
     SetInstanceSecurityGroupsRequest, TrafficDirection,
 };
 use nube_types::port::parse_ranges;
 
-use super::{first_groups, get, path, peer};
+use super::{first_groups, get, named_rules, path};
 use crate::action::Done;
 use crate::pages::{choice, network};
 use crate::route::Route;
@@ -119,22 +120,14 @@ async fn add_rule(visit: Visit) -> Result<Done> {
 
 async fn remove_rule_form(visit: Visit) -> Result<Form> {
     let (group, id) = (get(&visit).await?, visit.parameter("rule"));
-    let rule = group.rules.iter().find(|it| it.id == id);
+    let rules = named_rules(&group, &first_groups(&visit).await?);
+    let rule = rules.iter().find(|it| it.id == id);
     let rule = rule.ok_or_else(|| Error::new(Exit::NotFound, "The group has no such rule."))?;
-    let groups = first_groups(&visit).await?;
-    let other_end = match rule.direction() {
-        TrafficDirection::Egress => "To",
-        _ => "From",
-    };
     let command = Command::new("security-group remove-rule")
         .argument(&group.name)
         .argument(&rule.id);
     Ok(form(&group, "Remove a rule", "Remove rule", command)
-        .note(Part::facts([
-            ("Protocol", protocol(rule).into()),
-            ("Ports", ports(rule).into()),
-            (other_end, peer(rule, &groups)),
-        ]))
+        .note(rule.columns(0).into())
         .note(Part::note(
             Tone::Warning,
             "Connections that no other rule allows are cut.",

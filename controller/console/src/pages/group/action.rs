@@ -1,7 +1,7 @@
 //! Forms that create, scale, change and delete a scaling group.
 
 use nube_client::error::Result;
-use nube_present::scaling_group::member_count;
+use nube_present::resource::scaling_group::member_count;
 use nube_present::text::plural;
 use nube_proto::v1::{
     CreateScalingGroupRequest, DeleteScalingGroupRequest, LaunchInstancesRequest, ScalingGroup,

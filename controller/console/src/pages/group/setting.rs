@@ -1,7 +1,7 @@
 //! The fields of a scaling group's policy and template, and the price of its members.
 
 use nube_client::error::Result;
-use nube_present::scaling_group::{parse_target, parse_time};
+use nube_present::resource::scaling_group::{parse_target, parse_time};
 use nube_present::text::{amount, mib};
 use nube_proto::rpc;
 use nube_proto::v1::{

@@ -2,7 +2,7 @@
 
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
-use nube_present::image::consistency;
+use nube_present::resource::image::consistency;
 use nube_proto::v1::{
     CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
 };
@@ -129,6 +129,9 @@ pub async fn cancel(visit: Visit) -> Result<Done> {
     };
     let ended = visit.client.call("cancel move", request).await?;
     let path = format!("/instances/{}", segment(&visit.parameter("id")));
-    let notice = format!("The move: {}.", nube_present::operation::stage(&ended));
+    let notice = format!(
+        "The move: {}.",
+        nube_present::resource::operation::stage(&ended)
+    );
     Ok(Done::go(path, notice))
 }

@@ -1,7 +1,7 @@
 //! Forms that create and delete a load balancer, and drain its targets.
 
 use nube_client::error::{Error, Exit, Result};
-use nube_present::load_balancer::parse_listener;
+use nube_present::resource::load_balancer::parse_listener;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, HealthCheck, ListAddressesRequest,
     Listener, SetTargetDrainingRequest,

@@ -3,17 +3,16 @@
 use std::cmp::Reverse;
 
 use nube_client::error::Result;
-use nube_present::operation;
-use nube_present::text::{amount_mib, mib};
+use nube_present::resource::operation;
 use nube_proto::v1::{
     Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
     ListBackupsRequest, ListOperationsRequest, OperationKind, OperationState, Volume,
 };
 
-use super::{action, button, monthly, path, tabbed};
+use super::{action, button, path, tabbed};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone, Value};
+use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone};
 use crate::visit::{PAGE_SIZE, Role, Visit};
 
 const LIST: &str = "/volumes/backups";
@@ -35,39 +34,16 @@ async fn get(visit: &Visit) -> Result<Backup> {
 }
 
 fn table(visit: &Visit, backups: &[Backup]) -> Table {
-    let row = |backup: &Backup| {
+    Table::with_actions("Backups", backups, |it| {
         let button =
-            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", backup.id));
-        vec![
-            Value::from(&backup.name).detail(if backup.scheduled { "scheduled" } else { "" }),
-            Value::from(&backup.source_name).detail(mib(backup.size_mib)),
-            Value::time(backup.created_at_ms),
-            amount_mib(backup.stored_mib).into(),
-            monthly(backup.price_nanos_per_month, &backup.currency),
-            Value::buttons([button("Restore", "restore"), button("Delete", "delete")]),
-        ]
-    };
-    Table::new(
-        "Backups",
-        &[
-            "Name",
-            "Disk",
-            "Created",
-            ">Stored",
-            ">Per month",
-            "Actions",
-        ],
-    )
-    .rows(backups.iter().map(row))
+            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
+        [button("Restore", "restore"), button("Delete", "delete")]
+    })
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let request = ListBackupsRequest {
-        page_size: PAGE_SIZE,
-        page_token: visit.get("page"),
-        ..Default::default()
-    };
-    let list = visit.client.call("list backups", request).await?;
+    let request = ListBackupsRequest::default();
+    let list = visit.list("list backups", request).await?;
     let volumes = Button::new("Show volumes", "/volumes");
     let table = table(&visit, &list.backups)
         .paged(&visit, &list.next_page_token)

@@ -4,6 +4,9 @@ use std::ops::RangeInclusive;
 
 use nube_proto::v1::{Network, SecurityGroup, SecurityRule, TrafficDirection};
 
+use crate::text::{enum_word, or_dash, time};
+use crate::view::{Fields, List, Value, View};
+
 /// Whether instances get this group when they have no other, in the project or in one network.
 pub fn is_default(group: &SecurityGroup) -> bool {
     group.is_default
@@ -15,7 +18,7 @@ pub fn is_default(group: &SecurityGroup) -> bool {
 
 /// The name of the group that a network's instances get when they have no other.
 pub fn default_name(network: &Network) -> String {
-    match crate::network::has_first_subnet(network) {
+    match crate::resource::network::has_first_subnet(network) {
         true => "default".to_owned(),
         false => network.id.replacen("net-", "default.", 1),
     }
@@ -37,11 +40,6 @@ pub fn ports(rule: &SecurityRule) -> String {
         (min, max) if min == max => min.to_string(),
         (min, max) => format!("{min}-{max}"),
     }
-}
-
-/// The other end: a range or a group.
-pub fn peer(rule: &SecurityRule) -> String {
-    [rule.cidr.as_str(), rule.group.as_str()].concat()
 }
 
 /// One rule for each port range; without `ports`, one for all ports.
@@ -73,6 +71,66 @@ pub fn rules(
 fn is_range(peer: &str) -> bool {
     let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
     peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+impl View for SecurityGroup {
+    const NONE: &str = "no security groups";
+
+    fn columns(&self, _: u64) -> Fields {
+        let mut name = Value::link(&self.name, "security_group", &self.id);
+        if is_default(self) {
+            name = name.detail("for instances without another group");
+        }
+        Fields::of("NAME|Security group", name)
+            .with(">RULES", self.rules.len())
+            .with(">INSTANCES", self.instances)
+            .with("-ID", &self.id)
+            .with("+NETWORK", or_dash(&self.network_id))
+            .with("+CREATED", time(self.created_at_ms))
+    }
+
+    fn details(&self) -> Fields {
+        let network = Value::link(&self.network_id, "network", &self.network_id);
+        Fields::of("-name", &self.name)
+            .with("id", Value::code(&self.id))
+            .with("description", &self.description)
+            .with("network", network)
+            .with("-instances", self.instances)
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+
+    fn parts(&self) -> Option<List> {
+        Some(List::of(&self.rules, 0))
+    }
+
+    fn summary(&self) -> Value {
+        format!("{} rules", self.rules.len()).into()
+    }
+}
+
+/// The other end: a range or a group.
+pub fn peer(rule: &SecurityRule) -> Value {
+    match rule.cidr.as_str() {
+        "" => Value::from(&rule.group).detail("instances with this security group"),
+        range @ "0.0.0.0/0" => Value::code(range).detail("any IPv4 address"),
+        range @ "::/0" => Value::code(range).detail("any IPv6 address"),
+        range => Value::code(range),
+    }
+}
+
+impl View for SecurityRule {
+    const NONE: &str = "no rules: nothing passes";
+
+    fn columns(&self, _: u64) -> Fields {
+        let direction = enum_word(self.direction().as_str_name(), "TRAFFIC_DIRECTION");
+        let protocol = Value::from(protocol(self)).detail(&self.description);
+        Fields::of("-RULE", &self.id)
+            .with("-DIRECTION", direction)
+            .with("PROTOCOL", protocol)
+            .with("PORTS", ports(self))
+            .with("PEER", peer(self))
+            .with("?DESCRIPTION", &self.description)
+    }
 }
 
 #[cfg(test)]

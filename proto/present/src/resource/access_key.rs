@@ -1,0 +1,45 @@
+//! Access keys.
+
+use nube_proto::v1::AccessKey;
+
+use crate::text::{role, scope, time};
+use crate::view::{Fields, Tone, Value, View};
+
+impl View for AccessKey {
+    const NONE: &str = "no access keys; `cloudctl access-key create` makes one";
+
+    fn columns(&self, now_ms: u64) -> Fields {
+        let expires = match self.expires_at_ms {
+            _ if self.asleep => Value::new("asleep", Tone::Bad),
+            0 => "never".into(),
+            at if at <= now_ms => Value::new(time(at), Tone::Bad).detail("expired"),
+            at => time(at).into(),
+        };
+        Fields::of("KEY", Value::code(&self.id))
+            .with("PRINCIPAL|Owner", &self.principal_name)
+            .with("PROJECT", scope(self))
+            .with("ROLE", role(self.role()))
+            .with("EXPIRES", expires)
+            .with("*CREATED", time(self.created_at_ms))
+    }
+
+    fn details(&self) -> Fields {
+        let id = &self.id;
+        let expires = match self.expires_at_ms {
+            _ if self.asleep => {
+                format!("asleep; `cloudctl access-key confirm {id}` reactivates it").into()
+            }
+            0 => Value::from("never; `cloudctl access-key delete` revokes it").brief("never"),
+            at => time(at).into(),
+        };
+        Fields::of("key", Value::code(id))
+            .with("principal|Owner", &self.principal_name)
+            .with("project", scope(self))
+            .with("role", role(self.role()))
+            .with("expires", expires)
+    }
+
+    fn summary(&self) -> Value {
+        format!("of {}", self.principal_name).into()
+    }
+}

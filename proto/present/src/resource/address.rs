@@ -1,0 +1,62 @@
+//! Public addresses and their pools.
+
+use nube_proto::v1::{Address, AddressPool};
+
+use crate::text::{money, or_dash, time};
+use crate::view::{Fields, Value, View};
+
+impl View for Address {
+    const NONE: &str = "no addresses; `cloudctl address allocate NAME` allocates one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let mark = if self.ephemeral { " (ephemeral)" } else { "" };
+        let target = or_dash(&self.target_name) + mark;
+        let target = match self.load_balancer_id.as_str() {
+            "" => Value::link(target, "instance", &self.instance_id),
+            id => Value::link(target, "load_balancer", id).detail("load balancer"),
+        };
+        let price = Value::from(money(self.price_nanos_per_hour, 4));
+        Fields::of("NAME", &self.name)
+            .with("ADDRESS", Value::code(&self.address))
+            .with("TARGET", target)
+            .with(">PRICE/H|Per hour", price.of_currency(&self.currency))
+            .with("-ID", &self.id)
+            .with("+CREATED", time(self.created_at_ms))
+            .with("/LABELS", Value::labels(&self.labels))
+    }
+
+    fn details(&self) -> Fields {
+        let target = match (self.target_name.as_str(), self.load_balancer_id.as_str()) {
+            ("", _) => "nothing".to_owned(),
+            (name, "") => format!("instance {name}"),
+            (name, _) => format!("load balancer {name}"),
+        };
+        let ending = "released when its instance is deleted or gets another address";
+        let (price, currency) = (money(self.price_nanos_per_hour, 4), &self.currency);
+        let price = format!("{price} {currency} per hour until it is released");
+        Fields::of("name", &self.name)
+            .with("address", &self.address)
+            .with("id", &self.id)
+            .with("target", target)
+            .with_if(self.ephemeral, "ephemeral", ending)
+            .with("price", price)
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+
+    fn summary(&self) -> Value {
+        match self.target_name.as_str() {
+            "" => Value::from(&self.address),
+            target => format!("{} to {target}", self.address).into(),
+        }
+    }
+}
+
+impl View for AddressPool {
+    const NONE: &str = "no ranges; `cloudctl address pool add RANGE` adds one";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::of("RANGE", &self.cidr)
+            .with(">ADDRESSES", self.addresses_total)
+            .with(">HELD", self.addresses_held)
+    }
+}

@@ -1,0 +1,87 @@
+//! Backups of disks, and their schedules.
+
+use nube_proto::v1::{Backup, BackupSchedule};
+
+use super::image::consistency;
+use crate::text::{amount_mib, mib, money, or_dash, time};
+use crate::view::{Fields, Value, View};
+
+/// The names of the backups of volumes that were taken with this one.
+pub fn volume_backups(backup: &Backup) -> String {
+    let disks = backup
+        .instance
+        .iter()
+        .flat_map(|it| it.disks.iter().skip(1));
+    let names = disks.map(|it| it.backup_name.as_str());
+    Vec::from_iter(names.filter(|it| !it.is_empty())).join(", ")
+}
+
+/// As `--every` takes it.
+pub fn interval(seconds: u64) -> String {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let exact = units
+        .into_iter()
+        .find(|(unit, _)| seconds.is_multiple_of(*unit));
+    let (unit, letter) = exact.unwrap_or((1, 's'));
+    format!("{}{letter}", seconds / unit)
+}
+
+fn made_by(backup: &Backup) -> &'static str {
+    match backup.scheduled {
+        true => "schedule",
+        false => "request",
+    }
+}
+
+impl View for Backup {
+    const NONE: &str = "no backups; `cloudctl backup create INSTANCE` makes one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let price = Value::money(self.price_nanos_per_month).of_currency(&self.currency);
+        Fields::of("NAME", &self.name)
+            .with("OF|Disk", &self.source_name)
+            .with(">SIZE", mib(self.size_mib))
+            .with(">STORED", amount_mib(self.stored_mib))
+            .with("CREATED", time(self.created_at_ms))
+            .with("*BY|Made by", made_by(self))
+            .with("*>MONTH|Per month", price)
+            .with("+ID", &self.id)
+    }
+
+    fn details(&self) -> Fields {
+        let (stored, currency) = (amount_mib(self.stored_mib), &self.currency);
+        let price = money(self.price_nanos_per_month, 4);
+        let instance = self.instance.clone().unwrap_or_default();
+        Fields::of("name", &self.name)
+            .with("id", &self.id)
+            .with("of", format!("{} ({})", self.source_name, self.source_id))
+            .with("size", mib(self.size_mib))
+            .with("stored", format!("{stored}, {price} {currency} a month"))
+            .with("copy", consistency(self.disk_use()))
+            .with_if(!self.image_id.is_empty(), "bootable", "yes")
+            .with("image", &self.image_id)
+            .with("type", instance.instance_type)
+            .with("network", instance.network_id)
+            .with("subnet", instance.subnet_id)
+            .with("security groups", instance.security_group_ids.join(", "))
+            .with("volumes", volume_backups(self))
+            .with("taken with", &self.root_backup_id)
+            .with("made by", made_by(self))
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+}
+
+impl View for BackupSchedule {
+    const NONE: &str =
+        "no schedules; `cloudctl backup schedule INSTANCE --every 1d --keep 7` makes one";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::of("OF", or_dash(&self.source_name))
+            .with(">EVERY", interval(self.every_seconds))
+            .with(">KEEP", self.keep)
+            .with("NEXT", time(self.next_at_ms))
+            .with("PROBLEM", or_dash(&self.problem))
+            .with("+ID", &self.source_id)
+            .with("+DISKS", if self.all_disks { "all" } else { "one" })
+    }
+}

@@ -1,0 +1,30 @@
+//! Instance types.
+
+use nube_proto::v1::InstanceType;
+
+use crate::text::{kind_word, mib, money};
+use crate::view::{Fields, Value, View};
+
+impl View for InstanceType {
+    const NONE: &str = "no instance types";
+
+    fn columns(&self, _: u64) -> Fields {
+        let limits = [
+            (self.disk_iops, "IOPS"),
+            (self.disk_mib_per_second, "MiB/s"),
+        ];
+        let limits = limits.iter().filter(|(limit, _)| *limit > 0);
+        let limits = limits.map(|(limit, unit)| format!("{limit} {unit}"));
+        Fields::of("NAME", &self.name)
+            .with("FOR", kind_word(self.kind()))
+            .with(">VCPUS", self.vcpus)
+            .with(">MEMORY", mib(self.memory_mib))
+            .with(">DISK", mib(self.disk_mib))
+            .with(">PRICE/HOUR", money(self.price_nanos_per_hour, 4))
+            .with(">PRICE/MONTH", money(self.price_nanos_per_month, 2))
+            .with("CURRENCY", &self.currency)
+            .with("?ALIASES", self.aliases.join(" "))
+            .with("", if self.retired { "retired" } else { "" })
+            .with("+DISK LIMITS", Value::items(limits, ", "))
+    }
+}

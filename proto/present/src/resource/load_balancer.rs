@@ -1,0 +1,113 @@
+//! Describes load balancers, and reads their listeners as people type them.
+
+use nube_proto::v1::{Listener, LoadBalancer, Target};
+
+use crate::text::{or_dash, time};
+use crate::view::{Fields, List, Tone, Value, View};
+
+/// `tcp:80` or `tcp:80:8080`.
+pub fn parse_listener(text: &str) -> Result<Listener, String> {
+    let refuse = || "PROTOCOL:PORT[:TARGET-PORT], as tcp:80:8080; tcp or udp".to_owned();
+    let port = |text: &str| {
+        nube_types::port::parse(text)
+            .map(u32::from)
+            .map_err(|_| refuse())
+    };
+    let text = text.to_ascii_lowercase();
+    let parts: Vec<&str> = text.split(':').collect();
+    let (protocol, port, target_port) = match parts.as_slice() {
+        [protocol @ ("tcp" | "udp"), own] => (*protocol, port(own)?, 0),
+        [protocol @ ("tcp" | "udp"), own, target] => (*protocol, port(own)?, port(target)?),
+        _ => return Err(refuse()),
+    };
+    Ok(Listener {
+        protocol: protocol.to_owned(),
+        port,
+        target_port,
+    })
+}
+
+fn count(balancer: &LoadBalancer, state: &str) -> usize {
+    balancer
+        .targets
+        .iter()
+        .filter(|it| it.state == state)
+        .count()
+}
+
+pub fn health(it: &LoadBalancer) -> Value {
+    let (healthy, all) = (count(it, "healthy"), it.targets.len());
+    let tone = match (healthy, count(it, "unhealthy")) {
+        (0, 0) => Tone::Neutral,
+        (_, 0) => Tone::Good,
+        (0, _) => Tone::Bad,
+        _ => Tone::Warning,
+    };
+    Value::new(format!("{healthy}/{all}"), tone).brief(match all {
+        0 => "no targets".to_owned(),
+        _ => format!("{healthy}/{all} healthy"),
+    })
+}
+
+fn listeners(balancer: &LoadBalancer) -> Value {
+    let text = |it: &Listener| format!("{}:{}:{}", it.protocol, it.port, it.target_port);
+    Value::items(balancer.listeners.iter().map(text), ",")
+}
+
+impl View for LoadBalancer {
+    const NONE: &str = "no load balancers";
+
+    fn columns(&self, _: u64) -> Fields {
+        let public = Value::code(&self.elastic_address).or_dash();
+        Fields::of("NAME", Value::link(&self.name, "load_balancer", &self.id))
+            .with("ADDRESS|Private address", Value::code(&self.private_ip))
+            .with("ELASTIC|Public address", public)
+            .with("LISTENERS", listeners(self))
+            .with(">HEALTHY|Targets", health(self))
+            .with("+ID", &self.id)
+            .with("+CREATED", time(self.created_at_ms))
+    }
+
+    fn details(&self) -> Fields {
+        let check = self.health_check.unwrap_or_default();
+        let (port, seconds, threshold) = (check.port, check.interval_seconds, check.threshold);
+        let check = format!("tcp {port} every {seconds} s, {threshold} in a row");
+        let network = Value::link(&self.network_id, "network", &self.network_id);
+        Fields::of("-name", &self.name)
+            .with("id", Value::code(&self.id))
+            .with("network", network)
+            .with("address|Private address", Value::code(&self.private_ip))
+            .with("elastic|Public address", Value::code(&self.elastic_address))
+            .with("listeners", listeners(self))
+            .with("targets|Target labels", Value::labels(&self.target_labels))
+            .with("health|Health check", check)
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+
+    fn parts(&self) -> Option<List> {
+        Some(List::of(&self.targets, 0))
+    }
+
+    fn summary(&self) -> Value {
+        let (healthy, all) = (count(self, "healthy"), self.targets.len());
+        format!("{healthy} of {all} targets healthy").into()
+    }
+}
+
+impl View for Target {
+    const NONE: &str = "no instance of the network carries these labels";
+
+    fn columns(&self, _: u64) -> Fields {
+        let tone = match self.state.as_str() {
+            "healthy" => Tone::Good,
+            "unhealthy" => Tone::Bad,
+            _ => Tone::Busy,
+        };
+        let instance = Value::link(&self.instance_name, "instance", &self.instance_id);
+        Fields::of("TARGET|Instance", instance)
+            .with("ADDRESS", Value::code(&self.private_ip))
+            .with("STATE", Value::new(&self.state, tone).detail(&self.reason))
+            .with("-REASON", or_dash(&self.reason))
+            .with("+ID", &self.instance_id)
+    }
+}

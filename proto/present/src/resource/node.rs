@@ -1,0 +1,145 @@
+//! Describes hosts and controllers.
+
+use nube_proto::v1::{Cluster, Member, MemberRole, Node, NodeState};
+
+use crate::health::Verdict;
+use crate::text::{enum_word, gib_of, or_dash, plural, time};
+use crate::view::{Fields, Tone, Value, View};
+
+#[must_use]
+pub fn state(node: &Node) -> (String, Verdict) {
+    let word = enum_word(node.state().as_str_name(), "NODE_STATE");
+    match node.state() {
+        NodeState::Ready if node.drained => ("drained".into(), Verdict::Warn),
+        NodeState::Ready if node.evictions > 0 => ("clearing".into(), Verdict::Warn),
+        NodeState::Ready => (word, Verdict::Ok),
+        _ if node.fenced && node.drained => ("fenced, drained".into(), Verdict::Fail),
+        _ if node.fenced => ("fenced".into(), Verdict::Fail),
+        _ if node.drained => (format!("{word}, drained"), Verdict::Fail),
+        _ => (word, Verdict::Fail),
+    }
+}
+
+/// The capacity in virtual CPUs, with overcommit.
+#[must_use]
+pub fn vcpus_max(node: &Node) -> u64 {
+    u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent.max(100)) / 100
+}
+
+/// Virtual CPUs in use, out of the capacity.
+#[must_use]
+pub fn vcpus(node: &Node) -> String {
+    format!("{}/{}", node.vcpus_used, vcpus_max(node))
+}
+
+fn times(count: u64) -> String {
+    match count {
+        1 => "once".to_owned(),
+        _ => format!("{count} times"),
+    }
+}
+
+#[must_use]
+pub fn controller_role(cluster: &Cluster, member: &Member) -> String {
+    match member.role() {
+        _ if member.id == cluster.leader_id && cluster.leader_id != 0 => "leader".to_owned(),
+        _ if member.joining => "joining".to_owned(),
+        _ if member.leaving => "leaving".to_owned(),
+        // The responding controller's view of the others may be stale.
+        MemberRole::Leader => "follower".to_owned(),
+        role => enum_word(role.as_str_name(), "MEMBER_ROLE"),
+    }
+}
+
+pub fn status(node: &Node) -> Value {
+    match state(node) {
+        (text, Verdict::Ok) => Value::new(text, Tone::Good),
+        (text, Verdict::Warn) => Value::new(text, Tone::Warning),
+        (text, Verdict::Fail) => Value::new(text, Tone::Bad),
+    }
+}
+
+fn isolation(node: &Node) -> String {
+    enum_word(node.isolation().as_str_name(), "ISOLATION_CLASS_OFFERED")
+}
+
+impl View for Node {
+    const NONE: &str = "no nodes; an agent joins with its first session";
+
+    fn columns(&self, _: u64) -> Fields {
+        let problems = match self.problems.len() {
+            0 => String::new(),
+            count => plural(count, "problem"),
+        };
+        let name = Value::link(&self.name, "node", &self.id).detail(&self.zone);
+        let memory = gib_of(self.memory_mib_used, self.memory_mib_total);
+        let disk = gib_of(self.disk_mib_used, self.disk_mib_total);
+        Fields::of("NODE|Name", name)
+            .with("STATE", status(self).detail(problems))
+            .with(">VCPUS", vcpus(self))
+            .with(">MEMORY GIB|Memory in GiB", memory)
+            .with(">DISK GIB|Disk in GiB", disk)
+            .with("ACCEL|Accelerator", or_dash(&self.accelerator))
+            .with(">INSTANCES", self.instances)
+            .with("+ZONE", or_dash(&self.zone))
+            .with("+ISOLATION", isolation(self))
+            .with("+ID", &self.id)
+            .with("+AGENT", or_dash(&self.agent_version))
+            .with("+HYPERVISOR", or_dash(&self.hypervisor_version))
+            .with("+KERNEL", or_dash(&self.kernel_version))
+    }
+
+    fn details(&self) -> Fields {
+        let state = enum_word(self.state().as_str_name(), "NODE_STATE");
+        let drained = if self.drained { ", drained" } else { "" };
+        let fenced = if self.fenced { ", fenced" } else { "" };
+        let evictions = plural(self.evictions as usize, "instance") + " replaced on other hosts";
+        let (cores, percent) = (self.vcpus_total, self.vcpu_overcommit_percent);
+        let vcpus = format!("{} used ({cores} cores at {percent} %)", vcpus(self));
+        let gib = |used, total| gib_of(used, total) + " GiB used";
+        let mut disk = gib(self.disk_mib_used, self.disk_mib_total);
+        if self.disk_overcommit_percent > 100 {
+            disk += &format!(" (at {} %)", self.disk_overcommit_percent);
+        }
+        let accelerator = match self.accelerator_reason.as_str() {
+            "" => self.accelerator.clone(),
+            reason => format!("{}: {reason}", self.accelerator),
+        };
+        let fields = Fields::of("-name", &self.name)
+            .with("id", Value::code(&self.id))
+            .with("zone", &self.zone)
+            .with("state", format!("{state}{fenced}{drained}"))
+            .with_if(self.evictions > 0, "to evict", evictions)
+            .with_if(
+                self.fence_epoch > 0,
+                "declared lost",
+                times(self.fence_epoch),
+            )
+            .with("last seen", time(self.last_seen_at_ms))
+            .with("vcpus", vcpus)
+            .with("-memory", gib(self.memory_mib_used, self.memory_mib_total))
+            .with("disk", disk)
+            .with("instances", self.instances)
+            .with("accelerator", accelerator)
+            .with("isolation", isolation(self))
+            .with("drivers", self.drivers.join(", "))
+            .with("labels", Value::labels(&self.labels))
+            .with("agent", &self.agent_version)
+            .with("hypervisor", &self.hypervisor_version)
+            .with("kernel", &self.kernel_version)
+            .with("boot id", &self.boot_id)
+            .with("unknown", self.unknown_resources.join(", "));
+        let problems = self.problems.iter();
+        let fields = problems.fold(fields, |all, it| all.with("-problem", &it.cause));
+        fields.with("-revision", self.revision)
+    }
+
+    fn summary(&self) -> Value {
+        let state = enum_word(self.state().as_str_name(), "NODE_STATE");
+        let drained = if self.drained { ", drained" } else { "" };
+        Value {
+            text: state + drained,
+            ..status(self)
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Projects and their quotas.
+
+use nube_proto::v1::{IsolationClass, Project};
+
+use crate::quota::{UNLIMITED, Usage, usage};
+use crate::text::{gib_of, time};
+use crate::view::{Fields, List, Tone, Value, View};
+
+/// Formats `used/limit`, highlighted at or above the limit.
+fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
+    match limit {
+        UNLIMITED => text(used, 0).split('/').next().unwrap_or("").into(),
+        _ if used > limit => Value::new(text(used, limit), Tone::Bad),
+        _ if used == limit => Value::new(text(used, limit), Tone::Warning),
+        _ => text(used, limit).into(),
+    }
+}
+
+/// The stricter of the project's and the cluster's minimum.
+pub fn isolation(project: &Project) -> String {
+    let word = |class| match class {
+        IsolationClass::Hardware => Some((2, "hardware")),
+        IsolationClass::SharedKernel => Some((1, "shared-kernel")),
+        IsolationClass::None | IsolationClass::Unspecified => None,
+    };
+    let own = word(project.isolation_min());
+    match word(project.isolation_min_binding()).max(own) {
+        None => "any".to_owned(),
+        Some(min) if Some(min) == own => format!("{} at least", min.1),
+        Some(min) => format!("{} at least, required by the cluster", min.1),
+    }
+}
+
+impl View for Project {
+    const NONE: &str = "no projects";
+
+    fn columns(&self, _: u64) -> Fields {
+        let (used, limit) = (
+            self.used.unwrap_or_default(),
+            self.quota.unwrap_or_default(),
+        );
+        let count = |used, limit| part(used, limit, |used, limit| format!("{used}/{limit}"));
+        let memory = part(used.memory_mib, limit.memory_mib, gib_of);
+        let disk = part(used.disk_mib, limit.disk_mib, gib_of);
+        let name = Value::link(&self.name, "project", &self.name).detail(&self.id);
+        Fields::of("NAME", name)
+            .with(">INSTANCES", count(used.instances, limit.instances))
+            .with(">VCPUS", count(used.vcpus, limit.vcpus))
+            .with(">MEMORY GIB|Memory in GiB", memory)
+            .with(">DISK GIB|Disk in GiB", disk)
+            .with("->KEYS", count(used.ssh_keys, limit.ssh_keys))
+            .with("->IMAGES", count(used.images, limit.images))
+            .with("+ID", &self.id)
+            .with("+CREATED", time(self.created_at_ms))
+    }
+
+    fn details(&self) -> Fields {
+        Fields::of("name", &self.name)
+            .with("id", &self.id)
+            .with("isolation", isolation(self))
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+            .with("revision", self.revision)
+    }
+
+    fn parts(&self) -> Option<List> {
+        Some(List::of(&usage(self), 0))
+    }
+}
+
+impl View for Usage {
+    const NONE: &str = "no quota";
+
+    fn columns(&self, _: u64) -> Fields {
+        let left = self.limit.saturating_sub(self.used);
+        let tone = match left {
+            0 if self.used > self.limit => Tone::Bad,
+            0 => Tone::Warning,
+            _ => Tone::Neutral,
+        };
+        let limited = |amount| match self.limit {
+            UNLIMITED => "unlimited".to_owned(),
+            _ => (self.text)(amount),
+        };
+        Fields::of("QUOTA", self.name)
+            .with(">USED", (self.text)(self.used))
+            .with(">LIMIT", limited(self.limit))
+            .with(">LEFT", Value::new(limited(left), tone))
+    }
+}

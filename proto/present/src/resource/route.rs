@@ -1,0 +1,50 @@
+//! Internet gateways and route tables.
+
+use nube_proto::v1::{Gateway, RouteTable};
+
+use crate::text::or_dash;
+use crate::view::{Fields, Value, View};
+
+impl View for Gateway {
+    const NONE: &str = "no gateways";
+
+    fn columns(&self, _: u64) -> Fields {
+        let network = Value::link(&self.network_name, "network", &self.network_id);
+        Fields::of("GATEWAY", Value::code(&self.id))
+            .with("NETWORK", network.or_dash())
+            .with("*LABELS", Value::labels(&self.labels).or_dash())
+    }
+
+    fn summary(&self) -> Value {
+        match self.network_name.as_str() {
+            "" => "detached".into(),
+            name => format!("attached to {name}").into(),
+        }
+    }
+}
+
+fn default_route(table: &RouteTable) -> String {
+    match table.gateway_id.as_str() {
+        id if id.is_empty() || table.has_internet => or_dash(id),
+        id => format!("{id} (not attached)"),
+    }
+}
+
+impl View for RouteTable {
+    const NONE: &str = "no route tables";
+
+    fn columns(&self, _: u64) -> Fields {
+        let network = Value::link(&self.network_name, "network", &self.network_id);
+        let main = self.is_main.then(|| "(main)".to_owned());
+        let subnets = Value::items(main.into_iter().chain(self.subnet_ids.clone()), " ");
+        Fields::of("TABLE", Value::code(&self.id))
+            .with("NETWORK", network)
+            .with("DEFAULT ROUTE", default_route(self))
+            .with("SUBNETS", subnets.or_dash())
+            .with("*LABELS", Value::labels(&self.labels).or_dash())
+    }
+
+    fn summary(&self) -> Value {
+        format!("default route {}", default_route(self)).into()
+    }
+}

@@ -1,0 +1,58 @@
+//! Snapshots of instances' disks.
+
+use nube_proto::v1::{DiskUse, Snapshot};
+
+use super::image::consistency;
+use crate::text::{amount_mib, mib, money, time};
+use crate::view::{Fields, Value, View};
+
+fn stored(snapshot: &Snapshot) -> String {
+    let bytes = snapshot.disk.as_ref().map_or(0, |disk| disk.size_bytes);
+    amount_mib(bytes.div_ceil(1 << 20))
+}
+
+impl View for Snapshot {
+    const NONE: &str = "no snapshots; `cloudctl snapshot create NAME --from INSTANCE` makes one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let instance = match self.instance_name.as_str() {
+            "" => Value::from("-").brief("deleted"),
+            name => Value::link(name, "instance", &self.instance_id),
+        };
+        let copy = match self.disk_use() {
+            DiskUse::Unspecified => "-",
+            DiskUse::AtRest => "frozen",
+            DiskUse::WrittenTo => "crash-consistent",
+            DiskUse::Off => "off",
+        };
+        Fields::of("NAME", &self.name)
+            .with("INSTANCE", instance)
+            .with("COPY", copy)
+            .with("->DISK", mib(self.virtual_size_bytes >> 20))
+            .with(">STORED", stored(self))
+            .with(">A MONTH|Per month", money(self.price_nanos_per_month, 4))
+            .with("CREATED|Taken", time(self.created_at_ms))
+            .with("+ID", &self.id)
+            .with("/LABELS", Value::labels(&self.labels))
+    }
+
+    fn details(&self) -> Fields {
+        let instance = match self.instance_name.as_str() {
+            "" => format!("{}, deleted", self.instance_id),
+            name => format!("{name} ({})", self.instance_id),
+        };
+        let price = money(self.price_nanos_per_month, 4);
+        Fields::of("name", &self.name)
+            .with("id", &self.id)
+            .with("instance", instance)
+            .with("image", &self.image_id)
+            .with("disk", mib(self.virtual_size_bytes >> 20))
+            .with("stored", format!("{}, {price} a month", stored(self)))
+            .with("copy", consistency(self.disk_use()))
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+
+    fn summary(&self) -> Value {
+        format!("of {}", self.instance_name).into()
+    }
+}

@@ -1,0 +1,32 @@
+//! SSH keys.
+
+use nube_proto::v1::SshKey;
+
+use crate::text::time;
+use crate::view::{Fields, Value, View};
+
+impl View for SshKey {
+    const NONE: &str = "no keys; `cloudctl ssh-key generate NAME` makes one";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::of("NAME", &self.name)
+            .with("ALGORITHM", &self.algorithm)
+            .with("FINGERPRINT", Value::code(&self.fingerprint))
+            .with("+ID", &self.id)
+            .with("*CREATED|Added", time(self.created_at_ms))
+            .with("/LABELS", Value::labels(&self.labels))
+    }
+
+    fn details(&self) -> Fields {
+        Fields::of("name", &self.name)
+            .with("id", &self.id)
+            .with("algorithm", &self.algorithm)
+            .with("fingerprint", &self.fingerprint)
+            .with("public key", &self.public_key)
+            .with_labels_and_age(&self.labels, self.created_at_ms)
+    }
+
+    fn summary(&self) -> Value {
+        Value::from(&self.algorithm)
+    }
+}

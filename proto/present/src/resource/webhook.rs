@@ -1,0 +1,33 @@
+//! Webhooks.
+
+use nube_proto::v1::Webhook;
+
+use crate::text::time;
+use crate::view::{Fields, Tone, Value, View};
+
+impl View for Webhook {
+    const NONE: &str = "no webhooks; `cloudctl webhook create NAME URL` adds one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let is_shared = self.project_id.is_empty();
+        let result = match (self.last_attempt_ms, self.last_error.as_str()) {
+            (0, _) => "-".into(),
+            (_, "") => Value::new("delivered", Tone::Good),
+            (_, error) => Value::new(error, Tone::Bad),
+        };
+        Fields::of("NAME", &self.name)
+            .with("FOR", if is_shared { "all" } else { "project" })
+            .with("URL", &self.url)
+            .with(">PENDING", self.pending)
+            .with("RESULT", result)
+            .with("+TRIED", time(self.last_attempt_ms))
+            .with("+ID", &self.id)
+    }
+
+    fn details(&self) -> Fields {
+        Fields::of("name", &self.name)
+            .with("id", &self.id)
+            .with("url", &self.url)
+            .with("secret", &self.secret)
+    }
+}
