@@ -53,7 +53,10 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Promote { member } => member::promote(app, &app.client()?, member).await,
         Verb::TransferLeader { member } => {
             let client = app.client()?;
-            let request = TransferLeadershipRequest { member_id: member };
+            let request = TransferLeadershipRequest {
+                member_id: member,
+                ..Default::default()
+            };
             let done = client.call("transfer leadership", request).await?;
             let say = |_| format!("controller {member} leads\n");
             app.output.message(&done, say)

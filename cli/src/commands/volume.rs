@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
-use nube_present::resource::volume::{backend, content, limits, state};
-use nube_present::text::{escape, mib, money, or_dash, time};
+use nube_present::resource::volume::state;
+use nube_present::text::escape;
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
@@ -19,11 +19,10 @@ use nube_proto::v1::{
 use nube_types::Labels;
 
 use self::args::{Backend, Create, Limits, Volume as Verb, Wait};
-use super::{App, backup, label};
+use super::{App, backup};
 use crate::args::Confirm;
 use crate::output::progress::Progress;
 use crate::output::progress::warn;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// A host repeats a failed update without end, so the command gives up for it.
 const PROBLEM_MAX: Duration = Duration::from_secs(30);
@@ -145,7 +144,6 @@ pub async fn list(
 
 pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
     let labels: Labels = args.settings.labels.into_iter().flatten().collect();
-    client.allow_mutations(1 + usize::from(!labels.is_empty()))?;
     let backend = match args.settings.backend {
         Backend::Local => VolumeBackend::Local,
         Backend::Ceph => VolumeBackend::Ceph,
@@ -160,12 +158,13 @@ pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
         data_only: args.settings.data_only,
         iops: args.limits.iops.unwrap_or_default(),
         mib_per_second: args.limits.throughput.unwrap_or_default(),
-        ..Default::default()
+        labels: labels.clone(),
     };
     let mut volume = client.call("create volume", request).await?;
-    if !labels.is_empty() {
+    // A controller of 0.2.0 has ignored them.
+    if volume.labels.is_empty() && !labels.is_empty() {
         let request = SetLabelsRequest {
-            request_id: client.request_id(),
+            request_id: uuid::Uuid::new_v4().to_string(),
             kind: "volume".to_owned(),
             resource: volume.id.clone(),
             labels,

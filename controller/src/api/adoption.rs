@@ -97,7 +97,7 @@ pub async fn adopt(
         && let Some(volume) = context.read().await?.volumes.get(&id)
         && (volume.node, volume.is_filled) == (Some(node), true)
     {
-        return Ok(());
+        return change.end_dry_run();
     }
     let command = |state: &State| match disk {
         Origin::Instance(id) => {

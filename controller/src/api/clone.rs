@@ -46,7 +46,14 @@ pub async fn clone(
         name: field::host_name("name", &name)?,
         version: format!("of {}", source.name),
         clones_of: Some(source.id),
-        ..create::of_disk(context, &state, permit.caller(), source, change.incremental).await?
+        ..create::of_disk(
+            context,
+            &state,
+            (permit, change),
+            source,
+            change.incremental,
+        )
+        .await?
     };
     drop(state);
     let id = image.id;

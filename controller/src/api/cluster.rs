@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use nube_consensus::Role;
+use nube_proto::rpc::DRY_RUN_ID;
 use nube_proto::v1;
 use nube_proto::v1::cluster_service_server::ClusterService;
 use nube_state::join_token::CreateJoinToken;
@@ -246,9 +247,13 @@ impl ClusterService for Service {
         request: Request<v1::ChangeMemberRequest>,
     ) -> Result<Response<v1::Member>, Status> {
         let id = request.get_ref().member_id;
+        let is_dry_run = request.get_ref().request_id.starts_with(DRY_RUN_ID);
         let state = self.0.read().await?;
         let row = member::present(&state).find(|row| row.id == id);
         let row = row.ok_or_else(|| status::not_found("member", &id.to_string()))?;
+        if is_dry_run {
+            return Err(mutate::dry_run_passed());
+        }
         let votes = |raft: &nube_consensus::Status| {
             raft.members
                 .iter()
@@ -356,7 +361,12 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
-        let to = request.get_ref().member_id;
+        let dry_run = request.get_ref().dry_run_member_id;
+        let to = if dry_run == 0 {
+            request.get_ref().member_id
+        } else {
+            dry_run
+        };
         let raft = self.0.raft.status();
         if !raft
             .members
@@ -364,6 +374,9 @@ impl ClusterService for Service {
             .any(|member| member.id == to && member.voter)
         {
             return Err(status::invalid("member_id", "a voter of this cluster"));
+        }
+        if dry_run != 0 {
+            return Err(mutate::dry_run_passed());
         }
         if raft.leader == Some(to) {
             return Ok(Response::new(v1::TransferLeadershipResponse {}));

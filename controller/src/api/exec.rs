@@ -166,7 +166,7 @@ impl Session {
             parameters: [0; 16],
         };
         let committed = self.context.proposer.submit(by, Some(request), note).await;
-        match committed.map_err(|e| status::from_propose(&e))?.outcome {
+        match committed.map_err(|e| e.status())?.outcome {
             Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
             _ => Ok(()),
         }

@@ -12,30 +12,39 @@
 use std::ops::Deref;
 
 use futures::future::BoxFuture;
-use nube_ec2::{DRY_RUN, Extras};
-use nube_proto::Mutation;
+use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON, Mutation};
 use nube_state::command::Labeled;
 use nube_state::{
-    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply, request,
+    AccessRole, Command, Outcome, Refusal, Request as StateRequest, Resource, State, apply,
+    request, version,
 };
-use nube_types::RequestId;
+use nube_types::{Labels, RequestId};
 use prost::Message;
 use tonic::{Code, Request, Status};
 
 use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
+use crate::replica::propose;
 use crate::replica::view::View;
 use crate::wire::{field, status};
 
 /// Attempts at a contended placement before the error is returned.
 const ATTEMPTS: usize = 20;
 
+/// What a caller may ask of any mutation.
+struct Options {
+    /// Check everything, and change nothing.
+    dry_run: bool,
+    /// Labels for the result, by kind. They are set in the same log entry.
+    labels: Vec<(&'static str, Labels)>,
+}
+
 /// A request message with its idempotency data.
 pub struct Change<T> {
     message: T,
     request: StateRequest,
-    extras: Extras,
+    options: Options,
 }
 
 impl<T> Deref for Change<T> {
@@ -61,21 +70,31 @@ impl<T> Change<T> {
         Change {
             message: (),
             request,
-            extras: Extras::default(),
+            options: Options {
+                labels: Vec::new(),
+                ..self.options
+            },
         }
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.options.dry_run
     }
 
     /// Ends a dry run. A handler calls this before it does work outside the state machine.
     pub fn end_dry_run(&self) -> Result<(), Status> {
-        match self.extras.dry_run {
+        match self.options.dry_run {
             true => Err(dry_run_passed()),
             false => Ok(()),
         }
     }
 }
 
-fn dry_run_passed() -> Status {
-    status::precondition(DRY_RUN, "the request would have succeeded".to_owned())
+pub fn dry_run_passed() -> Status {
+    status::precondition(
+        DRY_RUN_REASON,
+        "the request would have succeeded".to_owned(),
+    )
 }
 
 pub struct Done {
@@ -118,7 +137,7 @@ pub async fn submit(
         parameters: [0; 16],
     });
     let committed = context.proposer.submit(by, request, command).await;
-    match committed.map_err(|e| status::from_propose(&e))?.outcome {
+    match committed.map_err(|e| e.status())?.outcome {
         Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
         _ => Ok(()),
     }
@@ -135,23 +154,21 @@ pub fn take<T: Mutation>(request: Request<T>) -> Result<(Permit, Change<T>), Sta
 pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Status> {
     let method = request.extensions().get::<Method>().copied();
     let method = method.ok_or_else(|| status::fault("reading a request", &"no method"))?;
-    let extras = request
-        .extensions()
-        .get::<Extras>()
-        .cloned()
-        .unwrap_or_default();
     let (caller, mut message) = auth::take(request)?;
-    let id = parse_id(&message.take_request_id())?;
-    crate::server::observe::request(id);
+    let (id, dry_run) = parse_id(&std::mem::take(message.request_id()))?;
+    tracing::Span::current().record("request_id", hex::encode(id.0));
+    let given = message.labels().into_iter().filter(|it| !it.1.is_empty());
+    let labels = given.map(|(kind, it)| (kind, std::mem::take(it))).collect();
+    let options = Options { dry_run, labels };
     let mut request = StateRequest {
         project: caller.project,
         id,
         parameters: fingerprint(&caller, method, &message),
     };
-    if !extras.labels.is_empty() {
+    if !options.labels.is_empty() {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&request.parameters);
-        hasher.update(serde_json::json!(extras.labels).to_string().as_bytes());
+        hasher.update(serde_json::json!(options.labels).to_string().as_bytes());
         request
             .parameters
             .copy_from_slice(&hasher.finalize().as_bytes()[..16]);
@@ -161,7 +178,7 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
         Change {
             message,
             request,
-            extras,
+            options,
         },
     ))
 }
@@ -185,12 +202,17 @@ fn fingerprint(caller: &Caller, Method(method): Method, message: &impl Message) 
     hash
 }
 
-/// 32 hexadecimal digits or a UUID, which has the same digits.
-fn parse_id(text: &str) -> Result<RequestId, Status> {
+/// 32 hexadecimal digits or a UUID, which has the same digits. Also whether it asks for a dry run.
+fn parse_id(text: &str) -> Result<(RequestId, bool), Status> {
+    let (text, dry_run) = match text.split_once(':') {
+        Some((DRY_RUN_ID, id)) => (id, true),
+        None if text == DRY_RUN_ID => return Ok((RequestId(rand::random()), true)),
+        _ => (text, false),
+    };
     let parsed = uuid::Uuid::try_parse(text).ok().filter(|id| !id.is_nil());
     let rule = "required: 16 random bytes as 32 hexadecimal digits or a UUID";
     parsed
-        .map(|id| RequestId(*id.as_bytes()))
+        .map(|id| (RequestId(*id.as_bytes()), dry_run))
         .ok_or_else(|| status::invalid("request_id", rule))
 }
 
@@ -216,9 +238,11 @@ pub async fn remembered<T>(
     let Some(outcome) = recall(&state, &change.request, permit)? else {
         return Ok(None);
     };
+    let outcome = accept(outcome)?;
+    change.end_dry_run()?;
     Ok(Some(Done {
         revision: state.index,
-        outcome: accept(outcome)?,
+        outcome,
         state,
     }))
 }
@@ -244,7 +268,7 @@ pub fn mutate<'a, T: Sync>(
     let attempt = Attempt {
         context,
         request: change.request,
-        extras: &change.extras,
+        options: &change.options,
         permit,
         command: Box::new(command),
     };
@@ -257,7 +281,7 @@ type Meaning<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
 struct Attempt<'a> {
     context: &'a Context,
     request: StateRequest,
-    extras: &'a Extras,
+    options: &'a Options,
     permit: &'a Permit,
     command: Box<Meaning<'a>>,
 }
@@ -272,11 +296,8 @@ enum Step {
 
 impl Attempt<'_> {
     async fn run(self) -> Result<Done, Status> {
-        if self.extras.dry_run {
-            let state = self.context.read().await?;
-            if let Step::Propose(command) = self.step(&state, true)? {
-                apply::preview(&state, &command).map_err(|it| status::from_refusal(&it))?;
-            }
+        if self.options.dry_run {
+            self.preview(&*self.context.read().await?)?;
             return Err(dry_run_passed());
         }
         // `is_newest`: the state includes everything that was acknowledged before the call.
@@ -303,7 +324,7 @@ impl Attempt<'_> {
             let by = (self.permit.actor.clone(), self.permit.source.clone());
             let proposer = &self.context.proposer;
             let committed = proposer.submit(by, Some(self.request), *command).await;
-            let committed = committed.map_err(|error| status::from_propose(&error))?;
+            let committed = committed.map_err(|error| error.status())?;
             // This view includes the entry, and therefore everything from before the call.
             state = self.context.views.now();
             match committed.outcome {
@@ -322,11 +343,24 @@ impl Attempt<'_> {
         Err(status::from_refusal(&refused))
     }
 
+    fn preview(&self, state: &State) -> Result<(), Status> {
+        match self.step(state, true)? {
+            Step::Propose(command) => match version::needed(&command) {
+                needed if needed > version::of(state) => {
+                    Err(propose::Error::TooNew(needed).status())
+                }
+                _ => apply::preview(state, &command).map_err(|it| status::from_refusal(&it)),
+            },
+            Step::Known(outcome) => accept(outcome).map(drop),
+            Step::ReadNewest => Ok(()),
+        }
+    }
+
     fn labeled(&self, command: Command) -> Result<Command, Status> {
-        if self.extras.labels.is_empty() {
+        if self.options.labels.is_empty() {
             return Ok(command);
         }
-        let labels = self.extras.labels.iter().map(|(kind, labels)| {
+        let labels = self.options.labels.iter().map(|(kind, labels)| {
             Ok((super::label::kind(kind)?, field::labels("labels", labels)?))
         });
         Ok(Command::Labeled(Box::new(Labeled {
@@ -383,10 +417,15 @@ mod test {
         let plain = parse_id("000102030405060708090a0b0c0d0e0f").expect("digits");
         let dashed = parse_id("00010203-0405-0607-0809-0a0b0c0d0e0f").expect("a UUID");
         assert_eq!(plain, dashed);
+        assert!(!plain.1 && parse_id("dry-run").expect("a dry run").1);
+        let dry = parse_id("dry-run:000102030405060708090a0b0c0d0e0f");
+        assert_eq!(dry.expect("a dry run"), (plain.0, true));
         for bad in [
             "",
             "1",
             "zz",
+            "dry-run:",
+            "dry-run2",
             "00000000000000000000000000000000",
             &"0".repeat(1000),
         ] {

@@ -104,7 +104,7 @@ impl SnapshotService for Service {
         let image = create::of_disk(
             &self.0,
             &state,
-            permit.caller(),
+            (&permit, &change),
             instance,
             change.incremental,
         )
@@ -173,16 +173,19 @@ impl SnapshotService for Service {
             let state = self.0.read().await?;
             target(&state, project, &change.snapshot)?
         };
+        let restore = |state: &State| {
+            let id = find(state, project, &change.snapshot)?.id;
+            Ok(Command::RestoreSnapshot(project, id))
+        };
+        if change.is_dry_run() {
+            mutate(&self.0, &change, &permit, restore).await?;
+        }
         // The fetch may take long, so the permission is checked throughout.
         let fetching = fetch(Arc::clone(&self.0), whose, image).into_stream();
         guarded(Arc::clone(&self.0), permit.caller(), fetching.boxed())
             .next()
             .await
             .ok_or_else(create::lost)??;
-        let restore = |state: &State| {
-            let id = find(state, project, &change.snapshot)?.id;
-            Ok(Command::RestoreSnapshot(project, id))
-        };
         let done = mutate(&self.0, &change, &permit, restore).await?;
         instance::changed(&done, permit.sees_hosts())
     }

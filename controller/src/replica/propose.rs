@@ -13,11 +13,13 @@ use nube_telemetry::trace;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tonic_types::ErrorDetails;
 
 use crate::metrics;
 use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
 use crate::replica::view::Views;
+use crate::wire::status;
 
 /// A voter is silent after this long without contact, which is longer than any election.
 pub const MEMBER_SILENT_MS: u64 = 1_500;
@@ -48,6 +50,35 @@ pub enum Error {
     TooNew(u32),
     #[error("{0}")]
     Refused(ProposeError),
+}
+
+impl Error {
+    /// Why a command was not committed.
+    pub fn status(&self) -> Status {
+        match self {
+            Self::Unknown => status::with_reason(
+                Code::Unavailable,
+                "OUTCOME_UNKNOWN",
+                self.to_string(),
+                ErrorDetails::new(),
+            ),
+            Self::TooNew(_) => status::precondition("UPGRADE_PENDING", self.to_string()),
+            Self::NoLeader => status::unavailable(self),
+            Self::Refused(ProposeError::StorageFull) => {
+                status::full("the controllers' disk is full; nothing was changed".to_owned())
+            }
+            Self::Refused(ProposeError::BadSize { limit, .. }) => status::invalid(
+                "request",
+                format!("larger than the {limit} bytes of a log entry"),
+            ),
+            Self::Refused(cause) => status::with_reason(
+                Code::Unavailable,
+                "OVERLOADED",
+                cause.to_string(),
+                ErrorDetails::new(),
+            ),
+        }
+    }
 }
 
 /// Whether the leader definitely rejected the command, so that the error is returned at once.

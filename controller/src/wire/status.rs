@@ -11,12 +11,11 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::images::blob::BlobError;
-use crate::replica::propose;
 
 /// `ErrorInfo.domain` of every error.
 pub const DOMAIN: &str = "nube";
 
-fn with_reason(code: Code, reason: &str, text: String, mut details: ErrorDetails) -> Status {
+pub fn with_reason(code: Code, reason: &str, text: String, mut details: ErrorDetails) -> Status {
     details.set_error_info(reason, DOMAIN, HashMap::new());
     Status::with_error_details(code, text, details)
 }
@@ -178,34 +177,6 @@ pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
     tracing::error!("{step}: {cause}");
     let text = format!("{step} failed; the controller's log says why");
     with_reason(Code::Internal, "FAULT", text, ErrorDetails::new())
-}
-
-/// Why a command was not committed.
-#[must_use]
-pub fn from_propose(error: &propose::Error) -> Status {
-    match error {
-        propose::Error::Unknown => with_reason(
-            Code::Unavailable,
-            "OUTCOME_UNKNOWN",
-            error.to_string(),
-            ErrorDetails::new(),
-        ),
-        propose::Error::TooNew(_) => precondition("UPGRADE_PENDING", error.to_string()),
-        propose::Error::NoLeader => unavailable(error),
-        propose::Error::Refused(ProposeError::StorageFull) => {
-            full("the controllers' disk is full; nothing was changed".to_owned())
-        }
-        propose::Error::Refused(ProposeError::BadSize { limit, .. }) => invalid(
-            "request",
-            format!("larger than the {limit} bytes of a log entry"),
-        ),
-        propose::Error::Refused(cause) => with_reason(
-            Code::Unavailable,
-            "OVERLOADED",
-            cause.to_string(),
-            ErrorDetails::new(),
-        ),
-    }
 }
 
 /// Why a committed command changed nothing.

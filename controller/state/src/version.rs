@@ -5,7 +5,7 @@
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
-//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices |
+//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -56,6 +56,8 @@ pub fn of(state: &State) -> u32 {
 #[must_use]
 pub fn needed(command: &Command) -> u32 {
     match command {
+        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => 2,
+        Command::Labeled(it) => needed(&it.command).max(1),
         _ if has_hardware(command) => HARDWARE,
         _ if command.number() >= 127 => CONTINUITY,
         _ if takes_all_disks(command) => CONTINUITY,
@@ -106,7 +108,6 @@ fn has_accounting(command: &Command) -> bool {
 
 fn takes_all_disks(command: &Command) -> bool {
     match command {
-        Command::Labeled(it) => takes_all_disks(&it.command),
         Command::StartBackup(it) => it.all_disks,
         Command::SetBackupSchedule(it) => it.all_disks,
         _ => false,
@@ -117,7 +118,6 @@ fn has_hardware(command: &Command) -> bool {
     let chooses = |it: &LaunchInstances| it.options.is_some_and(|it| it.devices.is_some());
     let needs = |it: &RegisterImage| it.boot.is_some() || it.datasource == Datasource::ConfigDrive;
     match command {
-        Command::Labeled(it) => has_hardware(&it.command),
         Command::LaunchInstances(it) => chooses(it),
         Command::LaunchWithVolumes(it) => chooses(&it.launch),
         Command::UpdateInstance(it) => it.hardware.is_some(),

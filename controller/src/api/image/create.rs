@@ -38,19 +38,16 @@ pub(super) async fn create(
     )?;
     // Do not copy the disk for a retried request.
     if let Some(done) = mutate::remembered(context, change, permit).await? {
-        change.end_dry_run()?;
         return Ok(done);
     }
     let state = context.views.now();
     let instance = stream::find(context, permit.project, &change.instance).await?;
     image::edition(&state, permit.project, &name, &version)
         .map_err(|refusal| status::from_refusal(&refusal))?;
-    check(&state, &instance)?;
-    change.end_dry_run()?;
     let command = RegisterImage {
         name,
         version,
-        ..of_disk(context, &state, permit.caller(), instance, false).await?
+        ..of_disk(context, &state, (permit, change), instance, false).await?
     };
     let register = |_: &State| {
         let mut command = command.clone();
@@ -62,14 +59,16 @@ pub(super) async fn create(
 
 /// Copies the disk and describes it as an image with the boot settings of the instance's image.
 /// With `incremental`, the copy is a layer if every host can use one.
-pub(in crate::api) async fn of_disk(
+pub(in crate::api) async fn of_disk<T: Sync>(
     context: &SharedContext,
     state: &State,
-    caller: Caller,
+    (permit, change): (&Permit, &Change<T>),
     instance: Instance,
     incremental: bool,
 ) -> Result<RegisterImage, Status> {
     let source = check(state, &instance)?;
+    change.end_dry_run()?;
+    let caller = permit.caller();
     let is_layer = incremental
         && source.spec.disk_format != DiskFormat::Cd
         && version::of(state) >= 1

@@ -94,7 +94,7 @@ async fn redeem(
             .proposer
             .submit(("newcomer".to_owned(), None), None, command)
             .await;
-        match committed.map_err(|e| status::from_propose(&e))?.outcome {
+        match committed.map_err(|e| e.status())?.outcome {
             Outcome::Joined(joined) => return Ok(joined),
             Outcome::Refused(Refusal::IdTaken(_)) => {}
             Outcome::Refused(refusal) => return Err(status::from_refusal(&refusal)),

@@ -48,12 +48,14 @@ fn digits(outcome: &Outcome) -> Vec<u64> {
 pub(crate) fn run(state: &mut State, labeled: &Labeled) -> Result<Outcome, Refusal> {
     state.atomically(|state| {
         let outcome = labeled.command.run(state)?;
-        for id in digits(&outcome) {
+        let (project, ids) = match &labeled.command {
+            Command::CreateProject(new) => (new.id, vec![new.id.0]),
+            Command::OnboardProject(it) => (it.project.id, vec![it.project.id.0]),
+            _ => (labeled.project, digits(&outcome)),
+        };
+        for id in ids {
             for (kind, labels) in &labeled.labels {
-                super::set(
-                    state,
-                    &SetLabels::adding(labeled.project, *kind, id, labels),
-                )?;
+                super::set(state, &SetLabels::adding(project, *kind, id, labels))?;
             }
         }
         Ok(outcome)

@@ -374,3 +374,41 @@ fn the_removal_that_would_stop_the_cluster_is_refused() -> anyhow::Result<()> {
     rest.sort_unstable();
     cluster.settled(&rest)
 }
+
+#[tokio::test]
+async fn a_dry_run_changes_neither_the_members_nor_the_leader() -> anyhow::Result<()> {
+    use nube_proto::v1::cluster_service_client::ClusterServiceClient;
+    use nube_proto::v1::{ChangeMemberRequest, TransferLeadershipRequest};
+    let cloud = Cloud::up_bare(SIZE)?;
+    let api = nube_cluster_tests::api::Api::operator(&cloud)?;
+    let leader = cloud.leader()?;
+    let follower = leader % 3 + 1;
+    let remove = |request_id: &str| ChangeMemberRequest {
+        request_id: request_id.to_owned(),
+        member_id: follower,
+    };
+    let transfer = TransferLeadershipRequest {
+        member_id: 0,
+        dry_run_member_id: follower,
+    };
+    for number in 0..api.count() {
+        let mut client = ClusterServiceClient::new(api.connect(number).await?);
+        let removal = client.remove_member(api.request(remove("dry-run"))?).await;
+        let transfer = client.transfer_leadership(api.request(transfer)?).await;
+        for answer in [removal.map(drop), transfer.map(drop)] {
+            let status = answer.err().context("a dry run ends with a status")?;
+            assert_eq!(status.message(), "the request would have succeeded");
+        }
+    }
+    let staying = || {
+        let cluster = cloud.json(&["cluster", "members"])?;
+        let members = cluster["members"].as_array().context("members")?.iter();
+        anyhow::Ok(members.filter(|it| it["leaving"] == false).count())
+    };
+    assert_eq!((staying()?, cloud.leader()?), (3, leader));
+    let mut client = ClusterServiceClient::new(api.connect(leader as usize - 1).await?);
+    let real = remove(&uuid::Uuid::new_v4().to_string());
+    client.remove_member(api.request(real)?).await?;
+    assert_eq!(staying()?, 2);
+    Ok(())
+}

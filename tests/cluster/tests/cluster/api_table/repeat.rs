@@ -1,6 +1,7 @@
 //! Makes each API mutation with an admin key, then repeats it with the same request id and each
 //! weaker key of the same principal. Request ids are visible in the audit log, so a repeated
-//! request must be authorized like a new one.
+//! request must be authorized like a new one. A dry run precedes each mutation, and each asks for
+//! labels wherever it can.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -9,8 +10,11 @@ use anyhow::Context;
 use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw;
 use nube_harness::Cloud;
+use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON};
 use prost_reflect::prost::Message;
-use prost_reflect::{DynamicMessage, Kind, MethodDescriptor, Value};
+use prost_reflect::{
+    DynamicMessage, FieldDescriptor, Kind, MapKey, MethodDescriptor, ReflectMessage, Value,
+};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -387,6 +391,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Shorter strings in responses are ids and names.
 const SECRET_CHARS_MIN: usize = 24;
 
+const LABEL: &str = "with-its-labels";
+
 struct Key {
     what: String,
     api: Api,
@@ -450,11 +456,72 @@ async fn insist(
                 return Ok(found);
             }
             Ok(None) => {}
+            Err(status) if is_dry_run(&status) => return Err(status),
             Err(status) => last = status,
         }
         tokio::time::sleep(PAUSE).await;
     }
     Err(last)
+}
+
+fn is_dry_run(status: &Status) -> bool {
+    String::from_utf8_lossy(status.details()).contains(DRY_RUN_REASON)
+}
+
+/// The audit log, which has every committed request, and the image files.
+fn traces(cloud: &Cloud) -> anyhow::Result<(serde_json::Value, Vec<String>)> {
+    let mut events = cloud.json(&[
+        "events",
+        "--all-projects",
+        "--actor",
+        "user/ann",
+        "--last",
+        "1",
+    ])?;
+    let find = format!(
+        "find {} -name '{}'",
+        cloud.dir().display(),
+        "[0-9a-f]".repeat(64)
+    );
+    let files = nube_harness::shell(&format!("{find} | grep /controller- | sort"))?;
+    let files: Vec<String> = files.lines().map(str::to_owned).collect();
+    anyhow::ensure!(!files.is_empty(), "no image file was found");
+    Ok((events["events"].take(), files))
+}
+
+/// A dry run must pass where the call will, and leave no trace.
+async fn rehearse(
+    cloud: &Cloud,
+    admin: &Key,
+    (method, message): (&MethodDescriptor, &DynamicMessage),
+    attempts: usize,
+) -> anyhow::Result<()> {
+    let (mut message, before) = (message.clone(), traces(cloud)?);
+    message.set_field_by_name("request_id", Value::String(DRY_RUN_ID.to_owned()));
+    match insist(admin, method, &message, attempts).await {
+        Err(status) if is_dry_run(&status) || attempts == 1 => {}
+        other => anyhow::bail!("{other:?}"),
+    }
+    anyhow::ensure!(traces(cloud)? == before, "it has changed something");
+    Ok(())
+}
+
+/// Adds [`LABEL`] to the fields that take labels for the result. Returns whether there is one.
+fn label(message: &mut DynamicMessage) -> bool {
+    let input = message.descriptor();
+    let option = input
+        .parent_pool()
+        .get_extension_by_name("nube.v1.labels_of");
+    let is_marked = |it: &FieldDescriptor| option.iter().any(|of| it.options().has_extension(of));
+    let fields: Vec<_> = input.fields().filter(is_marked).collect();
+    for field in &fields {
+        let entry = (
+            MapKey::String("made".to_owned()),
+            Value::String(LABEL.to_owned()),
+        );
+        message.set_field(field, Value::Map([entry].into()));
+    }
+    !fields.is_empty()
 }
 
 /// The request for a mutation that has no row in [`CALLS`].
@@ -551,14 +618,21 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
         let name = short(method);
         let row = CALLS.iter().find(|(known, _)| *known == name);
         let json = row.map_or_else(|| simplest(method), |(_, json)| (*json).to_owned());
-        let message = message(method, &json, &seen, &placeholders)?;
+        let mut message = message(method, &json, &seen, &placeholders)?;
+        // A backup is shown only once its operation has ended.
+        let is_labeled = label(&mut message) && name != "BackupService/CreateBackup";
         let attempts = if IMPOSSIBLE.contains(&name.as_str()) {
             1
         } else {
             ATTEMPTS
         };
+        let rehearsed = rehearse(cloud, admin, (method, &message), attempts).await;
+        rehearsed.with_context(|| format!("the dry run of {name}"))?;
         let first = insist(admin, method, &message, attempts).await;
         let secrets = match first {
+            Ok(answer) if is_labeled && !answer.iter().any(|it| it == LABEL) => {
+                anyhow::bail!("{name} has set no labels: {answer:?}")
+            }
             Ok(answer) => {
                 seen.extend(answer.iter().cloned());
                 let long = |text: &String| text.len() >= SECRET_CHARS_MIN;
