@@ -209,6 +209,11 @@ fn rpcs(compiler: &Compiler) -> String {
                     fn set_page(&mut self, size: u32, token: String) {{
                         (self.page_size, self.page_token) = (size, token);
                     }}
+                    fn asked(&self) -> (u32, &str) {{ (self.page_size, &self.page_token) }}
+                    #[allow(clippy::needless_update)]
+                    fn respond({list}: Vec<Self::Item>, next_page_token: String, revision: u64) -> Self::Response {{
+                        v1::{response} {{ {list}, next_page_token, revision, ..Default::default() }}
+                    }}
                     fn page(it: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String) {{
                         (&mut it.{list}, &mut it.next_page_token)
                     }}

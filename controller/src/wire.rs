@@ -5,3 +5,6 @@ pub mod field;
 pub mod page;
 pub mod status;
 pub mod stream;
+
+/// What a handler returns.
+pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;

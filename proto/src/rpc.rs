@@ -25,6 +25,9 @@ pub trait Rpc {
 pub trait Paged: Rpc + Clone {
     type Item;
     fn set_page(&mut self, size: u32, token: String);
+    /// The requested size and token.
+    fn asked(&self) -> (u32, &str);
+    fn respond(items: Vec<Self::Item>, next_page_token: String, revision: u64) -> Self::Response;
     /// The items of a page, and the token of the next.
     fn page(response: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String);
 }

@@ -19,8 +19,8 @@ use super::{SESSION_QUEUE, desired};
 use crate::auth::identity;
 use crate::context::SharedContext;
 use crate::images::replication;
-use crate::wire::field;
 use crate::wire::status::blob_status;
+use crate::wire::{Reply, field};
 
 pub struct Service(pub SharedContext);
 
@@ -53,7 +53,7 @@ impl AgentService for Service {
     async fn session(
         &self,
         request: Request<Streaming<AgentMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Reply<Self::SessionStream> {
         let (node, installation) = node_of(&request)?;
         check_current(&self.0.views.now(), node, installation)?;
         let (down, said) = mpsc::channel(SESSION_QUEUE);
@@ -70,10 +70,7 @@ impl AgentService for Service {
         Ok(Response::new(Box::pin(both)))
     }
 
-    async fn attach(
-        &self,
-        request: Request<Streaming<StreamUp>>,
-    ) -> Result<Response<Self::AttachStream>, Status> {
+    async fn attach(&self, request: Request<Streaming<StreamUp>>) -> Reply<Self::AttachStream> {
         let (node, installation) = node_of(&request)?;
         check_current(&self.0.views.now(), node, installation)?;
         let down = self
@@ -85,10 +82,7 @@ impl AgentService for Service {
         Ok(Response::new(ReceiverStream::new(down)))
     }
 
-    async fn fetch_blob(
-        &self,
-        request: Request<FetchBlobRequest>,
-    ) -> Result<Response<Self::FetchBlobStream>, Status> {
+    async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Reply<Self::FetchBlobStream> {
         let (node, installation) = node_of(&request)?;
         check_current(&self.0.views.now(), node, installation)?;
         let message = request.into_inner();

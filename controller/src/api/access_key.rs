@@ -14,7 +14,7 @@ use super::{principal, resolve};
 use crate::auth;
 use crate::auth::{Caller, KeyPermissions, Permit, TOKEN_PREFIX};
 use crate::context::SharedContext;
-use crate::wire::{convert, page, status};
+use crate::wire::{Reply, convert, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -101,7 +101,7 @@ impl AccessKeyService for Service {
     async fn create_access_key(
         &self,
         request: Request<v1::CreateAccessKeyRequest>,
-    ) -> Result<Response<v1::CreateAccessKeyResponse>, Status> {
+    ) -> Reply<v1::CreateAccessKeyResponse> {
         let (caller, change) = mutate::ask(request)?;
         let asked = mutate::look(&self.0, |state| may_make(state, &caller, &change)).await?;
         let permit = &asked.permit;
@@ -129,25 +129,19 @@ impl AccessKeyService for Service {
     async fn list_access_keys(
         &self,
         request: Request<v1::ListAccessKeysRequest>,
-    ) -> Result<Response<v1::ListAccessKeysResponse>, Status> {
+    ) -> Reply<v1::ListAccessKeysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let permissions = KeyPermissions::of(&caller);
         let keys = state.access_keys.iter().filter(|key| permissions.sees(key));
-        let (page, next_page_token) =
-            page::cut(keys, |key| key.id, message.page_size, &message.page_token)?;
-        let access_keys = page.into_iter().map(|key| convert::access_key(&state, key));
-        Ok(Response::new(v1::ListAccessKeysResponse {
-            access_keys: access_keys.collect(),
-            next_page_token,
-            revision: state.index,
-        }))
+        let show = |it: &_| convert::access_key(&state, it);
+        page::list(&message, &state, keys, |it| it.id, show)
     }
 
     async fn delete_access_key(
         &self,
         request: Request<v1::DeleteAccessKeyRequest>,
-    ) -> Result<Response<v1::DeleteAccessKeyResponse>, Status> {
+    ) -> Reply<v1::DeleteAccessKeyResponse> {
         let (caller, change) = mutate::ask(request)?;
         let reference = &change.access_key;
         if reference.is_empty() {
@@ -170,7 +164,7 @@ impl AccessKeyService for Service {
     async fn confirm_access_key(
         &self,
         request: Request<v1::ConfirmAccessKeyRequest>,
-    ) -> Result<Response<v1::AccessKey>, Status> {
+    ) -> Reply<v1::AccessKey> {
         let (permit, change) = mutate::take(request)?;
         let reference = &change.access_key;
         let confirm = |state: &State| {
@@ -187,7 +181,7 @@ impl AccessKeyService for Service {
     async fn create_session(
         &self,
         request: Request<v1::CreateSessionRequest>,
-    ) -> Result<Response<v1::CreateSessionResponse>, Status> {
+    ) -> Reply<v1::CreateSessionResponse> {
         let (caller, _) = auth::take(request)?;
         let (Some(id), None) = (caller.access_key, caller.session) else {
             let text = "only an access key can start a session".to_owned();
@@ -212,7 +206,7 @@ impl AccessKeyService for Service {
     async fn end_session(
         &self,
         request: Request<v1::EndSessionRequest>,
-    ) -> Result<Response<v1::EndSessionResponse>, Status> {
+    ) -> Reply<v1::EndSessionResponse> {
         let (caller, change) = mutate::ask(request)?;
         let (permit, command) = KeyPermissions::of(&caller).logs_out()?;
         // The stored outcome of the same request id could be the logout of another session.
@@ -223,7 +217,7 @@ impl AccessKeyService for Service {
     async fn get_aws_credentials(
         &self,
         request: Request<v1::GetAwsCredentialsRequest>,
-    ) -> Result<Response<v1::AwsCredentials>, Status> {
+    ) -> Reply<v1::AwsCredentials> {
         let (caller, message) = auth::take(request)?;
         let reference = match message.access_key.as_str() {
             "" => convert::id_or_empty(caller.access_key),
@@ -254,10 +248,7 @@ impl AccessKeyService for Service {
         }))
     }
 
-    async fn who_am_i(
-        &self,
-        request: Request<v1::WhoAmIRequest>,
-    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
+    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
         let (caller, _) = auth::take(request)?;
         // Clients wait for a quorum with this call, but the console must be able to show its loss.
         let state = match caller.session {

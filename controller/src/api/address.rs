@@ -12,7 +12,7 @@ use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -31,7 +31,7 @@ fn pool(state: &State, range: Ipv4Prefix) -> Result<v1::AddressPool, Status> {
     Ok(convert::address_pool(state, found))
 }
 
-fn made(done: &Done) -> Result<Response<v1::Address>, Status> {
+fn made(done: &Done) -> Reply<v1::Address> {
     match &done.outcome {
         Outcome::Address(id) => show(&done.state, *id).map(Response::new),
         other => Err(status::fault("changing an address", &format!("{other:?}"))),
@@ -43,7 +43,7 @@ impl AddressService for Service {
     async fn allocate_address(
         &self,
         request: Request<v1::AllocateAddressRequest>,
-    ) -> Result<Response<v1::Address>, Status> {
+    ) -> Reply<v1::Address> {
         let (permit, change) = mutate::take(request)?;
         let name = match change.name.as_str() {
             "" => field::name("name", &format!("ip-{:08x}", rand::random::<u32>()))?,
@@ -59,10 +59,7 @@ impl AddressService for Service {
         made(&mutate(&self.0, &change, &permit, allocate).await?)
     }
 
-    async fn get_address(
-        &self,
-        request: Request<v1::GetAddressRequest>,
-    ) -> Result<Response<v1::Address>, Status> {
+    async fn get_address(&self, request: Request<v1::GetAddressRequest>) -> Reply<v1::Address> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let held = resolve::address(&state, caller.project, FIELD, &message.address)?;
@@ -72,30 +69,19 @@ impl AddressService for Service {
     async fn list_addresses(
         &self,
         request: Request<v1::ListAddressesRequest>,
-    ) -> Result<Response<v1::ListAddressesResponse>, Status> {
+    ) -> Reply<v1::ListAddressesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = address::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Address, it.id.0, &message.labels));
         let show = |it: &_| convert::address(&state, it);
-        let (addresses, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListAddressesResponse {
-            addresses,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn associate_address(
         &self,
         request: Request<v1::AssociateAddressRequest>,
-    ) -> Result<Response<v1::Address>, Status> {
+    ) -> Reply<v1::Address> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let associate = |state: &State| {
@@ -112,7 +98,7 @@ impl AddressService for Service {
     async fn disassociate_address(
         &self,
         request: Request<v1::DisassociateAddressRequest>,
-    ) -> Result<Response<v1::Address>, Status> {
+    ) -> Reply<v1::Address> {
         let (permit, change) = mutate::take(request)?;
         let disassociate = |state: &State| {
             let held = resolve::address(state, permit.project, FIELD, &change.address)?;
@@ -124,7 +110,7 @@ impl AddressService for Service {
     async fn release_address(
         &self,
         request: Request<v1::ReleaseAddressRequest>,
-    ) -> Result<Response<v1::ReleaseAddressResponse>, Status> {
+    ) -> Reply<v1::ReleaseAddressResponse> {
         let (permit, change) = mutate::take(request)?;
         let release = |state: &State| {
             let held = resolve::address(state, permit.project, FIELD, &change.address)?;
@@ -137,7 +123,7 @@ impl AddressService for Service {
     async fn add_address_pool(
         &self,
         request: Request<v1::AddAddressPoolRequest>,
-    ) -> Result<Response<v1::AddressPool>, Status> {
+    ) -> Reply<v1::AddressPool> {
         let (permit, change) = mutate::take(request)?;
         let range = field::prefix("cidr", &change.cidr)?;
         let add = |_: &State| Ok(Command::AddAddressPool(range));
@@ -148,7 +134,7 @@ impl AddressService for Service {
     async fn list_address_pools(
         &self,
         request: Request<v1::ListAddressPoolsRequest>,
-    ) -> Result<Response<v1::ListAddressPoolsResponse>, Status> {
+    ) -> Reply<v1::ListAddressPoolsResponse> {
         drop(request);
         let state = self.0.read().await?;
         let pools = state.address_pools.iter();
@@ -163,7 +149,7 @@ impl AddressService for Service {
     async fn remove_address_pool(
         &self,
         request: Request<v1::RemoveAddressPoolRequest>,
-    ) -> Result<Response<v1::RemoveAddressPoolResponse>, Status> {
+    ) -> Reply<v1::RemoveAddressPoolResponse> {
         let (permit, change) = mutate::take(request)?;
         let range = field::prefix("cidr", &change.cidr)?;
         let remove = |_: &State| Ok(Command::RemoveAddressPool(range));

@@ -21,7 +21,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::convert::billing as convert;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -75,7 +75,7 @@ impl Service {
         request: Request<M>,
         all_projects: fn(&M) -> bool,
         work: fn(&mut Reader<'_>, Option<ProjectId>, &M) -> Result<T, Status>,
-    ) -> Result<Response<T>, Status> {
+    ) -> Reply<T> {
         let (caller, message) = auth::take(request)?;
         let scope = caller.scope(all_projects(&message))?;
         let state = self.0.read().await?;
@@ -87,10 +87,7 @@ impl Service {
 
 #[tonic::async_trait]
 impl BillingService for Service {
-    async fn get_bill(
-        &self,
-        request: Request<v1::GetBillRequest>,
-    ) -> Result<Response<v1::Bill>, Status> {
+    async fn get_bill(&self, request: Request<v1::GetBillRequest>) -> Reply<v1::Bill> {
         let (caller, message) = auth::take(request)?;
         let (state, project) = (self.0.read().await?, caller.project);
         let range = range(&state, &message.from_day, &message.to_day)?;
@@ -105,7 +102,7 @@ impl BillingService for Service {
     async fn explain_bill_line(
         &self,
         request: Request<v1::ExplainBillLineRequest>,
-    ) -> Result<Response<v1::BillLineExplanation>, Status> {
+    ) -> Reply<v1::BillLineExplanation> {
         let (caller, message) = auth::take(request)?;
         let text = message.line_id;
         let rule = "a line id as `cloudctl bill -o wide` shows it";
@@ -125,7 +122,7 @@ impl BillingService for Service {
     async fn verify_bill(
         &self,
         request: Request<v1::VerifyBillRequest>,
-    ) -> Result<Response<v1::BillVerification>, Status> {
+    ) -> Reply<v1::BillVerification> {
         let caller = auth::caller(&request)?;
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
         let only = (!caller.sees_hosts()).then_some(caller.project);
@@ -139,7 +136,7 @@ impl BillingService for Service {
     async fn list_usage(
         &self,
         request: Request<v1::ListUsageRequest>,
-    ) -> Result<Response<v1::ListUsageResponse>, Status> {
+    ) -> Reply<v1::ListUsageResponse> {
         let (caller, message) = auth::take(request)?;
         let (state, project) = (self.0.read().await?, caller.project);
         let work = move |reader: &mut Reader<'_>| usage::page(reader, project, &message);
@@ -147,10 +144,7 @@ impl BillingService for Service {
         Ok(Response::new(page))
     }
 
-    async fn check_storage(
-        &self,
-        _: Request<v1::CheckStorageRequest>,
-    ) -> Result<Response<v1::StorageCheck>, Status> {
+    async fn check_storage(&self, _: Request<v1::CheckStorageRequest>) -> Reply<v1::StorageCheck> {
         // Read first: a file is stored before the state refers to it.
         let state = self.0.read().await?;
         let stored = self.0.blobs.sizes().await;
@@ -158,10 +152,7 @@ impl BillingService for Service {
         Ok(Response::new(storage::compare(&state, &stored)))
     }
 
-    async fn get_report(
-        &self,
-        request: Request<v1::GetReportRequest>,
-    ) -> Result<Response<v1::Report>, Status> {
+    async fn get_report(&self, request: Request<v1::GetReportRequest>) -> Reply<v1::Report> {
         self.answer(request, |it| it.all_projects, report::report)
             .await
     }
@@ -169,7 +160,7 @@ impl BillingService for Service {
     async fn read_usage_feed(
         &self,
         request: Request<v1::ReadUsageFeedRequest>,
-    ) -> Result<Response<v1::UsageFeed>, Status> {
+    ) -> Reply<v1::UsageFeed> {
         self.answer(request, |it| it.all_projects, feed::read).await
     }
 }

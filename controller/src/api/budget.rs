@@ -16,7 +16,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth::{self, Caller, Permit};
 use crate::context::SharedContext;
 use crate::replica::view::View;
-use crate::wire::{convert, page, status};
+use crate::wire::{Reply, convert, page, status};
 
 const ETAG_BYTES: usize = 8;
 
@@ -243,12 +243,7 @@ fn project_id(field: &str, text: &str) -> Result<Option<ProjectId>, Status> {
 }
 
 impl Service {
-    async fn show(
-        &self,
-        caller: &Caller,
-        project: ProjectId,
-        state: View,
-    ) -> Result<Response<v1::Budget>, Status> {
+    async fn show(&self, caller: &Caller, project: ProjectId, state: View) -> Reply<v1::Budget> {
         let work = move |reader: &mut Reader<'_>| Ok(show(reader.state, project));
         with_reader(&self.0, caller, state, work)
             .await
@@ -260,7 +255,7 @@ impl Service {
         permit: &Permit,
         change: &Change<T>,
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
-    ) -> Result<Response<v1::Budget>, Status> {
+    ) -> Reply<v1::Budget> {
         let done = mutate(&self.0, change, permit, command).await?;
         self.show(permit, permit.project, done.state).await
     }
@@ -268,19 +263,13 @@ impl Service {
 
 #[tonic::async_trait]
 impl BudgetService for Service {
-    async fn get_budget(
-        &self,
-        request: Request<v1::GetBudgetRequest>,
-    ) -> Result<Response<v1::Budget>, Status> {
+    async fn get_budget(&self, request: Request<v1::GetBudgetRequest>) -> Reply<v1::Budget> {
         let caller = auth::caller(&request)?;
         self.show(&caller, caller.project, self.0.read().await?)
             .await
     }
 
-    async fn set_budget(
-        &self,
-        request: Request<v1::SetBudgetRequest>,
-    ) -> Result<Response<v1::Budget>, Status> {
+    async fn set_budget(&self, request: Request<v1::SetBudgetRequest>) -> Reply<v1::Budget> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let set = |state: &State| {
@@ -295,17 +284,14 @@ impl BudgetService for Service {
     async fn list_accounts(
         &self,
         request: Request<v1::ListAccountsRequest>,
-    ) -> Result<Response<v1::ListAccountsResponse>, Status> {
+    ) -> Reply<v1::ListAccountsResponse> {
         let (caller, message) = auth::take(request)?;
         let work = move |reader: &mut Reader<'_>| accounts(reader.state, &message);
         let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
         Ok(Response::new(page))
     }
 
-    async fn add_credit(
-        &self,
-        request: Request<v1::AddCreditRequest>,
-    ) -> Result<Response<v1::Budget>, Status> {
+    async fn add_credit(&self, request: Request<v1::AddCreditRequest>) -> Reply<v1::Budget> {
         let (permit, change) = mutate::take(request)?;
         party::check_text("note", &change.note).map_err(super::invoice::broken)?;
         let deleted = project_id("deleted_project_id", &change.deleted_project_id)?;
@@ -325,10 +311,7 @@ impl BudgetService for Service {
         self.show(&permit, project, done.state).await
     }
 
-    async fn set_prepaid(
-        &self,
-        request: Request<v1::SetPrepaidRequest>,
-    ) -> Result<Response<v1::Budget>, Status> {
+    async fn set_prepaid(&self, request: Request<v1::SetPrepaidRequest>) -> Reply<v1::Budget> {
         let (permit, change) = mutate::take(request)?;
         let command = Command::SetPrepaid(permit.project, change.prepaid);
         self.change(&permit, &change, |_| Ok(command.clone())).await

@@ -23,7 +23,7 @@ use super::{adoption, backup, resolve};
 use crate::config::{self, Config};
 use crate::context::SharedContext;
 use crate::replica::propose::MEMBER_SILENT_MS;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 /// How long a request waits for a removal or promotion to take effect.
 const CHANGE: Duration = Duration::from_secs(5);
@@ -145,7 +145,7 @@ impl ClusterService for Service {
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
+    ) -> Reply<v1::CreateJoinTokenResponse> {
         let (permit, change) = mutate::take(request)?;
         let role = match change.role() {
             v1::JoinRole::Agent => JoinRole::Agent,
@@ -181,7 +181,7 @@ impl ClusterService for Service {
     async fn set_node_ceiling(
         &self,
         request: Request<v1::SetNodeCeilingRequest>,
-    ) -> Result<Response<v1::SetNodeCeilingResponse>, Status> {
+    ) -> Reply<v1::SetNodeCeilingResponse> {
         let (permit, change) = mutate::take(request)?;
         let ceiling = ceiling(change.ceiling.as_ref())?;
         let set = |state: &State| {
@@ -195,7 +195,7 @@ impl ClusterService for Service {
     async fn renew_operator_certificate(
         &self,
         request: Request<v1::RenewOperatorCertificateRequest>,
-    ) -> Result<Response<v1::RenewOperatorCertificateResponse>, Status> {
+    ) -> Reply<v1::RenewOperatorCertificateResponse> {
         super::operator::renew(&self.0, request)
             .await
             .map(Response::new)
@@ -204,7 +204,7 @@ impl ClusterService for Service {
     async fn revoke_operator_certificates(
         &self,
         request: Request<v1::RevokeOperatorCertificatesRequest>,
-    ) -> Result<Response<v1::RevokeOperatorCertificatesResponse>, Status> {
+    ) -> Reply<v1::RevokeOperatorCertificatesResponse> {
         super::operator::revoke(&self.0, request)
             .await
             .map(Response::new)
@@ -213,7 +213,7 @@ impl ClusterService for Service {
     async fn confirm_clock(
         &self,
         request: Request<v1::ConfirmClockRequest>,
-    ) -> Result<Response<v1::ConfirmClockResponse>, Status> {
+    ) -> Reply<v1::ConfirmClockResponse> {
         let (permit, change) = mutate::take(request)?;
         mutate(&self.0, &change, &permit, |_| Ok(Command::ConfirmClock())).await?;
         Ok(Response::new(v1::ConfirmClockResponse {}))
@@ -222,14 +222,14 @@ impl ClusterService for Service {
     async fn list_differences(
         &self,
         _request: Request<v1::ListDifferencesRequest>,
-    ) -> Result<Response<v1::ListDifferencesResponse>, Status> {
+    ) -> Reply<v1::ListDifferencesResponse> {
         adoption::differences(&self.0).await.map(Response::new)
     }
 
     async fn adopt_disk(
         &self,
         request: Request<v1::AdoptDiskRequest>,
-    ) -> Result<Response<v1::AdoptDiskResponse>, Status> {
+    ) -> Reply<v1::AdoptDiskResponse> {
         adoption::adopt(&self.0, request).await?;
         Ok(Response::new(v1::AdoptDiskResponse {}))
     }
@@ -237,15 +237,12 @@ impl ClusterService for Service {
     async fn discard_disk(
         &self,
         request: Request<v1::DiscardDiskRequest>,
-    ) -> Result<Response<v1::DiscardDiskResponse>, Status> {
+    ) -> Reply<v1::DiscardDiskResponse> {
         adoption::discard(&self.0, request).await?;
         Ok(Response::new(v1::DiscardDiskResponse {}))
     }
 
-    async fn promote_member(
-        &self,
-        request: Request<v1::ChangeMemberRequest>,
-    ) -> Result<Response<v1::Member>, Status> {
+    async fn promote_member(&self, request: Request<v1::ChangeMemberRequest>) -> Reply<v1::Member> {
         let id = request.get_ref().member_id;
         let is_dry_run = request.get_ref().request_id.starts_with(DRY_RUN_ID);
         let state = self.0.read().await?;
@@ -279,7 +276,7 @@ impl ClusterService for Service {
     async fn remove_member(
         &self,
         request: Request<v1::ChangeMemberRequest>,
-    ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
+    ) -> Reply<v1::RemoveMemberResponse> {
         let (permit, change) = mutate::take(request)?;
         let id = change.member_id;
         let remove = |_: &State| {
@@ -302,14 +299,11 @@ impl ClusterService for Service {
     async fn backup_cluster(
         &self,
         _request: Request<v1::BackupClusterRequest>,
-    ) -> Result<Response<Self::BackupClusterStream>, Status> {
+    ) -> Reply<Self::BackupClusterStream> {
         backup::stream(&self.0).await.map(Response::new)
     }
 
-    async fn get_cluster(
-        &self,
-        request: Request<v1::GetClusterRequest>,
-    ) -> Result<Response<v1::Cluster>, Status> {
+    async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Reply<v1::Cluster> {
         let state = if request.get_ref().stale {
             self.0.views.now()
         } else {
@@ -360,7 +354,7 @@ impl ClusterService for Service {
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
-    ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
+    ) -> Reply<v1::TransferLeadershipResponse> {
         let dry_run = request.get_ref().dry_run_member_id;
         let to = if dry_run == 0 {
             request.get_ref().member_id

@@ -16,7 +16,7 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::images::replication;
 use crate::wire::convert::storage;
-use crate::wire::{field, page, status};
+use crate::wire::{Reply, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -56,7 +56,7 @@ impl BackupService for Service {
     async fn create_backup(
         &self,
         request: Request<v1::CreateBackupRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
         let name = (!change.name.is_empty()).then(|| field::name("name", &change.name));
         let name = name.transpose()?;
@@ -72,10 +72,7 @@ impl BackupService for Service {
         operation::shown(&mutate(&self.0, &change, &permit, start).await?, &permit)
     }
 
-    async fn get_backup(
-        &self,
-        request: Request<v1::GetBackupRequest>,
-    ) -> Result<Response<v1::Backup>, Status> {
+    async fn get_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = resolve::owned(&state, caller.project, &message.backup)?;
@@ -85,30 +82,16 @@ impl BackupService for Service {
     async fn list_backups(
         &self,
         request: Request<v1::ListBackupsRequest>,
-    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+    ) -> Reply<v1::ListBackupsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = backup::of_project(&state, caller.project)
             .filter(|it| label::selects(&state, Kind::Backup, it.id.0, &message.labels));
         let show = |it: &_| storage::backup(&state, it);
-        let (backups, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListBackupsResponse {
-            backups,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
-    async fn verify_backup(
-        &self,
-        request: Request<v1::GetBackupRequest>,
-    ) -> Result<Response<v1::Backup>, Status> {
+    async fn verify_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
         let (backup, shown) = {
             let state = self.0.read().await?;
@@ -133,7 +116,7 @@ impl BackupService for Service {
     async fn delete_backup(
         &self,
         request: Request<v1::DeleteBackupRequest>,
-    ) -> Result<Response<v1::DeleteBackupResponse>, Status> {
+    ) -> Reply<v1::DeleteBackupResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let found: &Backup = resolve::owned(state, permit.project, &change.backup)?;
@@ -146,7 +129,7 @@ impl BackupService for Service {
     async fn set_backup_schedule(
         &self,
         request: Request<v1::SetBackupScheduleRequest>,
-    ) -> Result<Response<v1::BackupSchedule>, Status> {
+    ) -> Reply<v1::BackupSchedule> {
         let (permit, change) = mutate::take(request)?;
         let find = |state: &State| origin(state, permit.project, change.source.as_ref());
         let set = |state: &State| {
@@ -168,7 +151,7 @@ impl BackupService for Service {
     async fn list_backup_schedules(
         &self,
         request: Request<v1::ListBackupSchedulesRequest>,
-    ) -> Result<Response<v1::ListBackupSchedulesResponse>, Status> {
+    ) -> Reply<v1::ListBackupSchedulesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = state
@@ -179,19 +162,13 @@ impl BackupService for Service {
             |it: &BackupSchedule| it.origin,
             |it: &_| storage::schedule(&state, it),
         );
-        let (schedules, next_page_token) =
-            page::messages(all, key, show, message.page_size, &message.page_token)?;
-        Ok(Response::new(v1::ListBackupSchedulesResponse {
-            schedules,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, key, show)
     }
 
     async fn delete_backup_schedule(
         &self,
         request: Request<v1::DeleteBackupScheduleRequest>,
-    ) -> Result<Response<v1::DeleteBackupScheduleResponse>, Status> {
+    ) -> Reply<v1::DeleteBackupScheduleResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             Ok(Command::SetBackupSchedule(SetBackupSchedule {

@@ -10,7 +10,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::auth::Caller;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, status};
+use crate::wire::{Reply, convert, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -100,7 +100,7 @@ impl EventService for Service {
     async fn list_events(
         &self,
         request: Request<v1::ListEventsRequest>,
-    ) -> Result<Response<v1::ListEventsResponse>, Status> {
+    ) -> Reply<v1::ListEventsResponse> {
         let (caller, message) = auth::take(request)?;
         let size = field::page_size(message.page_size)?;
         let before = parse_token(&message.page_token)?;

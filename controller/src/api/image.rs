@@ -24,11 +24,11 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::images::replication;
 use crate::wire::status::blob_status;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
-fn registered(done: &Done) -> Result<Response<v1::Image>, Status> {
+fn registered(done: &Done) -> Reply<v1::Image> {
     match &done.outcome {
         Outcome::Image(id) => {
             let image = done.state.images.get(id);
@@ -220,16 +220,13 @@ impl ImageService for Service {
     async fn upload_blob(
         &self,
         request: Request<Streaming<v1::UploadBlobRequest>>,
-    ) -> Result<Response<v1::UploadBlobResponse>, Status> {
+    ) -> Reply<v1::UploadBlobResponse> {
         let caller = auth::caller(&request)?;
         let stored = upload::receive(&self.0, &caller, request.into_inner()).await?;
         Ok(Response::new(stored))
     }
 
-    async fn register_image(
-        &self,
-        request: Request<v1::RegisterImageRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+    async fn register_image(&self, request: Request<v1::RegisterImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
         wait_for_hints(&self.0).await;
         let register = |state: &State| {
@@ -242,7 +239,7 @@ impl ImageService for Service {
     async fn preview_image(
         &self,
         request: Request<v1::PreviewImageRequest>,
-    ) -> Result<Response<v1::PreviewImageResponse>, Status> {
+    ) -> Reply<v1::PreviewImageResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let command = meaning(&state, caller.project, message.image.as_ref(), announced)?;
@@ -250,18 +247,12 @@ impl ImageService for Service {
         Ok(Response::new(v1::PreviewImageResponse {}))
     }
 
-    async fn create_image(
-        &self,
-        request: Request<v1::CreateImageRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+    async fn create_image(&self, request: Request<v1::CreateImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
         registered(&create::create(&self.0, &permit, &change).await?)
     }
 
-    async fn get_image(
-        &self,
-        request: Request<v1::GetImageRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+    async fn get_image(&self, request: Request<v1::GetImageRequest>) -> Reply<v1::Image> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
@@ -272,7 +263,7 @@ impl ImageService for Service {
     async fn list_images(
         &self,
         request: Request<v1::ListImagesRequest>,
-    ) -> Result<Response<v1::ListImagesResponse>, Status> {
+    ) -> Reply<v1::ListImagesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         // A filter must not reveal the labels of another project's image.
@@ -283,24 +274,13 @@ impl ImageService for Service {
         let all = state.images.iter().filter(is_visible);
         let all = all.filter(|it| label::selects(&state, Kind::Image, it.id.0, &message.labels));
         let show = |it: &_| convert::image_for(&state, it, caller.project);
-        let (images, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListImagesResponse {
-            images,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn download_image(
         &self,
         request: Request<v1::DownloadImageRequest>,
-    ) -> Result<Response<Self::DownloadImageStream>, Status> {
+    ) -> Reply<Self::DownloadImageStream> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let message = request.get_ref();
@@ -325,7 +305,7 @@ impl ImageService for Service {
     async fn delete_image(
         &self,
         request: Request<v1::DeleteImageRequest>,
-    ) -> Result<Response<v1::DeleteImageResponse>, Status> {
+    ) -> Reply<v1::DeleteImageResponse> {
         let (permit, change) = mutate::take(request)?;
         offer::read_newest(&self.0, &change.image).await?;
         let delete = |state: &State| {
@@ -339,7 +319,7 @@ impl ImageService for Service {
     async fn set_image_public(
         &self,
         request: Request<v1::SetImagePublicRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+    ) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
         let offer = offer::Offer {
             image: &change.image,
@@ -352,7 +332,7 @@ impl ImageService for Service {
     async fn set_image_share(
         &self,
         request: Request<v1::SetImageShareRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+    ) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
         let offer = offer::Offer {
             image: &change.image,

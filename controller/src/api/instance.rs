@@ -17,7 +17,7 @@ use super::mutate::{self, Done, mutate};
 use super::{clone, exec, launch, preview, resize, resolve, serial, stream, update};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, page, status};
+use crate::wire::{Reply, convert, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -28,7 +28,7 @@ impl Service {
         &self,
         request: Request<v1::ChangeInstanceRequest>,
         action: PowerAction,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| {
             let reference = &change.instance;
@@ -46,10 +46,7 @@ impl Service {
     }
 }
 
-fn launched(
-    done: &Done,
-    caller: &auth::Caller,
-) -> Result<Response<v1::LaunchInstancesResponse>, Status> {
+fn launched(done: &Done, caller: &auth::Caller) -> Reply<v1::LaunchInstancesResponse> {
     let Outcome::Instances(ids) = &done.outcome else {
         return Err(status::fault("launching", &format!("{:?}", done.outcome)));
     };
@@ -65,7 +62,7 @@ fn launched(
 
 /// The instance that a change affected. It is looked up by id, because on a retry its name may be
 /// unused or belong to another instance.
-pub fn changed(done: &Done, sees_hosts: bool) -> Result<Response<v1::Instance>, Status> {
+pub fn changed(done: &Done, sees_hosts: bool) -> Reply<v1::Instance> {
     match &done.outcome {
         Outcome::Instances(ids) if let [id] = ids.as_slice() => {
             show(&done.state, *id, sees_hosts).map(Response::new)
@@ -116,7 +113,7 @@ impl InstanceService for Service {
     async fn preview_launch(
         &self,
         request: Request<v1::LaunchInstancesRequest>,
-    ) -> Result<Response<v1::LaunchPreview>, Status> {
+    ) -> Reply<v1::LaunchPreview> {
         let (caller, message) = auth::take(request)?;
         let preview = preview::preview(&self.0, &caller, &message).await?;
         Ok(Response::new(preview))
@@ -125,7 +122,7 @@ impl InstanceService for Service {
     async fn explain_instance(
         &self,
         request: Request<v1::GetInstanceRequest>,
-    ) -> Result<Response<v1::PlacementExplanation>, Status> {
+    ) -> Reply<v1::PlacementExplanation> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         preview::explain(&state, &caller, &message.instance).map(Response::new)
@@ -134,16 +131,13 @@ impl InstanceService for Service {
     async fn open_console(
         &self,
         request: Request<Streaming<v1::ConsoleRequest>>,
-    ) -> Result<Response<Self::OpenConsoleStream>, Status> {
+    ) -> Reply<Self::OpenConsoleStream> {
         let (caller, messages) = auth::take(request)?;
         let console = serial::console(&self.0, caller.project, messages).await?;
         Ok(Response::new(console))
     }
 
-    async fn exec(
-        &self,
-        request: Request<Streaming<v1::ExecRequest>>,
-    ) -> Result<Response<Self::ExecStream>, Status> {
+    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Reply<Self::ExecStream> {
         let (caller, messages) = auth::take(request)?;
         let answers = exec::exec(&self.0, caller, messages).await?;
         Ok(Response::new(answers))
@@ -152,7 +146,7 @@ impl InstanceService for Service {
     async fn launch_instances(
         &self,
         request: Request<v1::LaunchInstancesRequest>,
-    ) -> Result<Response<v1::LaunchInstancesResponse>, Status> {
+    ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
         launch::catch_up(&self.0, permit.project, &change).await?;
         let launch = |state: &State| launch::command(&self.0, state, &permit, &change);
@@ -163,16 +157,13 @@ impl InstanceService for Service {
     async fn clone_instance(
         &self,
         request: Request<v1::CloneInstanceRequest>,
-    ) -> Result<Response<v1::LaunchInstancesResponse>, Status> {
+    ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
         let done = clone::clone(&self.0, &permit, &change).await?;
         launched(&done, &permit)
     }
 
-    async fn get_instance(
-        &self,
-        request: Request<v1::GetInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    async fn get_instance(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::Instance> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
@@ -196,7 +187,7 @@ impl InstanceService for Service {
     async fn list_instances(
         &self,
         request: Request<v1::ListInstancesRequest>,
-    ) -> Result<Response<v1::ListInstancesResponse>, Status> {
+    ) -> Reply<v1::ListInstancesResponse> {
         let (caller, message) = auth::take(request)?;
         let mut is_wanted = filter::of(&message)?;
         let state = self.0.read().await?;
@@ -210,25 +201,13 @@ impl InstanceService for Service {
         };
         let wanted = all.filter(|it| is_wanted(it));
         let show = |it: &_| convert::instance(&state, it, caller.sees_hosts());
-        let (instances, next_page_token) = page::messages(
-            wanted,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        let revision = state.index;
-        Ok(Response::new(v1::ListInstancesResponse {
-            instances,
-            next_page_token,
-            revision,
-        }))
+        page::list(&message, &state, wanted, |it| it.id, show)
     }
 
     async fn watch_instance(
         &self,
         request: Request<v1::GetInstanceRequest>,
-    ) -> Result<Response<Self::WatchInstanceStream>, Status> {
+    ) -> Reply<Self::WatchInstanceStream> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
@@ -240,28 +219,28 @@ impl InstanceService for Service {
     async fn start_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         self.change(request, PowerAction::Start).await
     }
 
     async fn stop_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         self.change(request, PowerAction::Stop).await
     }
 
     async fn reboot_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         self.change(request, PowerAction::Reboot).await
     }
 
     async fn resize_instance(
         &self,
         request: Request<v1::ResizeInstanceRequest>,
-    ) -> Result<Response<v1::ResizeInstanceResponse>, Status> {
+    ) -> Reply<v1::ResizeInstanceResponse> {
         let (permit, change) = mutate::take(request)?;
         let (done, disk_grown) = resize::resize(&self.0, &permit, &change).await?;
         let instance = changed(&done, permit.sees_hosts())?.into_inner();
@@ -274,7 +253,7 @@ impl InstanceService for Service {
     async fn update_instance(
         &self,
         request: Request<v1::UpdateInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| update::command(&self.0, state, permit.project, &change);
         changed(
@@ -283,10 +262,7 @@ impl InstanceService for Service {
         )
     }
 
-    async fn get_user_data(
-        &self,
-        request: Request<v1::GetInstanceRequest>,
-    ) -> Result<Response<v1::UserData>, Status> {
+    async fn get_user_data(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::UserData> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let instance = resolve::instance(&state, caller.project, &message.instance)?;
@@ -301,7 +277,7 @@ impl InstanceService for Service {
     async fn rebuild_instance(
         &self,
         request: Request<v1::RebuildInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         // A stale view could resolve a name to another instance or an older image.
         self.0.read().await?;
@@ -315,14 +291,14 @@ impl InstanceService for Service {
     async fn delete_instance(
         &self,
         request: Request<v1::ChangeInstanceRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         self.change(request, PowerAction::Delete).await
     }
 
     async fn read_serial_log(
         &self,
         request: Request<v1::ReadSerialLogRequest>,
-    ) -> Result<Response<Self::ReadSerialLogStream>, Status> {
+    ) -> Reply<Self::ReadSerialLogStream> {
         let (caller, message) = auth::take(request)?;
         let log = serial::log(&self.0, caller.project, message).await?;
         Ok(Response::new(log))
@@ -331,7 +307,7 @@ impl InstanceService for Service {
     async fn open_tunnel(
         &self,
         request: Request<Streaming<v1::TunnelRequest>>,
-    ) -> Result<Response<Self::OpenTunnelStream>, Status> {
+    ) -> Reply<Self::OpenTunnelStream> {
         let (caller, messages) = auth::take(request)?;
         let tunnel = stream::tunnel(&self.0, caller.project, messages).await?;
         Ok(Response::new(tunnel))

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
 use crate::context::SharedContext;
-use crate::wire::{convert, field, status};
+use crate::wire::{Reply, convert, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -21,11 +21,7 @@ fn name(text: &str) -> Result<String, Status> {
     Ok(field::instance_type(&name))
 }
 
-fn show(
-    state: &State,
-    project: ProjectId,
-    name: &String,
-) -> Result<Response<v1::InstanceType>, Status> {
+fn show(state: &State, project: ProjectId, name: &String) -> Reply<v1::InstanceType> {
     let size = state.instance_types.get(name);
     let size = size.ok_or_else(|| status::not_found(Kind::InstanceType, name))?;
     Ok(Response::new(convert::instance_type(state, project, size)))
@@ -46,7 +42,7 @@ impl InstanceTypeService for Service {
     async fn list_instance_types(
         &self,
         request: Request<v1::ListInstanceTypesRequest>,
-    ) -> Result<Response<v1::ListInstanceTypesResponse>, Status> {
+    ) -> Reply<v1::ListInstanceTypesResponse> {
         let project = crate::auth::caller(&request)?.project;
         let state = self.0.read().await?;
         let is_listed = |size: &&InstanceType| {
@@ -70,7 +66,7 @@ impl InstanceTypeService for Service {
     async fn create_instance_type(
         &self,
         request: Request<v1::CreateInstanceTypeRequest>,
-    ) -> Result<Response<v1::InstanceType>, Status> {
+    ) -> Reply<v1::InstanceType> {
         let (permit, change) = mutate::take(request)?;
         let limits = DiskLimits {
             iops: change.disk_iops,
@@ -98,7 +94,7 @@ impl InstanceTypeService for Service {
     async fn set_instance_type_alias(
         &self,
         request: Request<v1::SetInstanceTypeAliasRequest>,
-    ) -> Result<Response<v1::SetInstanceTypeAliasResponse>, Status> {
+    ) -> Reply<v1::SetInstanceTypeAliasResponse> {
         let (permit, change) = mutate::take(request)?;
         let alias =
             field::instance_type(&field::printable("alias", &change.alias, NAME_BYTES_MAX)?);
@@ -116,7 +112,7 @@ impl InstanceTypeService for Service {
     async fn set_instance_type_retired(
         &self,
         request: Request<v1::SetInstanceTypeRetiredRequest>,
-    ) -> Result<Response<v1::InstanceType>, Status> {
+    ) -> Reply<v1::InstanceType> {
         let (permit, change) = mutate::take(request)?;
         let name = name(&change.name)?;
         let set = |_: &State| {

@@ -15,7 +15,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth::{self, Permit};
 use crate::context::SharedContext;
 use crate::wire::convert::invoice as convert;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -83,7 +83,7 @@ impl Service {
         &self,
         (permit, change): &(Permit, Change<T>),
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let done = mutate(&self.0, change, permit, command).await?;
         Ok(Response::new(convert::details(&done.state, permit)))
     }
@@ -94,7 +94,7 @@ impl InvoiceService for Service {
     async fn list_invoices(
         &self,
         request: Request<v1::ListInvoicesRequest>,
-    ) -> Result<Response<v1::ListInvoicesResponse>, Status> {
+    ) -> Reply<v1::ListInvoicesResponse> {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
         let work = move |reader: &mut Reader<'_>| read::list(reader, only, &message);
@@ -102,10 +102,7 @@ impl InvoiceService for Service {
         Ok(Response::new(page))
     }
 
-    async fn get_invoice(
-        &self,
-        request: Request<v1::GetInvoiceRequest>,
-    ) -> Result<Response<v1::Invoice>, Status> {
+    async fn get_invoice(&self, request: Request<v1::GetInvoiceRequest>) -> Reply<v1::Invoice> {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::get(reader, &own, &message.invoice);
@@ -116,7 +113,7 @@ impl InvoiceService for Service {
     async fn export_invoice_usage(
         &self,
         request: Request<v1::ExportInvoiceUsageRequest>,
-    ) -> Result<Response<v1::InvoiceUsage>, Status> {
+    ) -> Reply<v1::InvoiceUsage> {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::export(reader, &own, &message);
@@ -127,7 +124,7 @@ impl InvoiceService for Service {
     async fn credit_invoice(
         &self,
         request: Request<v1::CreditInvoiceRequest>,
-    ) -> Result<Response<v1::CreditInvoiceResponse>, Status> {
+    ) -> Reply<v1::CreditInvoiceResponse> {
         let (permit, change) = mutate::take(request)?;
         let command = CreditInvoice {
             number: read::number(&change.number)?,
@@ -155,7 +152,7 @@ impl InvoiceService for Service {
     async fn set_invoice_paid(
         &self,
         request: Request<v1::SetInvoicePaidRequest>,
-    ) -> Result<Response<v1::Invoice>, Status> {
+    ) -> Reply<v1::Invoice> {
         let (permit, change) = mutate::take(request)?;
         let number = read::number(&change.number)?;
         let set = |_: &State| Ok(Command::SetInvoicePaid(number, change.paid));
@@ -168,7 +165,7 @@ impl InvoiceService for Service {
     async fn close_month(
         &self,
         request: Request<v1::CloseMonthRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         let month = field::month("month", &taken.1.month)?;
         self.set(&taken, |_| Ok(Command::ConfirmMonth(month))).await
@@ -177,7 +174,7 @@ impl InvoiceService for Service {
     async fn get_billing_details(
         &self,
         request: Request<v1::GetBillingDetailsRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         Ok(Response::new(convert::details(&state, &caller)))
@@ -186,7 +183,7 @@ impl InvoiceService for Service {
     async fn set_seller(
         &self,
         request: Request<v1::SetSellerRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         let given = taken.1.seller.clone().unwrap_or_default();
         let seller = Seller {
@@ -205,10 +202,7 @@ impl InvoiceService for Service {
         self.set(&taken, set).await
     }
 
-    async fn set_buyer(
-        &self,
-        request: Request<v1::SetBuyerRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    async fn set_buyer(&self, request: Request<v1::SetBuyerRequest>) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         self.set(&taken, |state| set_buyer(state, &taken.0, &taken.1))
             .await
@@ -217,7 +211,7 @@ impl InvoiceService for Service {
     async fn set_vat_rate(
         &self,
         request: Request<v1::SetVatRateRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         let command = Command::SetVatRate(taken.0.project, taken.1.basis_points);
         self.set(&taken, |_| Ok(command.clone())).await
@@ -226,7 +220,7 @@ impl InvoiceService for Service {
     async fn set_exchange_rate(
         &self,
         request: Request<v1::SetExchangeRateRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         let (month, rate) = (
             field::month("month", &taken.1.month)?,
@@ -239,7 +233,7 @@ impl InvoiceService for Service {
     async fn set_next_invoice_number(
         &self,
         request: Request<v1::SetNextInvoiceNumberRequest>,
-    ) -> Result<Response<v1::BillingDetails>, Status> {
+    ) -> Reply<v1::BillingDetails> {
         let taken = mutate::take(request)?;
         let number = read::number(&taken.1.number)?;
         self.set(&taken, |_| Ok(Command::SetNextInvoiceNumber(number)))

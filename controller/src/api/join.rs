@@ -15,7 +15,7 @@ use crate::auth::identity;
 use crate::auth::identity::{Identity, Role};
 use crate::context::SharedContext;
 use crate::replica::clock;
-use crate::wire::status;
+use crate::wire::{Reply, status};
 
 /// Small, because unauthenticated callers can reach this service.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
@@ -24,10 +24,7 @@ pub struct Service(pub SharedContext);
 
 #[tonic::async_trait]
 impl JoinService for Service {
-    async fn join(
-        &self,
-        request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinResponse>, Status> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Reply<v1::JoinResponse> {
         redeem::join(&self.0, request.into_inner())
             .await
             .map(Response::new)
@@ -36,7 +33,7 @@ impl JoinService for Service {
     async fn renew_certificate(
         &self,
         request: Request<v1::RenewCertificateRequest>,
-    ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
+    ) -> Reply<v1::RenewCertificateResponse> {
         let caller = identity::of(&request)?;
         let request = request.into_inner();
         // Linearizable: a partitioned controller may not know of a removal yet.

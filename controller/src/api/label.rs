@@ -14,7 +14,7 @@ use super::mutate::{self, mutate};
 use super::resolve;
 use crate::auth::{self, Caller};
 use crate::context::SharedContext;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -99,12 +99,7 @@ fn owner(caller: &Caller, kind: Kind, id: u64) -> nube_types::ProjectId {
     }
 }
 
-fn show(
-    state: &State,
-    caller: &Caller,
-    kind: Kind,
-    id: u64,
-) -> Result<Response<v1::ResourceLabels>, Status> {
+fn show(state: &State, caller: &Caller, kind: Kind, id: u64) -> Reply<v1::ResourceLabels> {
     let target = label::find(state, owner(caller, kind, id), kind, id);
     let target = target.map_err(|refusal| status::from_refusal(&refusal))?;
     Ok(Response::new(v1::ResourceLabels {
@@ -142,7 +137,7 @@ impl LabelService for Service {
     async fn set_labels(
         &self,
         request: Request<v1::SetLabelsRequest>,
-    ) -> Result<Response<v1::ResourceLabels>, Status> {
+    ) -> Reply<v1::ResourceLabels> {
         let (permit, change) = mutate::take(request)?;
         let kind = kind(&change.kind)?;
         if kind == Kind::Project && permit.project_role != Some(AccessRole::Admin) {
@@ -176,7 +171,7 @@ impl LabelService for Service {
     async fn get_labels(
         &self,
         request: Request<v1::GetLabelsRequest>,
-    ) -> Result<Response<v1::ResourceLabels>, Status> {
+    ) -> Reply<v1::ResourceLabels> {
         let (caller, message) = auth::take(request)?;
         let kind = kind(&message.kind)?;
         let state = self.0.read().await?;

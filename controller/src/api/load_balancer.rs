@@ -14,7 +14,7 @@ use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -99,7 +99,7 @@ fn health_check(
     })
 }
 
-fn made(done: &Done) -> Result<Response<v1::LoadBalancer>, Status> {
+fn made(done: &Done) -> Reply<v1::LoadBalancer> {
     match &done.outcome {
         Outcome::LoadBalancer(id) => show(&done.state, *id).map(Response::new),
         other => {
@@ -114,7 +114,7 @@ impl LoadBalancerService for Service {
     async fn create_load_balancer(
         &self,
         request: Request<v1::CreateLoadBalancerRequest>,
-    ) -> Result<Response<v1::LoadBalancer>, Status> {
+    ) -> Reply<v1::LoadBalancer> {
         let (permit, change) = mutate::take(request)?;
         let name = field::host_name("name", &change.name)?;
         let listeners = listeners(&change.listeners)?;
@@ -147,7 +147,7 @@ impl LoadBalancerService for Service {
     async fn get_load_balancer(
         &self,
         request: Request<v1::GetLoadBalancerRequest>,
-    ) -> Result<Response<v1::LoadBalancer>, Status> {
+    ) -> Reply<v1::LoadBalancer> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = resolve::load_balancer(&state, caller.project, &message.load_balancer)?;
@@ -157,31 +157,20 @@ impl LoadBalancerService for Service {
     async fn list_load_balancers(
         &self,
         request: Request<v1::ListLoadBalancersRequest>,
-    ) -> Result<Response<v1::ListLoadBalancersResponse>, Status> {
+    ) -> Reply<v1::ListLoadBalancersResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = load_balancer::of_project(&state, caller.project);
         let all =
             all.filter(|it| label::selects(&state, Kind::LoadBalancer, it.id.0, &message.labels));
         let show = |it: &_| convert::load_balancer(&state, it);
-        let (load_balancers, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListLoadBalancersResponse {
-            load_balancers,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn set_target_draining(
         &self,
         request: Request<v1::SetTargetDrainingRequest>,
-    ) -> Result<Response<v1::LoadBalancer>, Status> {
+    ) -> Reply<v1::LoadBalancer> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let drain = |state: &State| {
@@ -199,7 +188,7 @@ impl LoadBalancerService for Service {
     async fn delete_load_balancer(
         &self,
         request: Request<v1::DeleteLoadBalancerRequest>,
-    ) -> Result<Response<v1::DeleteLoadBalancerResponse>, Status> {
+    ) -> Reply<v1::DeleteLoadBalancerResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = resolve::load_balancer(state, permit.project, &change.load_balancer)?.id;

@@ -4,13 +4,13 @@ use nube_proto::v1;
 use nube_proto::v1::metrics_service_server::MetricsService;
 use nube_state::InstanceState;
 use nube_types::label;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::stream;
 use crate::agents::metrics::measure;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::page;
+use crate::wire::{Reply, page};
 
 pub struct Service(pub SharedContext);
 
@@ -19,7 +19,7 @@ impl MetricsService for Service {
     async fn get_instance_metrics(
         &self,
         request: Request<v1::GetInstanceMetricsRequest>,
-    ) -> Result<Response<v1::InstanceMetrics>, Status> {
+    ) -> Reply<v1::InstanceMetrics> {
         let (caller, message) = auth::take(request)?;
         let instance = stream::find(&self.0, caller.project, &message.instance).await?;
         let mut one = measure(&self.0, vec![&instance], true).await;
@@ -29,7 +29,7 @@ impl MetricsService for Service {
     async fn list_instance_metrics(
         &self,
         request: Request<v1::ListInstanceMetricsRequest>,
-    ) -> Result<Response<v1::ListInstanceMetricsResponse>, Status> {
+    ) -> Reply<v1::ListInstanceMetricsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let wanted = state

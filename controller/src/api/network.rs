@@ -15,7 +15,7 @@ use super::mutate::{self, Done, mutate};
 use super::{path, resolve};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -28,7 +28,7 @@ fn show(state: &State, id: NetworkId) -> Result<v1::Network, Status> {
     Ok(convert::network(state, network))
 }
 
-fn made(done: &Done) -> Result<Response<v1::Network>, Status> {
+fn made(done: &Done) -> Reply<v1::Network> {
     match &done.outcome {
         Outcome::Network(id) => show(&done.state, *id).map(Response::new),
         other => Err(status::fault("changing a network", &format!("{other:?}"))),
@@ -40,7 +40,7 @@ impl NetworkService for Service {
     async fn create_network(
         &self,
         request: Request<v1::CreateNetworkRequest>,
-    ) -> Result<Response<v1::Network>, Status> {
+    ) -> Reply<v1::Network> {
         let (permit, change) = mutate::take(request)?;
         let name = field::host_name("name", &change.name)?;
         let cidr = match change.cidr.as_str() {
@@ -61,10 +61,7 @@ impl NetworkService for Service {
         made(&mutate(&self.0, &change, &permit, create).await?)
     }
 
-    async fn get_network(
-        &self,
-        request: Request<v1::GetNetworkRequest>,
-    ) -> Result<Response<v1::Network>, Status> {
+    async fn get_network(&self, request: Request<v1::GetNetworkRequest>) -> Reply<v1::Network> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let network = resolve::named_network(&state, caller.project, &message.network)?;
@@ -74,30 +71,19 @@ impl NetworkService for Service {
     async fn list_networks(
         &self,
         request: Request<v1::ListNetworksRequest>,
-    ) -> Result<Response<v1::ListNetworksResponse>, Status> {
+    ) -> Reply<v1::ListNetworksResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = network::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Network, it.id.0, &message.labels));
         let show = |it: &_| convert::network(&state, it);
-        let (networks, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListNetworksResponse {
-            networks,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn set_internet_gateway(
         &self,
         request: Request<v1::SetInternetGatewayRequest>,
-    ) -> Result<Response<v1::Network>, Status> {
+    ) -> Reply<v1::Network> {
         let (permit, change) = mutate::take(request)?;
         let set = |state: &State| {
             let id = resolve::named_network(state, permit.project, &change.network)?.id;
@@ -110,7 +96,7 @@ impl NetworkService for Service {
     async fn delete_network(
         &self,
         request: Request<v1::DeleteNetworkRequest>,
-    ) -> Result<Response<v1::DeleteNetworkResponse>, Status> {
+    ) -> Reply<v1::DeleteNetworkResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = resolve::named_network(state, permit.project, &change.network)?.id;
@@ -123,7 +109,7 @@ impl NetworkService for Service {
     async fn get_network_map(
         &self,
         request: Request<v1::GetNetworkMapRequest>,
-    ) -> Result<Response<v1::NetworkMap>, Status> {
+    ) -> Reply<v1::NetworkMap> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let networks = match message.network.as_str() {
@@ -137,7 +123,7 @@ impl NetworkService for Service {
     async fn explain_path(
         &self,
         request: Request<v1::ExplainPathRequest>,
-    ) -> Result<Response<v1::PathExplanation>, Status> {
+    ) -> Reply<v1::PathExplanation> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let explained = path::explain(&state, caller.project, &message)?;

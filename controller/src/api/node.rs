@@ -7,18 +7,18 @@ use nube_state::node::overcommit::Overcommit;
 use nube_state::trust::RemoveNode;
 use nube_state::{Command, State};
 use nube_types::limits::NODE_LABELS_MAX;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::mutate::{self, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, page, status};
+use crate::wire::{Reply, convert, page, status};
 
 pub struct Service(pub SharedContext);
 
 impl Service {
-    fn show(&self, state: &State, reference: &str) -> Result<Response<v1::Node>, Status> {
+    fn show(&self, state: &State, reference: &str) -> Reply<v1::Node> {
         let node = resolve::node(state, reference)?;
         Ok(Response::new(self.with_health(state, node)))
     }
@@ -36,7 +36,7 @@ impl Service {
         &self,
         request: Request<v1::ChangeNodeRequest>,
         drained: bool,
-    ) -> Result<Response<v1::Node>, Status> {
+    ) -> Reply<v1::Node> {
         let (permit, change) = mutate::take(request)?;
         let set = |state: &State| {
             let id = resolve::node(state, &change.node)?.facts.id;
@@ -49,10 +49,7 @@ impl Service {
 
 #[tonic::async_trait]
 impl NodeService for Service {
-    async fn get_node(
-        &self,
-        request: Request<v1::GetNodeRequest>,
-    ) -> Result<Response<v1::Node>, Status> {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::Node> {
         let state = self.0.read().await?;
         self.show(&state, &request.get_ref().node)
     }
@@ -60,45 +57,25 @@ impl NodeService for Service {
     async fn list_nodes(
         &self,
         request: Request<v1::ListNodesRequest>,
-    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+    ) -> Reply<v1::ListNodesResponse> {
         let (_, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let (page, next_page_token) = page::cut(
-            state.hosts(),
-            |node| node.facts.id,
-            message.page_size,
-            &message.page_token,
-        )?;
-        let nodes = page
-            .into_iter()
-            .map(|node| self.with_health(&state, node))
-            .collect();
-        let revision = state.index;
-        Ok(Response::new(v1::ListNodesResponse {
-            nodes,
-            next_page_token,
-            revision,
-        }))
+        let show = |it: &_| self.with_health(&state, it);
+        page::list(&message, &state, state.hosts(), |it| it.facts.id, show)
     }
 
-    async fn drain_node(
-        &self,
-        request: Request<v1::ChangeNodeRequest>,
-    ) -> Result<Response<v1::Node>, Status> {
+    async fn drain_node(&self, request: Request<v1::ChangeNodeRequest>) -> Reply<v1::Node> {
         self.set_drained(request, true).await
     }
 
-    async fn uncordon_node(
-        &self,
-        request: Request<v1::ChangeNodeRequest>,
-    ) -> Result<Response<v1::Node>, Status> {
+    async fn uncordon_node(&self, request: Request<v1::ChangeNodeRequest>) -> Reply<v1::Node> {
         self.set_drained(request, false).await
     }
 
     async fn set_node_overcommit(
         &self,
         request: Request<v1::SetNodeOvercommitRequest>,
-    ) -> Result<Response<v1::Node>, Status> {
+    ) -> Reply<v1::Node> {
         let (permit, change) = mutate::take(request)?;
         let percent = Overcommit {
             vcpus: Some(change.vcpu_percent).filter(|percent| *percent != 0),
@@ -115,7 +92,7 @@ impl NodeService for Service {
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
-    ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
+    ) -> Reply<v1::RemoveNodeResponse> {
         let (permit, change) = mutate::take(request)?;
         let remove = |state: &State| {
             let node = resolve::node(state, &change.node)?.facts.id;
@@ -126,10 +103,7 @@ impl NodeService for Service {
         Ok(Response::new(v1::RemoveNodeResponse {}))
     }
 
-    async fn set_node_labels(
-        &self,
-        request: Request<v1::SetNodeLabelsRequest>,
-    ) -> Result<Response<v1::Node>, Status> {
+    async fn set_node_labels(&self, request: Request<v1::SetNodeLabelsRequest>) -> Reply<v1::Node> {
         let (permit, change) = mutate::take(request)?;
         let labels = &change.labels;
         nube_types::label::check_node(labels).map_err(|rule| status::invalid("labels", rule))?;

@@ -14,11 +14,11 @@ use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::reconcile::moves::{self, Target};
 use crate::wire::convert::storage;
-use crate::wire::{page, status};
+use crate::wire::{Reply, page, status};
 
 pub struct Service(pub SharedContext);
 
-pub(super) fn shown(done: &Done, caller: &Caller) -> Result<Response<v1::Operation>, Status> {
+pub(super) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
     let operation = done.made(OperationId)?;
     Ok(Response::new(storage::operation(
         &done.state,
@@ -78,7 +78,7 @@ impl OperationService for Service {
     async fn move_instance(
         &self,
         request: Request<v1::MoveInstanceRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| queue(&self.0, state, &permit, &change);
         shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
@@ -87,7 +87,7 @@ impl OperationService for Service {
     async fn evacuate_node(
         &self,
         request: Request<v1::EvacuateNodeRequest>,
-    ) -> Result<Response<v1::EvacuateNodeResponse>, Status> {
+    ) -> Reply<v1::EvacuateNodeResponse> {
         let (permit, change) = mutate::take(request)?;
         let evacuate = |state: &State| {
             Ok(Command::EvacuateNode(EvacuateNode {
@@ -115,7 +115,7 @@ impl OperationService for Service {
     async fn get_operation(
         &self,
         request: Request<v1::GetOperationRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    ) -> Reply<v1::Operation> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = find(&state, &caller, &message.operation)?;
@@ -129,7 +129,7 @@ impl OperationService for Service {
     async fn list_operations(
         &self,
         request: Request<v1::ListOperationsRequest>,
-    ) -> Result<Response<v1::ListOperationsResponse>, Status> {
+    ) -> Reply<v1::ListOperationsResponse> {
         let (caller, message) = auth::take(request)?;
         if message.all_projects && !caller.sees_hosts() {
             return Err(status::forbidden(
@@ -140,24 +140,13 @@ impl OperationService for Service {
         let all = state.operations.iter();
         let all = all.filter(|it| message.all_projects || it.project == caller.project);
         let show = |it: &_| storage::operation(&state, it, caller.sees_hosts());
-        let (operations, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListOperationsResponse {
-            operations,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn cancel_operation(
         &self,
         request: Request<v1::CancelOperationRequest>,
-    ) -> Result<Response<v1::Operation>, Status> {
+    ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
         let cancel = |state: &State| {
             let found = find(state, &permit, &change.operation)?;

@@ -21,7 +21,7 @@ use crate::archive::{Reader, with_reader};
 use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::convert::billing::price_book;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -112,19 +112,13 @@ fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Sta
 
 #[tonic::async_trait]
 impl PriceService for Service {
-    async fn get_prices(
-        &self,
-        request: Request<v1::GetPricesRequest>,
-    ) -> Result<Response<v1::PriceBook>, Status> {
+    async fn get_prices(&self, request: Request<v1::GetPricesRequest>) -> Reply<v1::PriceBook> {
         let caller = auth::caller(&request)?;
         let only = (!caller.sees_hosts()).then_some(caller.project);
         Ok(Response::new(price_book(&*self.0.read().await?, only)))
     }
 
-    async fn apply_prices(
-        &self,
-        request: Request<v1::ApplyPricesRequest>,
-    ) -> Result<Response<v1::PriceBook>, Status> {
+    async fn apply_prices(&self, request: Request<v1::ApplyPricesRequest>) -> Reply<v1::PriceBook> {
         let (permit, change) = mutate::take(request)?;
         // Checked here too, so that an oversized version does not reach the log.
         let state = self.0.read().await?;
@@ -152,7 +146,7 @@ impl PriceService for Service {
     async fn preview_prices(
         &self,
         request: Request<v1::PreviewPricesRequest>,
-    ) -> Result<Response<v1::PricePreview>, Status> {
+    ) -> Reply<v1::PricePreview> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let command = command(&state, &message.currency, message.version.as_ref())?;
@@ -164,7 +158,7 @@ impl PriceService for Service {
     async fn cancel_prices(
         &self,
         request: Request<v1::CancelPricesRequest>,
-    ) -> Result<Response<v1::PriceBook>, Status> {
+    ) -> Reply<v1::PriceBook> {
         let (permit, change) = mutate::take(request)?;
         let done = mutate(&self.0, &change, &permit, |_| Ok(Command::CancelPrices())).await?;
         Ok(Response::new(price_book(&done.state, None)))

@@ -13,7 +13,7 @@ use super::resolve;
 use crate::auth;
 use crate::auth::Caller;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -37,16 +37,12 @@ fn visible(caller: &Caller, principal: &Principal) -> bool {
         || admin && principal.role_at(Some(caller.project)).is_some()
 }
 
-fn show(
-    state: &State,
-    caller: &Caller,
-    principal: &Principal,
-) -> Result<Response<v1::Principal>, Status> {
+fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Principal> {
     let only = (!caller.sees_hosts()).then_some(caller.project);
     Ok(Response::new(convert::principal(state, principal, only)))
 }
 
-fn made(caller: &Caller, done: &Done) -> Result<Response<v1::Principal>, Status> {
+fn made(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
     let id = match &done.outcome {
         Outcome::Principal(id) => *id,
         other => return Err(status::fault("changing a principal", &format!("{other:?}"))),
@@ -61,7 +57,7 @@ impl PrincipalService for Service {
     async fn create_principal(
         &self,
         request: Request<v1::CreatePrincipalRequest>,
-    ) -> Result<Response<v1::Principal>, Status> {
+    ) -> Reply<v1::Principal> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let kind = match v1::PrincipalKind::try_from(change.kind) {
@@ -82,7 +78,7 @@ impl PrincipalService for Service {
     async fn get_principal(
         &self,
         request: Request<v1::GetPrincipalRequest>,
-    ) -> Result<Response<v1::Principal>, Status> {
+    ) -> Reply<v1::Principal> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = resolve::principal(&state, &message.principal)?;
@@ -95,27 +91,16 @@ impl PrincipalService for Service {
     async fn list_principals(
         &self,
         request: Request<v1::ListPrincipalsRequest>,
-    ) -> Result<Response<v1::ListPrincipalsResponse>, Status> {
+    ) -> Reply<v1::ListPrincipalsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let only = (!caller.sees_hosts()).then_some(caller.project);
         let principals = state.principals.iter().filter(|p| visible(&caller, p));
-        let (page, next_page_token) =
-            page::cut(principals, |p| p.id, message.page_size, &message.page_token)?;
-        let principals = page
-            .into_iter()
-            .map(|p| convert::principal(&state, p, only));
-        Ok(Response::new(v1::ListPrincipalsResponse {
-            principals: principals.collect(),
-            next_page_token,
-            revision: state.index,
-        }))
+        let show = |it: &_| convert::principal(&state, it, only);
+        page::list(&message, &state, principals, |it| it.id, show)
     }
 
-    async fn set_role(
-        &self,
-        request: Request<v1::SetRoleRequest>,
-    ) -> Result<Response<v1::Principal>, Status> {
+    async fn set_role(&self, request: Request<v1::SetRoleRequest>) -> Reply<v1::Principal> {
         let (permit, change) = mutate::take(request)?;
         let role = role("role", change.role)?;
         if !permit.is_cluster_admin() && change.project.is_empty() {
@@ -141,7 +126,7 @@ impl PrincipalService for Service {
     async fn delete_principal(
         &self,
         request: Request<v1::DeletePrincipalRequest>,
-    ) -> Result<Response<v1::DeletePrincipalResponse>, Status> {
+    ) -> Reply<v1::DeletePrincipalResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = resolve::principal(state, &change.principal)?.id;

@@ -12,7 +12,7 @@ use super::{access_key, resolve};
 use crate::auth;
 use crate::auth::Caller;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -61,7 +61,7 @@ fn visible(caller: &Caller, project: ProjectId) -> bool {
     caller.sees_hosts() || caller.project == project
 }
 
-fn made(done: &Done) -> Result<Response<v1::Project>, Status> {
+fn made(done: &Done) -> Reply<v1::Project> {
     match &done.outcome {
         Outcome::Project(id) => show(&done.state, *id).map(Response::new),
         other => Err(status::fault("changing a project", &format!("{other:?}"))),
@@ -73,7 +73,7 @@ impl ProjectService for Service {
     async fn create_project(
         &self,
         request: Request<v1::CreateProjectRequest>,
-    ) -> Result<Response<v1::Project>, Status> {
+    ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let create = |_: &State| Ok(Command::CreateProject(new(&name, change.quota.as_ref())));
@@ -83,7 +83,7 @@ impl ProjectService for Service {
     async fn onboard_project(
         &self,
         request: Request<v1::OnboardProjectRequest>,
-    ) -> Result<Response<v1::OnboardProjectResponse>, Status> {
+    ) -> Reply<v1::OnboardProjectResponse> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let user = field::name("user", &change.user)?;
@@ -118,10 +118,7 @@ impl ProjectService for Service {
         }))
     }
 
-    async fn get_project(
-        &self,
-        request: Request<v1::GetProjectRequest>,
-    ) -> Result<Response<v1::Project>, Status> {
+    async fn get_project(&self, request: Request<v1::GetProjectRequest>) -> Reply<v1::Project> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         if message.project.is_empty() {
@@ -137,30 +134,19 @@ impl ProjectService for Service {
     async fn list_projects(
         &self,
         request: Request<v1::ListProjectsRequest>,
-    ) -> Result<Response<v1::ListProjectsResponse>, Status> {
+    ) -> Reply<v1::ListProjectsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = state.projects.iter().filter(|it| visible(&caller, it.id));
         let all = all.filter(|it| label::selects(&state, Kind::Project, it.id.0, &message.labels));
         let show = |it: &_| convert::project(&state, it);
-        let (projects, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListProjectsResponse {
-            projects,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn set_project_quota(
         &self,
         request: Request<v1::SetProjectQuotaRequest>,
-    ) -> Result<Response<v1::Project>, Status> {
+    ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
         let wanted = change.quota.as_ref().map(quota);
         let wanted = wanted.ok_or_else(|| status::invalid("quota", "required"))?;
@@ -174,7 +160,7 @@ impl ProjectService for Service {
     async fn set_project_isolation(
         &self,
         request: Request<v1::SetProjectIsolationRequest>,
-    ) -> Result<Response<v1::Project>, Status> {
+    ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
         let min = isolation(change.isolation_min)?;
         if change.binding && !permit.is_cluster_admin() {
@@ -198,7 +184,7 @@ impl ProjectService for Service {
     async fn delete_project(
         &self,
         request: Request<v1::DeleteProjectRequest>,
-    ) -> Result<Response<v1::DeleteProjectResponse>, Status> {
+    ) -> Reply<v1::DeleteProjectResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = resolve::project(state, &change.project)?.id;

@@ -10,17 +10,17 @@ use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, page, status};
+use crate::wire::{Reply, convert, page, status};
 
 pub struct Service(pub SharedContext);
 
-fn made_gateway(project: ProjectId, done: &Done) -> Result<Response<v1::Gateway>, Status> {
+fn made_gateway(project: ProjectId, done: &Done) -> Reply<v1::Gateway> {
     let found = gateway::find(&done.state, project, GatewayId(done.digits()?));
     let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
     Ok(Response::new(convert::gateway(&done.state, &found)))
 }
 
-fn made_table(project: ProjectId, done: &Done) -> Result<Response<v1::RouteTable>, Status> {
+fn made_table(project: ProjectId, done: &Done) -> Reply<v1::RouteTable> {
     let found = route_table::find(&done.state, project, RouteTableId(done.digits()?));
     let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
     Ok(Response::new(convert::route_table(&done.state, &found)))
@@ -38,7 +38,7 @@ impl RouteService for Service {
     async fn create_gateway(
         &self,
         request: Request<v1::CreateGatewayRequest>,
-    ) -> Result<Response<v1::Gateway>, Status> {
+    ) -> Reply<v1::Gateway> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let create = |_: &State| Ok(Command::CreateGateway(project, GatewayId(rand::random())));
@@ -48,29 +48,18 @@ impl RouteService for Service {
     async fn list_gateways(
         &self,
         request: Request<v1::ListGatewaysRequest>,
-    ) -> Result<Response<v1::ListGatewaysResponse>, Status> {
+    ) -> Reply<v1::ListGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = gateway::of_project(&state, caller.project);
         let show = |it: &_| convert::gateway(&state, it);
-        let (gateways, next_page_token) = page::messages(
-            all.iter(),
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListGatewaysResponse {
-            gateways,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all.iter(), |it| it.id, show)
     }
 
     async fn attach_gateway(
         &self,
         request: Request<v1::AttachGatewayRequest>,
-    ) -> Result<Response<v1::Gateway>, Status> {
+    ) -> Reply<v1::Gateway> {
         let (permit, change) = mutate::take(request)?;
         let (project, id) = (permit.project, resolve::id(Kind::Gateway, &change.gateway)?);
         let attach = |state: &State| {
@@ -86,7 +75,7 @@ impl RouteService for Service {
     async fn delete_gateway(
         &self,
         request: Request<v1::DeleteGatewayRequest>,
-    ) -> Result<Response<v1::DeleteGatewayResponse>, Status> {
+    ) -> Reply<v1::DeleteGatewayResponse> {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::Gateway, &change.gateway)?;
         let delete = |_: &State| Ok(Command::DeleteGateway(permit.project, id));
@@ -97,7 +86,7 @@ impl RouteService for Service {
     async fn create_route_table(
         &self,
         request: Request<v1::CreateRouteTableRequest>,
-    ) -> Result<Response<v1::RouteTable>, Status> {
+    ) -> Reply<v1::RouteTable> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let create = |state: &State| {
@@ -114,29 +103,18 @@ impl RouteService for Service {
     async fn list_route_tables(
         &self,
         request: Request<v1::ListRouteTablesRequest>,
-    ) -> Result<Response<v1::ListRouteTablesResponse>, Status> {
+    ) -> Reply<v1::ListRouteTablesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = route_table::of_project(&state, caller.project);
         let show = |it: &_| convert::route_table(&state, it);
-        let (route_tables, next_page_token) = page::messages(
-            all.iter(),
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListRouteTablesResponse {
-            route_tables,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all.iter(), |it| it.id, show)
     }
 
     async fn set_default_route(
         &self,
         request: Request<v1::SetDefaultRouteRequest>,
-    ) -> Result<Response<v1::RouteTable>, Status> {
+    ) -> Reply<v1::RouteTable> {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::RouteTable, &change.route_table)?;
         let (project, via) = (permit.project, optional(Kind::Gateway, &change.gateway)?);
@@ -147,7 +125,7 @@ impl RouteService for Service {
     async fn set_subnet_route_table(
         &self,
         request: Request<v1::SetSubnetRouteTableRequest>,
-    ) -> Result<Response<v1::RouteTable>, Status> {
+    ) -> Reply<v1::RouteTable> {
         let (permit, change) = mutate::take(request)?;
         let (project, table) = (
             permit.project,
@@ -163,7 +141,7 @@ impl RouteService for Service {
     async fn delete_route_table(
         &self,
         request: Request<v1::DeleteRouteTableRequest>,
-    ) -> Result<Response<v1::DeleteRouteTableResponse>, Status> {
+    ) -> Reply<v1::DeleteRouteTableResponse> {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::RouteTable, &change.route_table)?;
         let delete = |_: &State| Ok(Command::DeleteRouteTable(permit.project, id));

@@ -12,11 +12,11 @@ use super::mutate::{self, Done, mutate};
 use super::{launch, resolve};
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
-fn shown(done: &Done) -> Result<Response<v1::ScalingGroup>, Status> {
+fn shown(done: &Done) -> Reply<v1::ScalingGroup> {
     let group = done.made(ScalingGroupId)?;
     Ok(Response::new(convert::scaling_group(&done.state, group)))
 }
@@ -150,7 +150,7 @@ impl ScalingGroupService for Service {
     async fn create_scaling_group(
         &self,
         request: Request<v1::CreateScalingGroupRequest>,
-    ) -> Result<Response<v1::ScalingGroup>, Status> {
+    ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
         // The template keeps the image version and the key that the names mean now.
         self.0.read().await?;
@@ -161,7 +161,7 @@ impl ScalingGroupService for Service {
     async fn get_scaling_group(
         &self,
         request: Request<v1::GetScalingGroupRequest>,
-    ) -> Result<Response<v1::ScalingGroup>, Status> {
+    ) -> Reply<v1::ScalingGroup> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let group = resolve::owned(&state, caller.project, &message.scaling_group)?;
@@ -171,30 +171,19 @@ impl ScalingGroupService for Service {
     async fn list_scaling_groups(
         &self,
         request: Request<v1::ListScalingGroupsRequest>,
-    ) -> Result<Response<v1::ListScalingGroupsResponse>, Status> {
+    ) -> Reply<v1::ListScalingGroupsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = scaling_group::of_project(&state, caller.project)
             .filter(|it| label::selects(&state, Kind::ScalingGroup, it.id.0, &message.labels));
         let show = |it: &_| convert::scaling_group(&state, it);
-        let (scaling_groups, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListScalingGroupsResponse {
-            scaling_groups,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn list_scaling_group_members(
         &self,
         request: Request<v1::ListScalingGroupMembersRequest>,
-    ) -> Result<Response<v1::ListScalingGroupMembersResponse>, Status> {
+    ) -> Reply<v1::ListScalingGroupMembersResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let group: &ScalingGroup = resolve::owned(&state, caller.project, &message.scaling_group)?;
@@ -203,24 +192,13 @@ impl ScalingGroupService for Service {
             group.template.digest(),
         );
         let show = |it: &GroupMember| convert::group_member(&state, group, template, it);
-        let (members, next_page_token) = page::messages(
-            all,
-            |it| it.instance,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListScalingGroupMembersResponse {
-            members,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.instance, show)
     }
 
     async fn update_scaling_group(
         &self,
         request: Request<v1::UpdateScalingGroupRequest>,
-    ) -> Result<Response<v1::ScalingGroup>, Status> {
+    ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
         // An image's name must mean its newest version.
         self.0.read().await?;
@@ -231,7 +209,7 @@ impl ScalingGroupService for Service {
     async fn delete_scaling_group(
         &self,
         request: Request<v1::DeleteScalingGroupRequest>,
-    ) -> Result<Response<v1::DeleteScalingGroupResponse>, Status> {
+    ) -> Reply<v1::DeleteScalingGroupResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let group: &ScalingGroup =

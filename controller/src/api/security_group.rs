@@ -13,7 +13,7 @@ use super::mutate::{self, Done, mutate};
 use super::{instance, resolve};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -182,7 +182,7 @@ fn group(state: &State, project: ProjectId, reference: &str) -> Result<SecurityG
     Ok(found.id)
 }
 
-fn made(project: ProjectId, done: &Done) -> Result<Response<v1::SecurityGroup>, Status> {
+fn made(project: ProjectId, done: &Done) -> Reply<v1::SecurityGroup> {
     let Outcome::SecurityGroup(id) = done.outcome else {
         let seen = format!("{:?}", done.outcome);
         return Err(status::fault("changing a security group", &seen));
@@ -197,7 +197,7 @@ impl SecurityGroupService for Service {
     async fn create_security_group(
         &self,
         request: Request<v1::CreateSecurityGroupRequest>,
-    ) -> Result<Response<v1::SecurityGroup>, Status> {
+    ) -> Reply<v1::SecurityGroup> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let description = field::description("description", &change.description)?;
@@ -223,7 +223,7 @@ impl SecurityGroupService for Service {
     async fn get_security_group(
         &self,
         request: Request<v1::GetSecurityGroupRequest>,
-    ) -> Result<Response<v1::SecurityGroup>, Status> {
+    ) -> Reply<v1::SecurityGroup> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let (field, reference) = ("security_group", &message.security_group);
@@ -234,7 +234,7 @@ impl SecurityGroupService for Service {
     async fn list_security_groups(
         &self,
         request: Request<v1::ListSecurityGroupsRequest>,
-    ) -> Result<Response<v1::ListSecurityGroupsResponse>, Status> {
+    ) -> Reply<v1::ListSecurityGroupsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let mut groups = security_group::of_project(&state, caller.project);
@@ -243,24 +243,13 @@ impl SecurityGroupService for Service {
         let all =
             all.filter(|it| label::selects(&state, Kind::SecurityGroup, it.id.0, &message.labels));
         let show = |it: &_| convert::security_group(&state, it);
-        let (security_groups, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListSecurityGroupsResponse {
-            security_groups,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn add_security_rule(
         &self,
         request: Request<v1::AddSecurityRuleRequest>,
-    ) -> Result<Response<v1::SecurityGroup>, Status> {
+    ) -> Reply<v1::SecurityGroup> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let wanted = change.rule.as_ref();
@@ -284,7 +273,7 @@ impl SecurityGroupService for Service {
     async fn remove_security_rule(
         &self,
         request: Request<v1::RemoveSecurityRuleRequest>,
-    ) -> Result<Response<v1::SecurityGroup>, Status> {
+    ) -> Reply<v1::SecurityGroup> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let rule = rule_id("rule_id", &change.rule_id)?;
@@ -298,7 +287,7 @@ impl SecurityGroupService for Service {
     async fn change_security_rules(
         &self,
         request: Request<v1::ChangeSecurityRulesRequest>,
-    ) -> Result<Response<v1::SecurityGroup>, Status> {
+    ) -> Reply<v1::SecurityGroup> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| change_rules(state, permit.project, &change);
         made(
@@ -310,7 +299,7 @@ impl SecurityGroupService for Service {
     async fn set_instance_security_groups(
         &self,
         request: Request<v1::SetInstanceSecurityGroupsRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let set = |state: &State| {
@@ -325,7 +314,7 @@ impl SecurityGroupService for Service {
     async fn delete_security_group(
         &self,
         request: Request<v1::DeleteSecurityGroupRequest>,
-    ) -> Result<Response<v1::DeleteSecurityGroupResponse>, Status> {
+    ) -> Reply<v1::DeleteSecurityGroupResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let group = group(state, permit.project, &change.security_group)?;

@@ -23,7 +23,7 @@ use crate::agents::desired;
 use crate::auth;
 use crate::auth::guarded;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -34,7 +34,7 @@ fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a
     resolve::owned(state, project, reference)
 }
 
-fn made(done: &Done) -> Result<Response<v1::Snapshot>, Status> {
+fn made(done: &Done) -> Reply<v1::Snapshot> {
     Ok(Response::new(convert::snapshot(
         &done.state,
         done.made(SnapshotId)?,
@@ -87,7 +87,7 @@ impl SnapshotService for Service {
     async fn create_snapshot(
         &self,
         request: Request<v1::CreateSnapshotRequest>,
-    ) -> Result<Response<v1::Snapshot>, Status> {
+    ) -> Reply<v1::Snapshot> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         // Do not copy the disk for a retried request.
@@ -126,10 +126,7 @@ impl SnapshotService for Service {
         made(&mutate(&self.0, &change, &permit, create).await?)
     }
 
-    async fn get_snapshot(
-        &self,
-        request: Request<v1::GetSnapshotRequest>,
-    ) -> Result<Response<v1::Snapshot>, Status> {
+    async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<v1::Snapshot> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = find(&state, caller.project, &message.snapshot)?;
@@ -139,30 +136,19 @@ impl SnapshotService for Service {
     async fn list_snapshots(
         &self,
         request: Request<v1::ListSnapshotsRequest>,
-    ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
+    ) -> Reply<v1::ListSnapshotsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = snapshot::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Snapshot, it.id.0, &message.labels));
         let show = |it: &_| convert::snapshot(&state, it);
-        let (snapshots, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListSnapshotsResponse {
-            snapshots,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn restore_snapshot(
         &self,
         request: Request<v1::RestoreSnapshotRequest>,
-    ) -> Result<Response<v1::Instance>, Status> {
+    ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         // A retry must not wait for the host, or fetch a blob that has since been deleted.
         if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
@@ -193,7 +179,7 @@ impl SnapshotService for Service {
     async fn delete_snapshot(
         &self,
         request: Request<v1::DeleteSnapshotRequest>,
-    ) -> Result<Response<v1::DeleteSnapshotResponse>, Status> {
+    ) -> Reply<v1::DeleteSnapshotResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = find(state, permit.project, &change.snapshot)?.id;

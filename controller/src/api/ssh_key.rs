@@ -19,7 +19,7 @@ use super::resolve;
 use crate::auth;
 use crate::auth::secret;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -158,10 +158,7 @@ fn revoke(state: &State, project: ProjectId, reference: &str) -> Result<Command,
 
 #[tonic::async_trait]
 impl SshKeyService for Service {
-    async fn import_ssh_key(
-        &self,
-        request: Request<ImportSshKeyRequest>,
-    ) -> Result<Response<SshKey>, Status> {
+    async fn import_ssh_key(&self, request: Request<ImportSshKeyRequest>) -> Reply<SshKey> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let key = parse(&change.public_key)?;
@@ -181,7 +178,7 @@ impl SshKeyService for Service {
     async fn generate_ssh_key(
         &self,
         request: Request<GenerateSshKeyRequest>,
-    ) -> Result<Response<GenerateSshKeyResponse>, Status> {
+    ) -> Reply<GenerateSshKeyResponse> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let pair = |id| {
@@ -203,10 +200,7 @@ impl SshKeyService for Service {
         }))
     }
 
-    async fn get_ssh_key(
-        &self,
-        request: Request<GetSshKeyRequest>,
-    ) -> Result<Response<SshKey>, Status> {
+    async fn get_ssh_key(&self, request: Request<GetSshKeyRequest>) -> Reply<SshKey> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
         let project = caller.project;
@@ -217,30 +211,19 @@ impl SshKeyService for Service {
     async fn list_ssh_keys(
         &self,
         request: Request<ListSshKeysRequest>,
-    ) -> Result<Response<ListSshKeysResponse>, Status> {
+    ) -> Reply<ListSshKeysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = ssh_key::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::SshKey, it.id.0, &message.labels));
         let show = |it: &_| convert::ssh_key(&state, it);
-        let (ssh_keys, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(ListSshKeysResponse {
-            ssh_keys,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
     async fn revoke_ssh_key(
         &self,
         request: Request<RevokeSshKeyRequest>,
-    ) -> Result<Response<RevokeSshKeyResponse>, Status> {
+    ) -> Reply<RevokeSshKeyResponse> {
         let (permit, change) = mutate::take(request)?;
         // On a stale view the name could still refer to an earlier key.
         self.0.read().await?;
@@ -252,7 +235,7 @@ impl SshKeyService for Service {
     async fn delete_ssh_key(
         &self,
         request: Request<DeleteSshKeyRequest>,
-    ) -> Result<Response<DeleteSshKeyResponse>, Status> {
+    ) -> Reply<DeleteSshKeyResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = resolve::ssh_key(state, permit.project, &change.ssh_key)?.id;

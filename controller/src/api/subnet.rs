@@ -6,13 +6,13 @@ use nube_state::command::CreateSubnet;
 use nube_state::{Command, Network, Outcome, State, network};
 use nube_types::net::Ipv4Prefix;
 use nube_types::{ProjectId, SubnetId};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{convert, field, status};
+use crate::wire::{Reply, convert, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -24,7 +24,7 @@ fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
     shown.collect()
 }
 
-fn made(project: ProjectId, done: &Done) -> Result<Response<v1::Subnet>, Status> {
+fn made(project: ProjectId, done: &Done) -> Reply<v1::Subnet> {
     let Outcome::Subnet(id) = done.outcome else {
         let seen = format!("{:?}", done.outcome);
         return Err(status::fault("changing a subnet", &seen));
@@ -35,10 +35,7 @@ fn made(project: ProjectId, done: &Done) -> Result<Response<v1::Subnet>, Status>
 
 #[tonic::async_trait]
 impl SubnetService for Service {
-    async fn create_subnet(
-        &self,
-        request: Request<v1::CreateSubnetRequest>,
-    ) -> Result<Response<v1::Subnet>, Status> {
+    async fn create_subnet(&self, request: Request<v1::CreateSubnetRequest>) -> Reply<v1::Subnet> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let range: Ipv4Prefix = field::prefix("cidr", &change.cidr)?;
@@ -66,7 +63,7 @@ impl SubnetService for Service {
     async fn set_subnet_public_addresses(
         &self,
         request: Request<v1::SetSubnetPublicAddressesRequest>,
-    ) -> Result<Response<v1::Subnet>, Status> {
+    ) -> Reply<v1::Subnet> {
         let (permit, change) = mutate::take(request)?;
         let (project, on) = (permit.project, change.public_addresses);
         let set = |state: &State| {
@@ -76,10 +73,7 @@ impl SubnetService for Service {
         made(project, &mutate(&self.0, &change, &permit, set).await?)
     }
 
-    async fn get_subnet(
-        &self,
-        request: Request<v1::GetSubnetRequest>,
-    ) -> Result<Response<v1::Subnet>, Status> {
+    async fn get_subnet(&self, request: Request<v1::GetSubnetRequest>) -> Reply<v1::Subnet> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let (network, found) =
@@ -90,7 +84,7 @@ impl SubnetService for Service {
     async fn list_subnets(
         &self,
         request: Request<v1::ListSubnetsRequest>,
-    ) -> Result<Response<v1::ListSubnetsResponse>, Status> {
+    ) -> Reply<v1::ListSubnetsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let mut subnets: Vec<_> = match message.network.as_str() {
@@ -109,7 +103,7 @@ impl SubnetService for Service {
     async fn delete_subnet(
         &self,
         request: Request<v1::DeleteSubnetRequest>,
-    ) -> Result<Response<v1::DeleteSubnetResponse>, Status> {
+    ) -> Reply<v1::DeleteSubnetResponse> {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let delete = |state: &State| {

@@ -20,14 +20,14 @@ use crate::agents::facts;
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::wire::convert::storage;
-use crate::wire::{field, page, status};
+use crate::wire::{Reply, field, page, status};
 
 /// A guest agent that takes longer is treated as absent.
 const MOUNTS_DEADLINE: Duration = Duration::from_secs(8);
 
 pub struct Service(pub SharedContext);
 
-fn shown(done: &Done, caller: &Caller) -> Result<Response<v1::Volume>, Status> {
+fn shown(done: &Done, caller: &Caller) -> Reply<v1::Volume> {
     let volume = done.made(VolumeId)?;
     Ok(Response::new(storage::volume(
         &done.state,
@@ -136,10 +136,7 @@ async fn may_be_mounted(context: &Context, state: &State, volume: &Volume) -> Re
 
 #[tonic::async_trait]
 impl VolumeService for Service {
-    async fn create_volume(
-        &self,
-        request: Request<v1::CreateVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
+    async fn create_volume(&self, request: Request<v1::CreateVolumeRequest>) -> Reply<v1::Volume> {
         let (permit, change) = mutate::take(request)?;
         if !change.image.is_empty() {
             // An image's name must mean its newest version.
@@ -149,10 +146,7 @@ impl VolumeService for Service {
         shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
     }
 
-    async fn get_volume(
-        &self,
-        request: Request<v1::GetVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
+    async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Reply<v1::Volume> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let volume = find(&state, &caller, &message.volume)?;
@@ -166,7 +160,7 @@ impl VolumeService for Service {
     async fn list_volumes(
         &self,
         request: Request<v1::ListVolumesRequest>,
-    ) -> Result<Response<v1::ListVolumesResponse>, Status> {
+    ) -> Reply<v1::ListVolumesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let instance = match message.instance.as_str() {
@@ -179,24 +173,10 @@ impl VolumeService for Service {
             })
             .filter(|it| label::selects(&state, Kind::Volume, it.id.0, &message.labels));
         let show = |it: &_| storage::volume(&state, it, caller.sees_hosts());
-        let (volumes, next_page_token) = page::messages(
-            all,
-            |it| it.id,
-            show,
-            message.page_size,
-            &message.page_token,
-        )?;
-        Ok(Response::new(v1::ListVolumesResponse {
-            volumes,
-            next_page_token,
-            revision: state.index,
-        }))
+        page::list(&message, &state, all, |it| it.id, show)
     }
 
-    async fn attach_volume(
-        &self,
-        request: Request<v1::AttachVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
+    async fn attach_volume(&self, request: Request<v1::AttachVolumeRequest>) -> Reply<v1::Volume> {
         let (permit, change) = mutate::take(request)?;
         let path = field::path("path", &change.path)?;
         let attach = |state: &State| {
@@ -213,10 +193,7 @@ impl VolumeService for Service {
         shown(&mutate(&self.0, &change, &permit, attach).await?, &permit)
     }
 
-    async fn detach_volume(
-        &self,
-        request: Request<v1::DetachVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
+    async fn detach_volume(&self, request: Request<v1::DetachVolumeRequest>) -> Reply<v1::Volume> {
         let (permit, change) = mutate::take(request)?;
         if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
             return shown(&done, &permit);
@@ -230,10 +207,7 @@ impl VolumeService for Service {
         Ok(answer)
     }
 
-    async fn update_volume(
-        &self,
-        request: Request<v1::UpdateVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
+    async fn update_volume(&self, request: Request<v1::UpdateVolumeRequest>) -> Reply<v1::Volume> {
         let (permit, change) = mutate::take(request)?;
         let [iops, mib_per_s] = limits(&permit, change.iops, change.mib_per_second)?;
         let update = |state: &State| {
@@ -255,7 +229,7 @@ impl VolumeService for Service {
     async fn delete_volume(
         &self,
         request: Request<v1::DeleteVolumeRequest>,
-    ) -> Result<Response<v1::DeleteVolumeResponse>, Status> {
+    ) -> Reply<v1::DeleteVolumeResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
             let id = find(state, &permit, &change.volume)?.id;

@@ -14,7 +14,7 @@ use super::mutate::{self, mutate};
 use crate::auth::{self, Caller};
 use crate::context::SharedContext;
 use crate::reconcile::webhook::{Targets, literal, parse_url};
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -63,7 +63,7 @@ impl WebhookService for Service {
     async fn create_webhook(
         &self,
         request: Request<v1::CreateWebhookRequest>,
-    ) -> Result<Response<v1::Webhook>, Status> {
+    ) -> Reply<v1::Webhook> {
         let (permit, change) = mutate::take(request)?;
         if change.all_projects && !permit.is_cluster_admin() {
             let text = "all_projects needs role `admin` in the cluster";
@@ -101,7 +101,7 @@ impl WebhookService for Service {
     async fn list_webhooks(
         &self,
         request: Request<v1::ListWebhooksRequest>,
-    ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
+    ) -> Reply<v1::ListWebhooksResponse> {
         let caller = auth::caller(&request)?;
         Ok(list(&*self.0.read().await?, &caller))
     }
@@ -109,7 +109,7 @@ impl WebhookService for Service {
     async fn delete_webhook(
         &self,
         request: Request<v1::DeleteWebhookRequest>,
-    ) -> Result<Response<v1::DeleteWebhookResponse>, Status> {
+    ) -> Reply<v1::DeleteWebhookResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete =
             |state: &State| find(state, &permit, &change.webhook).map(Command::DeleteWebhook);
@@ -120,7 +120,7 @@ impl WebhookService for Service {
     async fn test_webhook(
         &self,
         request: Request<v1::TestWebhookRequest>,
-    ) -> Result<Response<v1::TestWebhookResponse>, Status> {
+    ) -> Reply<v1::TestWebhookResponse> {
         let (permit, change) = mutate::take(request)?;
         let test = |state: &State| {
             let key = find(state, &permit, &change.webhook)?;
@@ -133,7 +133,7 @@ impl WebhookService for Service {
     async fn allow_webhook_networks(
         &self,
         request: Request<v1::AllowWebhookNetworksRequest>,
-    ) -> Result<Response<v1::ListWebhooksResponse>, Status> {
+    ) -> Reply<v1::ListWebhooksResponse> {
         let (permit, change) = mutate::take(request)?;
         // One more than the limit is enough for `apply` to refuse.
         let given = change.networks.iter().take(WEBHOOK_NETWORKS_MAX + 1);

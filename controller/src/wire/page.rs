@@ -5,11 +5,13 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nube_proto::rpc::Paged;
+use nube_state::State;
 use nube_types::limits::MESSAGE_BYTES_MAX;
-use tonic::Status;
+use tonic::{Response, Status};
 
-use super::field;
 use super::status::invalid;
+use super::{Reply, field};
 
 /// One page of `items` (in key order) after `token`, and the next token.
 pub fn cut<'a, T: 'a, K: FromStr + Ord + ToString>(
@@ -29,25 +31,27 @@ pub fn cut<'a, T: 'a, K: FromStr + Ord + ToString>(
     Ok((page, next))
 }
 
-/// Like [`cut`], for resources with labels. The page ends early if its messages are large.
-pub fn messages<'a, T: 'a, K: FromStr + Ord + ToString, M: prost::Message>(
+/// Answers a list request from `items`, in key order. The page ends early if its messages are large.
+pub fn list<'a, R: Paged<Item: prost::Message>, T: 'a, K: FromStr + Ord + ToString>(
+    request: &R,
+    state: &State,
     items: impl Iterator<Item = &'a T>,
     key: impl Fn(&T) -> K,
-    convert: impl Fn(&T) -> M,
-    page_size: u32,
-    token: &str,
-) -> Result<(Vec<M>, String), Status> {
-    let (page, next) = cut(items, &key, page_size, token)?;
+    convert: impl Fn(&T) -> R::Item,
+) -> Reply<R::Response> {
+    let (page_size, token) = request.asked();
+    let (page, mut next) = cut(items, &key, page_size, token)?;
     let (mut messages, mut bytes) = (Vec::with_capacity(page.len()), 0);
     for item in &page {
         let message = convert(item);
-        bytes += message.encoded_len();
+        bytes += prost::Message::encoded_len(&message);
         messages.push(message);
         if bytes > MESSAGE_BYTES_MAX / 2 && messages.len() < page.len() {
-            return Ok((messages, encode(&key(item))));
+            next = encode(&key(item));
+            break;
         }
     }
-    Ok((messages, next))
+    Ok(Response::new(R::respond(messages, next, state.index)))
 }
 
 /// The last key of the previous page, or `None` for the first page. Lets a caller seek in a table

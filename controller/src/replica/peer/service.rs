@@ -17,7 +17,7 @@ use crate::context::SharedContext;
 use crate::images::replication;
 use crate::replica::peer::directory;
 use crate::replica::{clock, propose};
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
@@ -61,10 +61,7 @@ impl Service {
 impl PeerService for Service {
     type FetchFileStream = crate::wire::stream::BoxStream<FileChunk>;
 
-    async fn messages(
-        &self,
-        request: Request<Streaming<PeerMessages>>,
-    ) -> Result<Response<PeerMessagesEnd>, Status> {
+    async fn messages(&self, request: Request<Streaming<PeerMessages>>) -> Reply<PeerMessagesEnd> {
         let member = member_of(&request)?;
         let mut frames = request.into_inner();
         let mut hello = None;
@@ -98,7 +95,7 @@ impl PeerService for Service {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<SnapshotChunk>>,
-    ) -> Result<Response<InstallSnapshotResponse>, Status> {
+    ) -> Reply<InstallSnapshotResponse> {
         let member = member_of(&request)?;
         self.check_removed(member)?;
         let mut chunks = request.into_inner();
@@ -120,27 +117,18 @@ impl PeerService for Service {
         Ok(Response::new(InstallSnapshotResponse {}))
     }
 
-    async fn read_clock(
-        &self,
-        request: Request<ReadClockRequest>,
-    ) -> Result<Response<ReadClockResponse>, Status> {
+    async fn read_clock(&self, request: Request<ReadClockRequest>) -> Reply<ReadClockResponse> {
         self.check_removed(member_of(&request)?)?;
         let wall_ms = clock::wall().0;
         Ok(Response::new(ReadClockResponse { wall_ms }))
     }
 
-    async fn get_version(
-        &self,
-        request: Request<GetVersionRequest>,
-    ) -> Result<Response<GetVersionResponse>, Status> {
+    async fn get_version(&self, request: Request<GetVersionRequest>) -> Reply<GetVersionResponse> {
         self.check_removed(member_of(&request)?)?;
         Ok(Response::new(super::versions::own()))
     }
 
-    async fn fetch_file(
-        &self,
-        request: Request<FetchFileRequest>,
-    ) -> Result<Response<Self::FetchFileStream>, Status> {
+    async fn fetch_file(&self, request: Request<FetchFileRequest>) -> Reply<Self::FetchFileStream> {
         self.check_removed(member_of(&request)?)?;
         let message = request.into_inner();
         let sha256 = field::sha256("sha256", &message.sha256)?;
@@ -152,10 +140,7 @@ impl PeerService for Service {
         Ok(Response::new(Box::pin(chunks)))
     }
 
-    async fn keep_file(
-        &self,
-        request: Request<KeepFileRequest>,
-    ) -> Result<Response<KeepFileResponse>, Status> {
+    async fn keep_file(&self, request: Request<KeepFileRequest>) -> Reply<KeepFileResponse> {
         let member = member_of(&request)?;
         self.check_removed(member)?;
         let message = request.into_inner();
@@ -167,10 +152,7 @@ impl PeerService for Service {
         Ok(Response::new(KeepFileResponse {}))
     }
 
-    async fn propose(
-        &self,
-        request: Request<ProposeRequest>,
-    ) -> Result<Response<ProposeResponse>, Status> {
+    async fn propose(&self, request: Request<ProposeRequest>) -> Reply<ProposeResponse> {
         self.check_removed(member_of(&request)?)?;
         // Decode first: an unreadable entry in the log would stop every replica.
         let envelope = codec::decode_envelope(&request.get_ref().envelope)
