@@ -19,8 +19,8 @@ use tonic::Status;
 use crate::auth::Caller;
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
-use crate::images::replication;
 use crate::replica::view::View;
+use crate::replication;
 use crate::wire::status;
 use crate::wire::stream::{BoxStream, chunks};
 

@@ -3,12 +3,10 @@
 //! decides. A method without a rule is rejected.
 
 pub mod identity;
-mod layer;
 mod permit;
 pub mod pki;
 mod rate;
 pub mod renew;
-mod revocation;
 mod rules;
 pub mod secret;
 pub mod session;
@@ -21,10 +19,8 @@ use sha2::{Digest, Sha256};
 use tonic::{Request, Status};
 
 use self::identity::{Identity, Role};
-use crate::context::SharedContext;
 use crate::wire::status;
 
-pub use layer::{Authorise, Method};
 pub use permit::{KeyPermissions, Permit, permit};
 pub use rate::Rates;
 pub use rules::Rule;
@@ -59,6 +55,30 @@ impl Caller {
     #[must_use]
     pub fn sees_hosts(&self) -> bool {
         self.cell_role.is_some()
+    }
+
+    /// Whether the project, the session and the role that authorized the call are still valid.
+    #[must_use]
+    pub fn still_holds(&self, state: &State) -> bool {
+        if state.projects.get(&self.project).is_none() {
+            return false;
+        }
+        let Some(id) = self.access_key else {
+            // The connection ends when the certificate expires.
+            let is_valid = |number| nube_state::operator::is_valid(state, number);
+            return self.certificate.is_none_or(is_valid);
+        };
+        if self.session.is_some_and(|it| !it.is_open(state, id)) {
+            return false;
+        }
+        let key = state.access_keys.get(&id);
+        let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
+        // A key without a project has cluster scope.
+        let needed = match key.map(|key| key.project) {
+            Some(None) => self.cell_role,
+            _ => self.project_role,
+        };
+        permissions.is_some() && permissions >= needed
     }
 
     /// The call's project, or `None` for all of them.
@@ -110,6 +130,10 @@ pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
 
+/// The method's path, attached to each request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method(pub &'static str);
+
 /// Why a call was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denied {
@@ -139,7 +163,7 @@ impl Denied {
 
 /// The error text for a key that is not valid.
 pub const BAD_KEY: &str = "this access key is unknown, expired or deleted";
-const SESSION_ENDED: &str = "this session has ended; log in again";
+pub const SESSION_ENDED: &str = "this session has ended; log in again";
 /// The error text for a revoked operator certificate.
 pub const REVOKED: &str = "this operator certificate was revoked; `cloud-controller \
                            certify-operator` on a controller's host issues a new one";
@@ -278,36 +302,23 @@ pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     caller.ok_or_else(|| status::unauthenticated("no caller"))
 }
 
+/// Like [`check`], and issues the permit if the rule gives one.
+pub fn admit(
+    state: &State,
+    rule: Rule,
+    credentials: &Credentials,
+    project: Option<&str>,
+    source: Option<String>,
+) -> Result<(Caller, Option<Permit>), Denied> {
+    let caller = check(state, rule, credentials, project, source)?;
+    let permit = Permit::by_rule(&caller, rule);
+    Ok((caller, permit))
+}
+
 /// Splits a request into its caller and its message.
 pub fn take<T>(request: Request<T>) -> Result<(Caller, T), Status> {
     let caller = caller(&request)?;
     Ok((caller, request.into_inner()))
-}
-
-/// Ends `stream` within two seconds after the caller loses its permission. For calls that work long
-/// before they respond. `revocation` covers request and response bodies.
-pub fn guarded<T: Send + 'static>(
-    context: SharedContext,
-    caller: Caller,
-    mut stream: futures::stream::BoxStream<'static, Result<T, Status>>,
-) -> futures::stream::BoxStream<'static, Result<T, Status>> {
-    use futures::StreamExt;
-    const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
-    Box::pin(async_stream::try_stream! {
-        let mut look = tokio::time::interval(EVERY);
-        loop {
-            let item = tokio::select! {
-                item = stream.next() => Some(item),
-                _ = look.tick() => None,
-            };
-            match item {
-                Some(Some(item)) => yield item?,
-                Some(None) => break,
-                None if caller.still_holds(&context.views.now()) => {}
-                None => Err(status::unauthenticated(BAD_KEY))?,
-            }
-        }
-    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,18 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::images::blob::bucket::Bucket;
+/// A marker file beside `data_dir` that allows creating the log, and is removed afterwards. A
+/// controller with neither has lost its disk, and its votes with an empty log could discard
+/// committed entries (B4).
+pub const FIRST_START: &str = "first-start";
+/// What [`FIRST_START`] holds for a controller that joins an existing cluster.
+pub const JOINED: &str = "joined";
+/// A marker file beside `data_dir` that keeps a removed controller from starting.
+pub const REMOVED: &str = "removed";
+
+/// A marker file beside `data_dir`, with the reason why this replica's state differed from the
+/// leader's. The stored data must not be trusted.
+pub const DIVERGED: &str = "diverged";
 
 /// A few seconds of a busy cluster.
 pub const SNAPSHOT_EVERY_ENTRIES_DEFAULT: u64 = 20_000;
@@ -196,6 +207,27 @@ fn snapshot_every_entries_default() -> u64 {
 
 fn certificate_minutes_default() -> u32 {
     CERTIFICATE_MINUTES_DEFAULT
+}
+
+/// The `image_bucket` configuration.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bucket {
+    /// `https://HOST[:PORT]` of the service; `http://` where its network is trusted.
+    pub endpoint: String,
+    /// The bucket must be exclusive to this cluster: unreferenced blobs are deleted.
+    pub name: String,
+    /// The region that requests are signed for.
+    #[serde(default = "region_default")]
+    pub region: String,
+    /// File of mode 0600 with `access_key_id = "…"` and `secret_access_key = "…"`. If omitted,
+    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` are read from the environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<PathBuf>,
+}
+
+fn region_default() -> String {
+    "us-east-1".to_owned()
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use nube_state::Outcome;
 use nube_types::Shares;
 use tonic::Status;
 
-use crate::agents::Agents;
 use crate::auth::Rates;
 use crate::auth::pki::Issuer;
 use crate::auth::secret::Secret;
@@ -24,6 +23,7 @@ use crate::replica::propose::Proposer;
 use crate::replica::replay::Proofs;
 use crate::replica::view::{View, Views};
 use crate::replica::watch::History;
+use crate::sessions::Agents;
 use crate::turns::Turns;
 use crate::wire::status;
 

@@ -1,5 +1,3 @@
-//! Image files: the blob store, replication between controllers, and garbage collection.
+//! This controller's store of image files.
 
 pub mod blob;
-pub mod gc;
-pub mod replication;

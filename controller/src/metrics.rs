@@ -1,8 +1,6 @@
-//! Metrics that are updated as events happen. `collector` adds those computed at scrape time.
+//! Metrics that are updated as events happen. `server::collector` adds those computed at scrape time.
 //!
 //! A process runs one controller, so the counters are global and need no handle.
-
-pub mod collector;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -111,7 +109,7 @@ impl Events {
         self.stored_index.load(Ordering::Relaxed)
     }
 
-    fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut Registry) {
         let help = "Ended calls by method and code";
         registry.register("nube_rpcs", help, self.rpcs.clone());
         let histograms = "How long calls took, streams from open to end";

@@ -3,6 +3,7 @@
 
 pub mod backups;
 pub mod billing;
+pub mod clock;
 pub mod cluster;
 pub mod member;
 pub mod moves;
@@ -24,19 +25,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::context::{Context, SharedContext};
 use crate::metrics;
 use crate::placement::fleet::Hosts;
-use crate::replica::clock;
+use crate::sessions::Silence;
 
 /// Poll interval while a new cluster waits for its clock to be set.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
-
-/// The time since an agent's last message.
-#[derive(Debug, Clone, Copy)]
-pub struct Silence {
-    pub lasts: Duration,
-    /// The agent was registered when it sent the message. A new agent proves that its host is
-    /// alive, but not that earlier guests are. Counting it would bill them for the host's downtime.
-    pub is_known: bool,
-}
 
 /// The inputs of one round.
 pub struct LeaderView<'a> {
@@ -115,7 +107,7 @@ pub async fn run(context: SharedContext) {
             hosts: &context.hosts,
             avoid: &|request| context.agents.to_avoid(request),
             version: context.versions.common(&state, &status),
-            synchronized: clock::synchronized(),
+            synchronized: crate::replica::clock::synchronized(),
         };
         let mut fence = |node, fence_epoch| {
             let agents = &context.agents;

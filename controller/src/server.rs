@@ -1,10 +1,15 @@
 //! Starts a controller: recovers the state, starts consensus, and serves clients, agents and peers
 //! on the same ports, behind the authorization layer.
 
+mod authorize;
+mod collector;
 mod console;
 mod ec2;
 pub mod listener;
 pub mod observe;
+mod peer;
+mod renew;
+mod revocation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,40 +25,28 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tonic::transport::Server;
 
+use self::authorize::Authorize;
 use self::listener::Limits;
 use self::observe::Observe;
-use crate::agents::Agents;
 use crate::auth::identity::Role;
 use crate::auth::pki::Issuer;
 use crate::auth::secret::Secret;
 use crate::auth::tls::Tls;
-use crate::auth::{Authorise, Rates, renew};
-use crate::config::Config;
+use crate::auth::{self, Rates};
+use crate::config::{Config, DIVERGED, FIRST_START, JOINED, REMOVED};
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
-use crate::images::{gc, replication};
 use crate::placement::fleet::Hosts;
 use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
 use crate::replica::propose::Proposer;
 use crate::replica::replay::Proofs;
 use crate::replica::state_machine::Machine;
-use crate::replica::{clock, peer, store, view, watch};
+use crate::replica::{store, view, watch};
+use crate::replication::{self, gc};
+use crate::sessions::Agents;
 use crate::turns::Turns;
-use crate::{agents, api, metrics, reconcile};
-
-/// A marker file beside `data_dir` that allows creating the log, and is removed afterwards. A
-/// controller with neither has lost its disk, and its votes with an empty log could discard
-/// committed entries (B4).
-pub const FIRST_START: &str = "first-start";
-/// What [`FIRST_START`] holds for a controller that joins an existing cluster.
-pub const JOINED: &str = "joined";
-/// A marker file beside `data_dir` that keeps a removed controller from starting.
-pub const REMOVED: &str = "removed";
-
-/// A marker file beside `data_dir`, with the reason why this replica's state differed from the
-/// leader's. The stored data must not be trusted.
-pub const DIVERGED: &str = "diverged";
+use crate::{agents, api, reconcile};
 
 /// A client that needs more streams opens another connection.
 const STREAMS_PER_CONNECTION: u32 = 1_024;
@@ -79,9 +72,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // From here on, a panic must not leave a partly working controller.
     abort_on_panic();
     let mut loops = JoinSet::new();
-    loops.spawn(clock::sample::run(Arc::clone(&context)));
+    loops.spawn(reconcile::clock::run(Arc::clone(&context)));
     loops.spawn(reconcile::run(Arc::clone(&context)));
-    loops.spawn(peer::versions::run(Arc::clone(&context)));
+    let own = Arc::clone(&context);
+    loops.spawn(async move { own.versions.follow(&own.views, &own.raft, &own.peers).await });
     loops.spawn(gc::run(Arc::clone(&context)));
     loops.spawn(replication::run(Arc::clone(&context)));
     loops.spawn(reconcile::member::run(Arc::clone(&context)));
@@ -98,7 +92,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         console::start(&context, &tls.console_acceptor(), limits).await?;
     }
     let server = serve(Arc::clone(&context), &tls, listeners, limits)?;
-    metrics::collector::start(&context);
+    collector::start(&context);
     tracing::info!(id = context.config.id, listen = ?context.config.listen, "controller is serving");
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -183,10 +177,10 @@ pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
 fn put_in_order(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<()> {
     // A certificate that the CA did not sign was corrupted on this disk.
     let vouched = issuer.vouches_for(&config.certificate)?;
-    if !vouched || renew::is_due(tls.identity(), issuer, 0.0) {
+    if !vouched || auth::renew::is_due(tls.identity(), issuer, 0.0) {
         let name = config.id.to_string();
         let role = Role::Controller;
-        renew::renew(tls.identity(), issuer, &config.cluster_id, role, &name)
+        auth::renew::renew(tls.identity(), issuer, &config.cluster_id, role, &name)
             .context("renewing the own certificate")?;
         tracing::info!("own certificate renewed");
     }
@@ -272,7 +266,7 @@ async fn start(
         views,
         history,
         hosts: Hosts::default(),
-        versions: peer::versions::Versions::default(),
+        versions: Default::default(),
         watchers: Shares::new(WATCHERS_MAX, WATCHERS_MAX),
         rates: Rates::default(),
         agents: Agents::default(),
@@ -335,7 +329,7 @@ fn serve(
     let router = builder()
         // The first layer is the outermost.
         .layer(Observe)
-        .layer(Authorise(Arc::clone(&context)))
+        .layer(Authorize(Arc::clone(&context)))
         .add_routes(api::routes(&context))
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
@@ -352,7 +346,7 @@ fn serve(
             AgentServiceServer,
             agents::service::Service
         ))
-        .add_service(bounded!(context, PeerServiceServer, peer::service::Service));
+        .add_service(bounded!(context, PeerServiceServer, peer::Service));
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
     Ok(Box::pin(router.serve_with_incoming(incoming)))
 }

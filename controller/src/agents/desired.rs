@@ -13,16 +13,13 @@ use nube_state::{
     subnet, version, volume,
 };
 use nube_types::hardware::{Hardware, VERSION_LATEST};
+use nube_types::limits::GUEST_MTU;
 use nube_types::{InstanceId, NodeId, net};
 
 use super::storage;
 use crate::auth::secret;
 use crate::auth::secret::Secret;
 use crate::wire::convert;
-
-/// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
-/// would fragment packets between hosts.
-pub const MTU: u32 = 1370;
 
 /// Each boot snapshot takes a boot, and as much disk space as the guest has used of its memory.
 const WARM_MAX: usize = 4;
@@ -136,7 +133,7 @@ pub fn warm_images(state: &State) -> WarmImages {
             base_format,
             hardware: has_hardware.then(|| latest(it).into()),
             port: Some(Port {
-                mtu: MTU,
+                mtu: GUEST_MTU,
                 ..Port::default()
             }),
             ..InstanceSpec::default()
@@ -179,7 +176,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             prefix_length: range.length().into(),
             gateway: subnet::gateway(range).to_string(),
             mac_address: convert::mac_text(instance.mac),
-            mtu: MTU,
+            mtu: GUEST_MTU,
             ipv6_address: net::address_v6(network.id, instance.address.into()).to_string(),
             network_name: network.name().to_owned(),
             // Guests of older images, and those resumed from a boot snapshot, keep their interface

@@ -16,7 +16,7 @@ use nube_types::limits::{INSTANCES_MAX, NODE_LABEL_VALUE_BYTES_MAX, REASON_BYTES
 use nube_types::{Mib, Name, NodeId, PlacementEpoch, label};
 use tonic::Status;
 
-use super::HostHealth;
+use crate::sessions::HostHealth;
 
 /// Limit on a host's problems, the commands of each problem, and its capabilities.
 const LISTED_MAX: usize = 16;

@@ -11,8 +11,8 @@ use nube_types::limits::{MESSAGE_BYTES_MAX, METRICS_SAMPLES_MAX};
 use prost::Message;
 use tonic::Status;
 
-use super::attach::FromGuest;
 use crate::context::Context;
+use crate::sessions::attach::FromGuest;
 
 /// For all hosts together, so that a silent one does not make the client retry.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -15,9 +15,9 @@ use nube_state::{
     Address, AddressTarget, Instance, LoadBalancer, Network, SecurityGroup, SecurityRule, State,
     address, load_balancer, network, route_table, security_group, subnet,
 };
+use nube_types::limits::GUEST_MTU;
 use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
 
-use super::desired::MTU;
 use crate::wire::convert;
 
 #[must_use]
@@ -90,7 +90,7 @@ fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
         internet_gateway: !network.isolated && !is_partial,
         partial_gateway: !network.isolated && is_partial,
         project_id: network.project.to_string(),
-        mtu: MTU,
+        mtu: GUEST_MTU,
         subnets,
         ports,
         security_groups: groups(state, network.project, carried),

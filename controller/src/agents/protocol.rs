@@ -23,9 +23,9 @@ use nube_types::limits::LEASE_MS;
 use tonic::Status;
 
 pub use self::io::{Input, Output, Proposed};
-use super::lease::{Grant, Leases};
 use super::{desired, facts, networks, news, storage};
 use crate::auth::secret::Secret;
+use crate::sessions::lease::{Grant, Leases};
 
 /// The controller's current state and Raft status.
 #[derive(Clone, Copy)]

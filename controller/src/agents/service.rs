@@ -14,11 +14,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::desired;
 use super::session::Session;
-use super::{SESSION_QUEUE, desired};
 use crate::auth::identity;
 use crate::context::SharedContext;
-use crate::images::replication;
+use crate::replication;
+use crate::sessions::SESSION_QUEUE;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, field};
 

@@ -11,11 +11,11 @@ use nube_types::NodeId;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::Down;
 use super::protocol::{AgentSession, ControllerView, Input, Output, Proposed};
 use super::service::check_current;
 use crate::context::SharedContext;
 use crate::metrics;
+use crate::sessions::Down;
 
 pub struct Session {
     pub context: SharedContext,

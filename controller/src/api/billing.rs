@@ -126,7 +126,9 @@ impl BillingService for Service {
         let caller = auth::caller(&request)?;
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
         let only = (!caller.sees_hosts()).then_some(caller.project);
-        let proof = crate::replica::replay::prove(&self.0).await?;
+        let proof =
+            crate::replica::replay::prove(&self.0.proofs, self.0.raft.dir(), || self.0.read())
+                .await?;
         let state = proof.state.clone();
         let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only);
         let verified = with_reader(&self.0, &caller, state, work).await?;

@@ -337,7 +337,7 @@ impl ClusterService for Service {
             commit_index: raft.commit,
             applied_index: state.index,
             time_ms: state.time.0,
-            clock_ms: crate::replica::clock::wall().0,
+            clock_ms: crate::time::wall().0,
             unconfirmed_since_ms: clock::unconfirmed_since(&state).map_or(0, |it| it.0),
             state_hash: hex::encode(codec::state_hash(&state)),
             nodes: u32::try_from(state.hosts().count()).unwrap_or(u32::MAX),

@@ -14,7 +14,7 @@ use super::mutate::{self, mutate};
 use super::{operation, resolve};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::images::replication;
+use crate::replication;
 use crate::wire::convert::storage;
 use crate::wire::{Reply, field, page, status};
 

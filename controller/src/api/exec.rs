@@ -28,9 +28,9 @@ use tonic::{Status, Streaming};
 
 use super::serial::deleted;
 use super::stream::{find, open};
-use crate::agents::attach::{Attached, Down, FromGuest, Up};
 use crate::auth::Caller;
 use crate::context::SharedContext;
+use crate::sessions::attach::{Attached, Down, FromGuest, Up};
 use crate::wire::stream::BoxStream;
 use crate::wire::{convert, status};
 

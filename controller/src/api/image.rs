@@ -22,7 +22,7 @@ use super::mutate::{self, Done, mutate};
 use super::{resolve, upload};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::images::replication;
+use crate::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, convert, field, page, status};
 

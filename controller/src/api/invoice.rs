@@ -85,7 +85,11 @@ impl Service {
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Reply<v1::BillingDetails> {
         let done = mutate(&self.0, change, permit, command).await?;
-        Ok(Response::new(convert::details(&done.state, permit)))
+        Ok(Response::new(convert::details(
+            &done.state,
+            permit.project,
+            permit.is_operator(),
+        )))
     }
 }
 
@@ -177,7 +181,11 @@ impl InvoiceService for Service {
     ) -> Reply<v1::BillingDetails> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
-        Ok(Response::new(convert::details(&state, &caller)))
+        Ok(Response::new(convert::details(
+            &state,
+            caller.project,
+            caller.is_operator(),
+        )))
     }
 
     async fn set_seller(

@@ -14,7 +14,6 @@ use tonic::{Request, Response, Status};
 use crate::auth::identity;
 use crate::auth::identity::{Identity, Role};
 use crate::context::SharedContext;
-use crate::replica::clock;
 use crate::wire::{Reply, status};
 
 /// Small, because unauthenticated callers can reach this service.
@@ -76,7 +75,7 @@ fn may_renew(state: &State, raft: &nube_consensus::Status, caller: &Identity) ->
                 .map_or(0, |node| node.last_seen.seconds());
             // That comparison says nothing while cluster time is ahead of the clock.
             let is_superseded = seen_s > caller.expires_s.saturating_add(SLACK_S)
-                && seen_s <= clock::wall().seconds() + SLACK_S;
+                && seen_s <= crate::time::wall().seconds() + SLACK_S;
             trust::is_current(state, node, caller.installation) && !is_superseded
         }
         Role::Controller => caller.name.parse().is_ok_and(|id| raft.is_member(id)),

@@ -14,9 +14,9 @@ use tonic::Status;
 
 use super::mutate::{Change, Done, mutate};
 use super::{resolve, stream};
-use crate::agents::attach::FromGuest;
 use crate::auth::Permit;
 use crate::context::Context;
+use crate::sessions::attach::FromGuest;
 use crate::wire::status;
 
 /// QEMU normally responds within milliseconds.

@@ -17,9 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use super::stream::{find, open};
-use crate::agents::attach::{Attached, Down, FromGuest, Up};
 use crate::context::{Context, SharedContext};
 use crate::replica::view::Views;
+use crate::sessions::attach::{Attached, Down, FromGuest, Up};
 use crate::wire::status;
 use crate::wire::stream::BoxStream;
 

@@ -18,11 +18,10 @@ use tonic::{Request, Response, Status};
 use super::image::create;
 use super::mutate::{self, Done, mutate};
 use super::{instance, resolve, stream};
-use crate::agents::attach::{Attached, FromGuest};
 use crate::agents::desired;
 use crate::auth;
-use crate::auth::guarded;
 use crate::context::SharedContext;
+use crate::sessions::attach::{Attached, FromGuest};
 use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
@@ -168,7 +167,7 @@ impl SnapshotService for Service {
         }
         // The fetch may take long, so the permission is checked throughout.
         let fetching = fetch(Arc::clone(&self.0), whose, image).into_stream();
-        guarded(Arc::clone(&self.0), permit.caller(), fetching.boxed())
+        stream::guarded(Arc::clone(&self.0), permit.caller(), fetching.boxed())
             .next()
             .await
             .ok_or_else(create::lost)??;

@@ -16,8 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use super::resolve;
-use crate::agents::attach::{Attached, Down, FromGuest};
 use crate::context::{Context, SharedContext};
+use crate::sessions::attach::{Attached, Down, FromGuest};
 use crate::wire::status;
 use crate::wire::stream::BoxStream;
 
@@ -181,4 +181,30 @@ async fn send_down(mut client: Streaming<v1::TunnelRequest>, down: Down) {
             }
         }
     }
+}
+
+/// Ends `stream` within two seconds after the caller loses its permission. For calls that work long
+/// before they respond. `server::revocation` covers request and response bodies.
+pub fn guarded<T: Send + 'static>(
+    context: crate::context::SharedContext,
+    caller: crate::auth::Caller,
+    mut stream: futures::stream::BoxStream<'static, Result<T, Status>>,
+) -> futures::stream::BoxStream<'static, Result<T, Status>> {
+    use futures::StreamExt;
+    const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+    Box::pin(async_stream::try_stream! {
+        let mut look = tokio::time::interval(EVERY);
+        loop {
+            let item = tokio::select! {
+                item = stream.next() => Some(item),
+                _ = look.tick() => None,
+            };
+            match item {
+                Some(Some(item)) => yield item?,
+                Some(None) => break,
+                None if caller.still_holds(&context.views.now()) => {}
+                None => Err(status::unauthenticated(crate::auth::BAD_KEY))?,
+            }
+        }
+    })
 }

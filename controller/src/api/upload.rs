@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 use crate::auth::Caller;
 use crate::context::Context;
 use crate::images::blob::BlobError;
-use crate::images::replication;
+use crate::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{field, status};
 

@@ -60,7 +60,7 @@ impl Identity {
     /// Or not valid yet. Only such a certificate of an agent passes the handshake, to be renewed.
     #[must_use]
     pub fn is_expired(&self) -> bool {
-        !(self.begins_s..=self.expires_s).contains(&crate::replica::clock::wall().seconds())
+        !(self.begins_s..=self.expires_s).contains(&crate::time::wall().seconds())
     }
 
     /// The actor name for logs and audit events.
@@ -88,7 +88,7 @@ pub fn operator_name(number: u64) -> String {
 /// The name for an operator certificate that is issued offline.
 #[must_use]
 pub fn new_operator_name() -> String {
-    let now_s = crate::replica::clock::wall().seconds();
+    let now_s = crate::time::wall().seconds();
     operator_name(nube_state::operator::number(now_s, rand::random()))
 }
 

@@ -1,6 +1,6 @@
 //! This controller's image blobs, named by SHA-256, in a local directory or a bucket shared by all
 //! controllers. A blob becomes visible only after its digest is verified. See
-//! [`crate::images::replication`] for copies between controllers.
+//! [`crate::replication`] for copies between controllers.
 //!
 //! Small clusters keep images on the volume of the Raft log. Uploads fail before it is full,
 //! because a log that cannot be written stops the whole cluster.
@@ -24,7 +24,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
 use sha2::{Digest, Sha256};
 
-use self::bucket::Bucket;
+use crate::config::Bucket;
 use crate::config::Config;
 use crate::replica::clock;
 
@@ -285,7 +285,7 @@ impl Blobs {
         age: Duration,
         referred: impl Fn(&[u8; 32]) -> bool,
     ) -> Result<usize, BlobError> {
-        let oldest_s = clock::wall().seconds().saturating_sub(age.as_secs());
+        let oldest_s = crate::time::wall().seconds().saturating_sub(age.as_secs());
         let is_old = |file: &&ObjectMeta| {
             u64::try_from(file.last_modified.timestamp()).is_ok_and(|at_s| at_s < oldest_s)
         };

@@ -21,11 +21,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::{leading_term, propose};
-use crate::agents::attach::{Attached, FromGuest, Up};
 use crate::agents::facts;
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Upload;
-use crate::images::replication;
+use crate::replication;
+use crate::sessions::attach::{Attached, FromGuest, Up};
 use crate::wire::status::{self, blob_status};
 use crate::wire::{convert, field};
 

@@ -11,9 +11,9 @@ use nube_state::{Accelerator, Command, HostNeeds, Node, Operation, State, hardwa
 use nube_types::{ImageId, NodeId, ProjectId, Rotation};
 
 use super::{leading_term, propose, scaling};
-use crate::agents::Agents;
 use crate::context::SharedContext;
 use crate::placement;
+use crate::sessions::Agents;
 
 const EVERY: Duration = Duration::from_millis(100);
 

@@ -23,7 +23,7 @@ fn is_wanted(instance: &Instance) -> bool {
 }
 
 /// Fences unreachable hosts that have instances to replace. `begin` gets a host's fence epoch and
-/// returns the next one once no lease is or can become valid there (see `agents::lease`).
+/// returns the next one once no lease is or can become valid there (see `sessions::lease`).
 pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) -> Vec<Command> {
     let lost = |node: &&Node| {
         let silent = !node.reachable && !node.fenced;

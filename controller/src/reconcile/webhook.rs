@@ -239,7 +239,7 @@ async fn send(message: Message) -> Result<(), String> {
         .user_agent(concat!("nube/", env!("CARGO_PKG_VERSION")))
         .build();
     // Receivers compare it with their own wall clock.
-    let timestamp = clock::wall().seconds();
+    let timestamp = crate::time::wall().seconds();
     let signature = signature(&message.key, &message.id, timestamp, &message.body);
     let request = client
         .map_err(cause)?

@@ -3,7 +3,6 @@
 //! single wall clock enters the log.
 
 pub mod cluster;
-pub mod sample;
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,14 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use cluster::{ClusterClock, Sample, Steered};
 
-/// Milliseconds since the epoch by this host's wall clock.
-#[must_use]
-pub fn wall() -> TimestampMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    TimestampMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-}
+use crate::time::wall;
 
 /// The kernel's time, to the second, if a time service keeps it synchronized.
 #[must_use]

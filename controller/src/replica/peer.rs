@@ -1,6 +1,5 @@
 //! Communication with other controllers: Raft messages, snapshots and forwarded commands.
 
 pub mod directory;
-pub mod service;
 pub mod transport;
 pub mod versions;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::future::BoxFuture;
 use nube_state::{State, codec};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use crate::context::Context;
 use crate::replica::state_machine;
 use crate::replica::view::View;
 use crate::wire::status;
@@ -52,9 +52,12 @@ impl Drop for Waiting<'_> {
 }
 
 /// Returns a replay that includes everything committed before this call.
-pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
-    let asked = context.read().await?.index;
-    let proofs = &context.proofs;
+pub async fn prove<'a>(
+    proofs: &Proofs,
+    log: &Path,
+    read: impl Fn() -> BoxFuture<'a, Result<View, Status>>,
+) -> Result<Arc<Proof>, Status> {
+    let asked = read().await?.index;
     proofs.waiting.fetch_add(1, Ordering::AcqRel);
     let waiting = Waiting(proofs);
     let mut newest = proofs.newest.lock().await;
@@ -64,8 +67,8 @@ pub async fn prove(context: &Context) -> Result<Arc<Proof>, Status> {
     // Retry if a snapshot has passed the view, or if a committed entry is not on this disk yet.
     for _ in 0..ATTEMPTS {
         let turn = Arc::clone(&proofs.replaying).lock_owned().await;
-        let state = context.read().await?;
-        let dir = context.raft.dir().to_owned();
+        let state = read().await?;
+        let dir = log.to_owned();
         let replayed = tokio::task::spawn_blocking(move || (replay(state, &dir), turn).0).await;
         let replayed = replayed.map_err(|e| status::fault("verifying the bill", &e))?;
         if let Some(proof) = replayed.map_err(|e| status::fault("replaying the log", &e))? {

@@ -132,7 +132,7 @@ fn read(db: &sled::Db) -> anyhow::Result<State> {
 
 fn put_aside(dir: &Path) -> anyhow::Result<()> {
     if dir.exists() {
-        let aside = dir.with_extension(format!("bad-{}", crate::replica::clock::wall().0));
+        let aside = dir.with_extension(format!("bad-{}", crate::time::wall().0));
         std::fs::rename(dir, &aside).context("putting the store aside")?;
     }
     Ok(())

@@ -25,8 +25,8 @@ use super::listener::{self, Connection, Limits};
 use super::observe::Observe;
 use super::{RESETS_MAX, ec2};
 use crate::api;
-use crate::auth::Authorise;
 use crate::context::SharedContext;
+use crate::server::authorize::Authorize;
 
 /// Lifetime of a connection without a login. It must load the login page over a slow link.
 const PROOF: Duration = Duration::from_secs(30);
@@ -97,7 +97,7 @@ fn services(
     routes: &Routes,
     peer: TlsConnectInfo<Connection>,
 ) -> Services {
-    let stack = Observe.layer(Authorise(Arc::clone(context)).layer(routes.clone()));
+    let stack = Observe.layer(Authorize(Arc::clone(context)).layer(routes.clone()));
     Services(Arc::new(move |mut request: Request<Body>| {
         request.extensions_mut().insert(peer.clone());
         // Routes are always ready.

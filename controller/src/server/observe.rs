@@ -1,5 +1,5 @@
 //! The server's outermost layer: gives every call a tracing span, a counter and a duration. Inner
-//! layers add fields with [`caller`] and [`request`].
+//! layers record its caller and request id.
 //!
 //! Mutations log one line at `info`. Reads and calls of agents and peers log at `debug`.
 
@@ -27,11 +27,6 @@ const STATUS: &str = "grpc-status";
 /// Records the actor in the current call's span.
 pub fn caller(actor: &str) {
     Span::current().record("actor", actor);
-}
-
-/// Records the request id in the current call's span.
-pub fn request(id: nube_types::RequestId) {
-    Span::current().record("request_id", hex::encode(id.0));
 }
 
 /// Makes [`Observed`] services. Must be the first layer.

@@ -17,7 +17,6 @@ use crate::auth::identity::Role;
 use crate::auth::pki::{Issuer, Leaf};
 use crate::auth::secret::Secret;
 use crate::config::{CERTIFICATE_MINUTES_DEFAULT, Config, Member, SNAPSHOT_EVERY_ENTRIES_DEFAULT};
-use crate::server;
 
 pub(crate) const MEMBERS_MAX: u64 = 9;
 const NODES_MAX: u64 = 64;
@@ -110,7 +109,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let hosts: Vec<_> = (1..=args.nodes).map(|n| Host::fresh(args, n)).collect();
     write(args, &cluster, &hosts)?;
     for id in 1..=args.controllers {
-        write_public(&controller_dir(args, id).join(server::FIRST_START), "")?;
+        write_public(
+            &controller_dir(args, id).join(crate::config::FIRST_START),
+            "",
+        )?;
     }
     fs::rename(args.dir.join(PKI_NEW), &pki)?;
     println!(

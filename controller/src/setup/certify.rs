@@ -47,11 +47,8 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
         certificate: args.out.join("operator.pem"),
         key: args.out.join("operator.key"),
     };
-    let is_fresh = |known: std::sync::Arc<Identity>| {
-        !known
-            .life()
-            .is_due(crate::replica::clock::wall().seconds(), 0.0)
-    };
+    let is_fresh =
+        |known: std::sync::Arc<Identity>| !known.life().is_due(crate::time::wall().seconds(), 0.0);
     if args.if_due && Identity::load(files.clone()).is_ok_and(is_fresh) {
         return Ok(());
     }

@@ -266,3 +266,6 @@ pub const MOVES_PER_HOST_MAX: usize = 2;
 /// A VM's UEFI variables after compression. Images, backups and boot volumes keep them in the
 /// replicated state. Boot entries take about 1 KiB, and Secure Boot's lists up to 40.
 pub const UEFI_VARIABLES_BYTES_MAX: usize = 64 * 1024;
+/// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
+/// would fragment packets between hosts.
+pub const GUEST_MTU: u32 = 1370;

@@ -1,7 +1,7 @@
 //! A model of the lease protocol: an instance with the policy `replace` on one host, another host
 //! that takes it over, and two controllers that lead in turn.
 //!
-//! The decisions are made by the code of the product, `nube_controller::agents::lease::Leases` and
+//! The decisions are made by the code of the product, `nube_controller::sessions::lease::Leases` and
 //! `nube_agent::reconciler::lease::Lease`. The model provides the rest: the log, messages that
 //! come late, in any order or never, sessions that break, an agent that crashes while its fencer
 //! keeps running, leaders that pause and do not know that another one was elected, and clocks that

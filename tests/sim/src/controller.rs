@@ -13,10 +13,10 @@ pub mod storage;
 use std::collections::{BTreeMap, VecDeque};
 
 use nube_consensus::{Core, Persist, SnapshotMeta, Status, Ticket};
-use nube_controller::agents::lease::Leases;
 use nube_controller::placement::fleet::Hosts;
 use nube_controller::replica::clock::cluster::ClusterClock;
 use nube_controller::replica::watch::{History, Recorder};
+use nube_controller::sessions::lease::Leases;
 use nube_state::{Outcome, State};
 use nube_types::{NodeId, TimestampMs};
 

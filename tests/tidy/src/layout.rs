@@ -38,6 +38,22 @@ const AGENT_LAYERS: &[&[&str]] = &[
     &["config", "error", "log", "metrics"],
 ];
 
+/// The controller's modules from the top down. Each imports only from lines below its own.
+const CONTROLLER_LAYERS: &[&[&str]] = &[
+    &["lib", "main", "fixture"],
+    &["server"],
+    &["api"],
+    &["setup", "reconcile"],
+    &["agents", "archive"],
+    &["replication"],
+    &["context"],
+    &["sessions", "replica"],
+    &["auth", "placement"],
+    &["wire"],
+    &["images"],
+    &["config", "metrics", "time", "turns"],
+];
+
 #[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let path = file.path.as_str();
@@ -59,11 +75,24 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     if path.ends_with("/mod.rs") && path.rsplit('/').nth(2) != Some("tests") {
         add(0, "`mod.rs`".to_owned(), "use `foo.rs` beside `foo/`");
     }
-    if !path.ends_with(".rs") || is_test_file(path) || path.contains("/lab") {
+    if !path.ends_with(".rs") || is_test_file(path) || module(path).contains(&"lab") {
         return findings;
     }
     let code = RustText::of(&file.text).code;
     let code: Vec<&str> = code.lines().take(production_lines(&file.text)).collect();
+    if path.starts_with("controller/src/api") {
+        for (at, _) in code
+            .iter()
+            .enumerate()
+            .filter(|it| it.1.contains("nube_ec2"))
+        {
+            add(
+                at + 1,
+                "imports `nube_ec2`".to_owned(),
+                "that is a client of the API",
+            );
+        }
+    }
     for (line, target) in imports(path, &code.join("\n")) {
         if let Some(advice) = forbidden(path, &target) {
             add(line, format!("imports `{}`", target.join("::")), advice);
@@ -77,9 +106,19 @@ fn forbidden(path: &str, target: &[String]) -> Option<&'static str> {
         module(path),
         target.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    if path.starts_with("controller/src/") {
-        let may = matches!(own.first(), Some(&("api" | "server")));
-        return (target.first() == Some(&"api") && !may).then_some("only `server` imports `api`");
+    let layers = |layers: &[&[&str]]| {
+        let of = |module: &[&str]| {
+            layers
+                .iter()
+                .position(|it| module.first().is_some_and(|name| it.contains(name)))
+        };
+        of(&own).zip(of(&target))
+    };
+    const UNKNOWN: &str = "add the module to the layers in tests/tidy/src/layout.rs";
+    if path.starts_with("controller/src/") && own.first() != target.first() {
+        let is_below =
+            |(own, target): (usize, usize)| (target <= own).then_some("that is no lower layer");
+        return layers(CONTROLLER_LAYERS).map_or(Some(UNKNOWN), is_below);
     }
     if !path.starts_with("agent/src/") {
         return None;
@@ -91,15 +130,9 @@ fn forbidden(path: &str, target: &[String]) -> Option<&'static str> {
     {
         return (a != b).then_some("the runtimes do not import each other");
     }
-    let layer = |module: &[&str]| {
-        AGENT_LAYERS
-            .iter()
-            .position(|layer| module.first().is_some_and(|name| layer.contains(name)))
-    };
-    match (layer(&own), layer(&target)) {
-        (Some(own), Some(target)) => (target < own).then_some("that is a higher layer"),
-        _ => Some("add the module to `AGENT_LAYERS` in tests/tidy/src/layout.rs"),
-    }
+    let is_not_above =
+        |(own, target): (usize, usize)| (target < own).then_some("that is a higher layer");
+    layers(AGENT_LAYERS).map_or(Some(UNKNOWN), is_not_above)
 }
 
 fn module(path: &str) -> Vec<&str> {
@@ -203,6 +236,14 @@ mod test {
             ),
             ("agent/src/new.rs", "use crate::host;", 1),
             ("controller/src/wire.rs", "use crate::api::A;", 1),
+            ("controller/src/api/label.rs", "use crate::server::A;", 1),
+            ("controller/src/api/a.rs", "use nube_ec2::A;", 1),
+            ("controller/src/auth/a.rs", "use crate::placement::A;", 1),
+            (
+                "controller/src/auth/a.rs",
+                "use super::A; use crate::wire::A;",
+                0,
+            ),
             ("controller/src/server/a.rs", "use crate::api::A;", 0),
         ] {
             let (path, text) = (path.to_owned(), text.to_owned());

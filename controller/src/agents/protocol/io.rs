@@ -5,7 +5,7 @@ use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_state::{Command, Outcome};
 use tonic::Status;
 
-use crate::agents::lease::Leases;
+use crate::sessions::lease::Leases;
 
 /// The result of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,12 +16,12 @@ use nube_types::ImageId;
 use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 use tonic::Status;
 
-use crate::agents::attach::{Attached, FromGuest};
 use crate::agents::facts;
 use crate::api::mutate::{self, Change, Done, mutate};
 use crate::api::{stream, upload};
-use crate::auth::{Caller, Permit, guarded};
+use crate::auth::{Caller, Permit};
 use crate::context::SharedContext;
+use crate::sessions::attach::{Attached, FromGuest};
 use crate::wire::{field, status};
 
 /// Creates the image, or returns the stored outcome of a retried request.
@@ -94,7 +94,7 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     let copying =
         copied_disk(Arc::clone(context), caller.clone(), instance, is_layer).into_stream();
     // The copy may take long, so the permission is checked throughout.
-    let (disk, copied) = guarded(Arc::clone(context), caller, copying.boxed())
+    let (disk, copied) = stream::guarded(Arc::clone(context), caller, copying.boxed())
         .next()
         .await
         .ok_or_else(lost)??;

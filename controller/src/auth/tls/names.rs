@@ -20,7 +20,6 @@ use x509_parser::extensions::GeneralName;
 
 use crate::auth::pki::Issuer;
 use crate::config::{ApiCertificate, Config};
-use crate::replica::clock;
 
 pub struct Certificates {
     identity: Arc<Identity>,
@@ -160,7 +159,7 @@ impl Certificates {
 
     fn issued(&self) -> anyhow::Result<Arc<CertifiedKey>> {
         let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
-        let now_s = clock::wall().seconds();
+        let now_s = crate::time::wall().seconds();
         if let Some((life, key)) = &*issued
             && life.issued_s <= now_s
             && !life.is_due(now_s, 0.0)

@@ -1,14 +1,16 @@
 //! Stores the image blobs of all controllers in an S3-compatible bucket.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+
+use crate::config::Bucket;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A request is retried after this long without data.
@@ -21,27 +23,6 @@ const PART_MAX: Duration = Duration::from_secs(600);
 const AWAY_MAX: Duration = Duration::from_secs(30);
 /// Maximum backoff between upload attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// The `image_bucket` configuration.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Bucket {
-    /// `https://HOST[:PORT]` of the service; `http://` where its network is trusted.
-    pub endpoint: String,
-    /// The bucket must be exclusive to this cluster: unreferenced blobs are deleted.
-    pub name: String,
-    /// The region that requests are signed for.
-    #[serde(default = "region_default")]
-    pub region: String,
-    /// File of mode 0600 with `access_key_id = "…"` and `secret_access_key = "…"`. If omitted,
-    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` are read from the environment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<PathBuf>,
-}
-
-fn region_default() -> String {
-    "us-east-1".to_owned()
-}
 
 /// Does not implement `Debug`, so it cannot be logged.
 #[derive(Deserialize)]
@@ -202,7 +183,7 @@ mod test {
         Bucket {
             endpoint: "http://127.0.0.1:9".to_owned(),
             name: "images".to_owned(),
-            region: region_default(),
+            region: "us-east-1".to_owned(),
             credentials: Some(path.to_owned()),
         }
     }

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use nube_consensus::Handle;
 use nube_proto::peer::v1::peer_service_client::PeerServiceClient;
 use nube_proto::peer::v1::{GetVersionRequest, GetVersionResponse};
+use nube_state::Outcome;
 use nube_state::{State, member, version};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::context::{Context, SharedContext};
+use super::transport::Peers;
+use crate::replica::view::Views;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The version string of both releases that lack `GetVersion`.
@@ -46,28 +49,28 @@ impl Versions {
         let supported = members(state, raft).map(|id| self.of(id).cluster_version_max);
         supported.min().unwrap_or(0)
     }
+
+    /// Keeps asking every member.
+    pub async fn follow(&self, views: &Views, raft: &Handle<Outcome>, peers: &Peers) {
+        let ask = |id| async move {
+            match id == raft.status().id {
+                true => Some((id, own())),
+                false => Some((id, ask_over(peers.channel(id)?).await?)),
+            }
+        };
+        loop {
+            let ids: Vec<u64> = members(&views.now(), &raft.status()).collect();
+            let answers = futures::future::join_all(ids.into_iter().map(ask)).await;
+            *self.lock() = answers.into_iter().flatten().collect();
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
 }
 
 fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item = u64> {
     let in_table = member::present(state).map(|member| member.id);
     let all = in_table.chain(raft.members.iter().map(|member| member.id));
     all.collect::<std::collections::BTreeSet<_>>().into_iter()
-}
-
-pub async fn run(context: SharedContext) {
-    loop {
-        let ids: Vec<u64> = members(&context.views.now(), &context.raft.status()).collect();
-        let answers = futures::future::join_all(ids.into_iter().map(|id| ask(&context, id))).await;
-        *context.versions.lock() = answers.into_iter().flatten().collect();
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-async fn ask(context: &Context, id: u64) -> Option<(u64, GetVersionResponse)> {
-    if id == context.config.id {
-        return Some((id, own()));
-    }
-    Some((id, ask_over(context.peers.channel(id)?).await?))
 }
 
 /// Whether a controller answers, and runs one of the releases without `GetVersion`.

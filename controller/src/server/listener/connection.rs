@@ -92,7 +92,7 @@ impl Connection {
     /// not valid now.
     pub(super) fn ends_with(&self, certificate: &[u8]) {
         if let Ok(life) = Life::of(certificate) {
-            let now_s = clock::wall().seconds();
+            let now_s = crate::time::wall().seconds();
             let end_s = if !life.is_valid(now_s) {
                 now_s + LATE_RENEWAL_S
             } else {
@@ -253,7 +253,7 @@ async fn fate(connection: Connection, proof: Duration) -> &'static str {
     loop {
         let left = match shared.expires_s.get() {
             None => CLOCK_POLL,
-            Some(end) => match end.saturating_sub(clock::wall().seconds()) {
+            Some(end) => match end.saturating_sub(crate::time::wall().seconds()) {
                 0 => return "its certificate has expired",
                 left => CLOCK_POLL.min(Duration::from_secs(left)),
             },

@@ -142,7 +142,10 @@ fn every_controller_gets_the_state_under_one_new_identity() {
         let cluster = seeded.cluster.expect("initialised").id;
         assert_eq!(config.cluster_id_bytes().expect("an id"), cluster);
         assert_ne!(cluster, OLD);
-        let mark = place.path(&format!("cluster/controller-{id}/{}", server::FIRST_START));
+        let mark = place.path(&format!(
+            "cluster/controller-{id}/{}",
+            crate::config::FIRST_START
+        ));
         assert!(!mark.exists(), "it has a log already");
         ids.push(cluster);
     }

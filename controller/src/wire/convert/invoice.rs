@@ -9,7 +9,6 @@ use nube_state::invoice::{Invoice, credit, numbering, vat};
 use nube_state::{State, account, books, closing};
 
 use super::billing::{nanos, unit};
-use crate::auth::Caller;
 
 pub fn party(party: &Party) -> v1::Party {
     v1::Party {
@@ -133,9 +132,13 @@ pub fn issued(state: &State, invoice: &Invoice) -> v1::Invoice {
     }
 }
 
-pub fn details(state: &State, caller: &Caller) -> v1::BillingDetails {
-    let account = account::of(state, caller.project);
-    let open_month = books::first_uninvoiced(state, caller.project);
+pub fn details(
+    state: &State,
+    project: nube_types::ProjectId,
+    is_operator: bool,
+) -> v1::BillingDetails {
+    let account = account::of(state, project);
+    let open_month = books::first_uninvoiced(state, project);
     let seller_problem = books::of(state).seller.as_deref().and_then(|seller| {
         let invalid = seller.party.check_vat_id().err().map(|(_, rule)| rule);
         vat::seller_problem(seller).map(str::to_owned).or(invalid)
@@ -158,7 +161,7 @@ pub fn details(state: &State, caller: &Caller) -> v1::BillingDetails {
         tax_currency: vat::tax_currency(state).unwrap_or_default().to_owned(),
         exchange_rate_nanos: vat::exchange_rate(state, open_month).map_or(0, |it| it.rate.0),
         seller_problem: seller_problem.unwrap_or_default(),
-        next_number: super::id_or_empty(caller.sees_hosts().then(|| numbering::next(state))),
-        awaits_number: caller.sees_hosts() && numbering::is_awaited(state),
+        next_number: super::id_or_empty(is_operator.then(|| numbering::next(state))),
+        awaits_number: is_operator && numbering::is_awaited(state),
     }
 }

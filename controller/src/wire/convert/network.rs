@@ -8,10 +8,10 @@ use nube_state::route_table::RouteTable;
 use nube_state::security_group::{Direction, Only, Peer, Protocol};
 use nube_state::subnet::first_id;
 use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
+use nube_types::limits::GUEST_MTU;
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
 use super::{id_or_empty, labels};
-use crate::agents::desired::MTU;
 
 /// The billing resource of elastic addresses.
 const ADDRESS: &str = "address";
@@ -32,7 +32,7 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         is_default: network.is_default(),
         instances,
         ipv6_cidr: format!("{}/64", net::network_prefix_v6(network.id)),
-        mtu: MTU,
+        mtu: GUEST_MTU,
         created_at_ms: network.created_at.0,
         revision: network.revision,
         labels: labels(state, Kind::Network, network.id.0),

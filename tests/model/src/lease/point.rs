@@ -4,7 +4,7 @@ use std::fmt::{self, Debug, Write};
 use std::hash::{Hash, Hasher};
 
 use nube_agent::reconciler::lease::Lease;
-use nube_controller::agents::lease::Leases;
+use nube_controller::sessions::lease::Leases;
 use nube_types::NodeId;
 use nube_types::limits::{LEASE_MS, LEASE_STOP_MARGIN_MS, LEASE_WAIT_MS};
 

@@ -140,7 +140,7 @@ impl World {
         let controller = &mut self.controllers[at];
         let mono_ms = controller.clock.monotonic_ms(now_ms);
         let heard = controller.heard_ms.iter();
-        let silence = |(at_ms, is_known): (u64, bool)| reconcile::Silence {
+        let silence = |(at_ms, is_known): (u64, bool)| nube_controller::sessions::Silence {
             lasts: Duration::from_millis(now_ms - at_ms),
             is_known,
         };

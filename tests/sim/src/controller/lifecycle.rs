@@ -1,9 +1,9 @@
 //! Starts, kills and restarts simulated controllers.
 
 use nube_consensus::{Config, Core, Error, SnapshotMeta};
-use nube_controller::agents::lease::Leases;
 use nube_controller::replica::clock::cluster::ClusterClock;
 use nube_controller::replica::state_machine::restored;
+use nube_controller::sessions::lease::Leases;
 use nube_state::State;
 use rand::Rng;
 

@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use nube_state::State;
 use tokio::time::{Instant, Interval, interval_at};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{BAD_KEY, Caller};
+use crate::auth::{BAD_KEY, Caller};
 use crate::context::SharedContext;
 use crate::wire::status;
 
@@ -30,32 +29,6 @@ pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
     Arc::new(move || caller.still_holds(&context.views.now()))
 }
 
-impl Caller {
-    /// Whether the project, the session and the role that authorized the call are still valid.
-    #[must_use]
-    pub fn still_holds(&self, state: &State) -> bool {
-        if state.projects.get(&self.project).is_none() {
-            return false;
-        }
-        let Some(id) = self.access_key else {
-            // The connection ends when the certificate expires.
-            let is_valid = |number| nube_state::operator::is_valid(state, number);
-            return self.certificate.is_none_or(is_valid);
-        };
-        if self.session.is_some_and(|it| !it.is_open(state, id)) {
-            return false;
-        }
-        let key = state.access_keys.get(&id);
-        let permissions = key.and_then(|key| nube_state::access_key::permissions(state, key));
-        // A key without a project has cluster scope.
-        let needed = match key.map(|key| key.project) {
-            Some(None) => self.cell_role,
-            _ => self.project_role,
-        };
-        permissions.is_some() && permissions >= needed
-    }
-}
-
 /// Decides how the end is reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -66,7 +39,7 @@ enum Direction {
 }
 
 /// A request or response body that ends when the caller's permission is revoked.
-pub(super) struct Lasting {
+pub(super) struct RevocableBody {
     inner: Body,
     holds: Holds,
     checks: Interval,
@@ -74,7 +47,7 @@ pub(super) struct Lasting {
     is_over: bool,
 }
 
-impl Lasting {
+impl RevocableBody {
     pub(super) fn request<B>(inner: B, holds: Holds) -> Body
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -113,7 +86,7 @@ impl Lasting {
     }
 }
 
-impl HttpBody for Lasting {
+impl HttpBody for RevocableBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -193,9 +166,9 @@ mod test {
                 let asked = Arc::clone(&right);
                 let holds: Holds = Arc::new(move || asked.load(Ordering::Relaxed));
                 let body = match direction {
-                    Direction::Request => Lasting::request(Box::pin(endless(pause)), holds),
+                    Direction::Request => RevocableBody::request(Box::pin(endless(pause)), holds),
                     Direction::Response => {
-                        Lasting::response(Body::new(Box::pin(endless(pause))), holds)
+                        RevocableBody::response(Body::new(Box::pin(endless(pause))), holds)
                     }
                 };
                 let (after, status) = until_end(body, &right).await;

@@ -9,8 +9,8 @@ use nube_telemetry::endpoint::{self, Source};
 use nube_telemetry::prometheus_client::registry::Registry;
 use nube_telemetry::writer::{MetricsWriter, collect};
 
-use super::events;
 use crate::context::SharedContext;
+use crate::metrics::events;
 use crate::replica::clock::Comparison;
 
 /// Starts the metrics endpoint, if one is configured.

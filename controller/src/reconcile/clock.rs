@@ -11,9 +11,9 @@ use nube_types::TimestampMs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::cluster::{AGREE_MS, ROUND_TRIP_MS_MAX, Steered, whom_to_ask};
-use super::{Comparison, mono_ms};
 use crate::context::{Context, SharedContext};
+use crate::replica::clock::cluster::{AGREE_MS, ROUND_TRIP_MS_MAX, Steered, whom_to_ask};
+use crate::replica::clock::{Comparison, mono_ms};
 
 /// Sampling interval of the leader.
 const LEADING: Duration = Duration::from_secs(1);

@@ -14,16 +14,16 @@ use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 
-use super::revocation::Lasting;
-use super::{
-    Caller, Credentials, Denied, PROJECT_METADATA, Permit, Rule, SESSION_ENDED, check, revocation,
-    session,
-};
+use super::listener::Connection;
+use super::revocation::RevocableBody;
+use super::{observe, revocation};
 use crate::auth::identity;
 use crate::auth::identity::Identity;
+use crate::auth::{
+    Caller, Credentials, Denied, Method, PROJECT_METADATA, Permit, Rule, SESSION_ENDED, admit,
+    session,
+};
 use crate::context::{Context, SharedContext};
-use crate::server::listener::Connection;
-use crate::server::observe;
 use crate::wire::status;
 
 /// How much of a rejected request is drained. Unary requests are smaller.
@@ -42,9 +42,9 @@ const WITHOUT_QUORUM: [&str; 2] = [
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub struct Authorise(pub SharedContext);
+pub struct Authorize(pub SharedContext);
 
-impl<S> Layer<S> for Authorise {
+impl<S> Layer<S> for Authorize {
     type Service = Guard<S>;
 
     fn layer(&self, inner: S) -> Guard<S> {
@@ -58,10 +58,6 @@ pub struct Guard<S> {
     context: SharedContext,
     inner: S,
 }
-
-/// The method's path, attached to each request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Method(pub &'static str);
 
 /// The identity that the layer attaches to a request.
 enum Passed {
@@ -129,12 +125,13 @@ where
                     let holds = revocation::holds(&context, &caller);
                     request.extensions_mut().insert(*caller);
                     permit.map(|permit| request.extensions_mut().insert(permit));
-                    let request = request.map(|body| Lasting::request(body, Arc::clone(&holds)));
+                    let request =
+                        request.map(|body| RevocableBody::request(body, Arc::clone(&holds)));
                     let mut response = inner.call(request).await?;
                     response
                         .headers_mut()
                         .extend(controllers(&context.views.now()));
-                    return Ok(response.map(|body| Lasting::response(body, holds)));
+                    return Ok(response.map(|body| RevocableBody::response(body, holds)));
                 }
                 Err(status) => return Ok(refuse(Body::new(request.into_body()), &status)),
             }
@@ -236,7 +233,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
     }
     let look = |state: &State| {
         let project = asked.project.as_deref();
-        check(state, rule, credentials, project, asked.source.clone())
+        admit(state, rule, credentials, project, asked.source.clone())
     };
     let mut checked = look(&context.views.now());
     if checked
@@ -246,7 +243,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
         by_address().map_err(status::too_fast)?;
         checked = look(&*context.read().await?);
     }
-    let mut caller = checked.map_err(|denied| denied.status())?;
+    let (mut caller, mut permit) = checked.map_err(|denied| denied.status())?;
     rates.of_caller(&caller).map_err(status::too_fast)?;
     if caller.session.is_some() {
         // Another controller may just have acknowledged the logout.
@@ -255,9 +252,8 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
         } else {
             context.read().await?;
         }
-        caller = look(&context.views.now()).map_err(|denied| denied.status())?;
+        (caller, permit) = look(&context.views.now()).map_err(|denied| denied.status())?;
     }
-    let permit = Permit::by_rule(&caller, rule);
     Ok(Passed::Caller(Box::new(caller), permit))
 }
 

@@ -14,9 +14,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::identity;
 use crate::context::SharedContext;
-use crate::images::replication;
 use crate::replica::peer::directory;
-use crate::replica::{clock, propose};
+use crate::replica::propose;
+use crate::replication;
 use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
@@ -119,13 +119,13 @@ impl PeerService for Service {
 
     async fn read_clock(&self, request: Request<ReadClockRequest>) -> Reply<ReadClockResponse> {
         self.check_removed(member_of(&request)?)?;
-        let wall_ms = clock::wall().0;
+        let wall_ms = crate::time::wall().0;
         Ok(Response::new(ReadClockResponse { wall_ms }))
     }
 
     async fn get_version(&self, request: Request<GetVersionRequest>) -> Reply<GetVersionResponse> {
         self.check_removed(member_of(&request)?)?;
-        Ok(Response::new(super::versions::own()))
+        Ok(Response::new(crate::replica::peer::versions::own()))
     }
 
     async fn fetch_file(&self, request: Request<FetchFileRequest>) -> Reply<Self::FetchFileStream> {

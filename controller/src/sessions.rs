@@ -1,0 +1,250 @@
+//! The agents that are connected to this controller: their health, leases and streams. `agents` has
+//! the protocol.
+
+pub mod attach;
+pub mod lease;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use nube_proto::agent::v1::controller_message::Message;
+use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
+use nube_proto::host::{CAPABILITIES, LATEST_HARDWARE, REQUIRES_KVM};
+use nube_scheduler::{Driver, Request};
+use nube_state::Instance;
+use nube_types::{InstanceId, NodeId, ProjectId};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::placement;
+use attach::{Attached, Waiting};
+use lease::Leases;
+
+/// Messages queued for one agent. A session that falls further behind is closed.
+pub const SESSION_QUEUE: usize = 64;
+
+pub type Down = Result<ControllerMessage, Status>;
+
+/// Host problems and capabilities. The agent sends them to every controller, so they need no log
+/// entry.
+#[derive(Debug, Clone, Default)]
+pub struct HostHealth {
+    pub problems: Vec<nube_proto::v1::HostProblem>,
+    pub capabilities: Vec<String>,
+    pub processor: String,
+    pub host_cpu_features: String,
+    pub guest_cpu_features: String,
+}
+
+/// The time since an agent's last message.
+#[derive(Debug, Clone, Copy)]
+pub struct Silence {
+    pub lasts: Duration,
+    /// The agent was registered when it sent the message. A new agent proves that its host is
+    /// alive, but not that earlier guests are. Counting it would bill them for the host's downtime.
+    pub is_known: bool,
+}
+
+struct Session {
+    /// Distinguishes a newer session of the same node from an older one.
+    number: u64,
+    /// Stream requests have their own queue, and senders wait while it is full. Otherwise tenants
+    /// could overflow the session queue and close the session.
+    streams: mpsc::Sender<Down>,
+    /// Absent before the agent's first message.
+    health: Option<HostHealth>,
+}
+
+struct Registry {
+    /// Origin of the lease clock.
+    begun: Instant,
+    leases: Leases,
+    sessions: BTreeMap<NodeId, Session>,
+    /// Connected nodes that have a problem or lack a capability.
+    impaired: BTreeSet<NodeId>,
+    /// Time of the last message, and whether the state knew the agent that sent it. It outlives the
+    /// session, so a restarting agent is not yet silent. The clock is monotonic, so a wall clock
+    /// jump has no effect.
+    heard: BTreeMap<NodeId, (Instant, bool)>,
+    opened: u64,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        Self {
+            begun: Instant::now(),
+            leases: Leases::default(),
+            sessions: BTreeMap::new(),
+            impaired: BTreeSet::new(),
+            heard: BTreeMap::new(),
+            opened: 0,
+        }
+    }
+}
+
+/// The agent sessions of this controller. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Agents {
+    registry: Arc<Mutex<Registry>>,
+    waiting: Waiting,
+}
+
+impl Agents {
+    fn with<T>(&self, look: impl FnOnce(&mut Registry) -> T) -> T {
+        look(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Registers a session, replacing an older one of the same node.
+    pub(crate) fn enter(&self, node: NodeId, streams: mpsc::Sender<Down>) -> u64 {
+        self.with(|registry| {
+            registry.opened += 1;
+            let number = registry.opened;
+            registry.sessions.insert(
+                node,
+                Session {
+                    number,
+                    streams,
+                    health: None,
+                },
+            );
+            number
+        })
+    }
+
+    pub(crate) fn leave(&self, node: NodeId, number: u64) {
+        self.with(|registry| {
+            if registry
+                .sessions
+                .get(&node)
+                .is_some_and(|session| session.number == number)
+            {
+                registry.sessions.remove(&node);
+                registry.impaired.remove(&node);
+            }
+        });
+    }
+
+    pub(crate) fn heard(&self, node: NodeId, number: u64, is_known: bool) {
+        self.with(|registry| {
+            if registry
+                .sessions
+                .get(&node)
+                .is_some_and(|session| session.number == number)
+            {
+                registry.heard.insert(node, (Instant::now(), is_known));
+            }
+        });
+    }
+
+    pub(crate) fn set_health(&self, node: NodeId, number: u64, health: HostHealth) {
+        self.with(|registry| {
+            let session = registry.sessions.get_mut(&node);
+            let Some(session) = session.filter(|session| session.number == number) else {
+                return;
+            };
+            let has = |name: &&str| health.capabilities.iter().any(|has| has == name);
+            match health.problems.is_empty() && CAPABILITIES.iter().all(has) {
+                true => registry.impaired.remove(&node),
+                false => registry.impaired.insert(node),
+            };
+            session.health = Some(health);
+        });
+    }
+
+    /// Empty if the agent is not connected to this controller.
+    #[must_use]
+    pub fn health(&self, node: NodeId) -> HostHealth {
+        let health = self.with(|registry| registry.sessions.get(&node)?.health.clone());
+        health.unwrap_or_default()
+    }
+
+    /// Hosts to use only if no other fits: they cannot start such an instance, or their agent is
+    /// too old to protect it or to give it the latest hardware.
+    #[must_use]
+    pub fn to_avoid(&self, request: &Request) -> Vec<NodeId> {
+        let is_container = request.driver == Driver::Container;
+        let needs_kvm = !is_container && placement::needs(request).requires_kvm();
+        let is_avoided = |health: &HostHealth| {
+            let lacks = |name| !health.capabilities.iter().any(|has| has == name);
+            let mut problems = health.problems.iter();
+            problems.any(|problem| problem.avoided && problem.stops(is_container))
+                || needs_kvm && lacks(REQUIRES_KVM)
+                || !is_container && lacks(LATEST_HARDWARE)
+        };
+        self.with(|registry| {
+            let health = |node: &NodeId| registry.sessions.get(node)?.health.as_ref();
+            let impaired = registry.impaired.iter().copied();
+            impaired
+                .filter(|node| health(node).is_some_and(is_avoided))
+                .collect()
+        })
+    }
+
+    /// Calls `work` with the leases and the lease clock. It must be quick: it blocks all sessions.
+    pub(crate) fn leases<T>(&self, work: impl FnOnce(&mut Leases, u64) -> T) -> T {
+        self.with(|registry| {
+            let now_ms = u64::try_from(registry.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+            work(&mut registry.leases, now_ms)
+        })
+    }
+
+    #[must_use]
+    pub fn connected(&self) -> usize {
+        self.with(|registry| registry.sessions.len())
+    }
+
+    /// Time since the last message of each node that has ever sent one.
+    #[must_use]
+    pub fn silence(&self) -> BTreeMap<NodeId, Silence> {
+        let silence = |(at, is_known): &(Instant, bool)| Silence {
+            lasts: at.elapsed(),
+            is_known: *is_known,
+        };
+        self.with(|registry| {
+            let heard = registry.heard.iter();
+            heard.map(|(node, heard)| (*node, silence(heard))).collect()
+        })
+    }
+
+    /// Asks a node's agent for a byte stream and waits until it attaches.
+    pub async fn open_stream(
+        &self,
+        instance: &Instance,
+        kind: open_stream::Kind,
+        wait: Duration,
+    ) -> Result<Attached, Status> {
+        let place = (instance.node, instance.project, instance.id);
+        self.open_stream_to(place, kind, wait).await
+    }
+
+    /// The stream counts against the limits of the project and the instance.
+    pub async fn open_stream_to(
+        &self,
+        (node, project, instance): (NodeId, ProjectId, InstanceId),
+        kind: open_stream::Kind,
+        wait: Duration,
+    ) -> Result<Attached, Status> {
+        let absent = || Status::unavailable("the instance's host is not connected; try again");
+        let streams = self.with(|r| r.sessions.get(&node).map(|s| s.streams.clone()));
+        let streams = streams.ok_or_else(absent)?;
+        let ticket = self.waiting.register(node, project)?;
+        let message = Message::OpenStream(OpenStream {
+            stream_id: ticket.id().to_owned(),
+            instance_id: instance.to_string(),
+            kind: Some(kind),
+            project_id: project.to_string(),
+        });
+        let message = ControllerMessage {
+            message: Some(message),
+        };
+        streams.send(Ok(message)).await.map_err(|_| absent())?;
+        ticket.attached(wait + attach::GRACE).await
+    }
+
+    #[must_use]
+    pub fn waiting(&self) -> &Waiting {
+        &self.waiting
+    }
+}
