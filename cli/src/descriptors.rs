@@ -3,10 +3,9 @@
 
 use nube_client::Link;
 use nube_present::json::POOL;
+use nube_proto::rpc;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Response, Status};
 
 /// The RPC that lists one resource kind.
@@ -37,13 +36,10 @@ impl List {
             request.set_field_by_name("page_size", Value::U32(page_size));
         }
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let path = PathAndQuery::try_from(path).map_err(|e| Status::internal(e.to_string()))?;
-        let mut client = tonic::client::Grpc::new(link);
-        let ready = client.ready().await;
-        ready.map_err(|error| Status::unavailable(error.to_string()))?;
-        let codec = Dynamic(method.output());
-        let answer = client.unary(Request::new(request), path, codec).await?;
-        Ok(answer.map(|answer| names(method, &answer)))
+        let answer = rpc::send(link, &path, request.encode_to_vec().into()).await?;
+        let answer = DynamicMessage::decode(method.output(), answer.into_inner());
+        let answer = answer.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(names(method, &answer)))
     }
 }
 
@@ -71,47 +67,6 @@ fn names(method: &MethodDescriptor, answer: &DynamicMessage) -> Vec<String> {
         name.as_str().map(str::to_owned)
     };
     all.iter().filter_map(name).collect()
-}
-
-/// A codec for dynamic messages. Holds the response type.
-#[derive(Debug, Clone)]
-struct Dynamic(MessageDescriptor);
-
-impl Codec for Dynamic {
-    type Encode = DynamicMessage;
-    type Decode = DynamicMessage;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        self.clone()
-    }
-
-    fn decoder(&mut self) -> Self {
-        self.clone()
-    }
-}
-
-impl Encoder for Dynamic {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let encoded = item.encode(buffer);
-        encoded.map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
-impl Decoder for Dynamic {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let decoded = DynamicMessage::decode(self.0.clone(), buffer);
-        decoded
-            .map(Some)
-            .map_err(|error| Status::internal(error.to_string()))
-    }
 }
 
 #[cfg(test)]

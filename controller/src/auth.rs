@@ -54,6 +54,16 @@ impl Caller {
     /// Only cluster roles may see the names and details of hosts.
     #[must_use]
     pub fn sees_hosts(&self) -> bool {
+        self.is_operator()
+    }
+
+    /// Other projects, their principals, prices and invoices.
+    pub fn sees_all_projects(&self) -> bool {
+        self.is_operator()
+    }
+
+    /// May choose hosts, cancel an evacuation's moves, and raise a volume's limits.
+    pub fn is_operator(&self) -> bool {
         self.cell_role.is_some()
     }
 
@@ -83,7 +93,7 @@ impl Caller {
 
     /// The call's project, or `None` for all of them.
     pub fn scope(&self, all_projects: bool) -> Result<Option<ProjectId>, Status> {
-        if all_projects && !self.sees_hosts() {
+        if all_projects && !self.sees_all_projects() {
             let text = "all_projects needs role `operator` in the cluster";
             return Err(status::forbidden(text));
         }

@@ -5,8 +5,8 @@
 use nube_types::Labels;
 use prost::Message;
 
-pub use crate::unary::send;
-use crate::{peer, v1};
+pub use crate::unary::{Raw, send};
+use crate::v1;
 
 /// A mutation whose request id is this, alone or followed by `:` and an id, is checked and not
 /// performed. Releases without dry runs refuse it, because it is no UUID.

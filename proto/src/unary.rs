@@ -10,6 +10,7 @@ use tonic::codegen::{Body as HttpBody, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{Request, Response, Status, client};
 
+#[derive(Clone, Copy, Default)]
 pub struct Raw;
 
 impl Codec for Raw {
@@ -67,7 +68,7 @@ where
 }
 
 /// Calls the method at `path` with an encoded request.
-pub async fn send<T>(link: T, path: &'static str, request: Bytes) -> Result<Response<Bytes>, Status>
+pub async fn send<T>(link: T, path: &str, request: Bytes) -> Result<Response<Bytes>, Status>
 where
     T: GrpcService<Body, Error: Into<StdError>>,
     T::ResponseBody: HttpBody<Error: Into<StdError>> + Send + 'static,
@@ -75,7 +76,8 @@ where
     let mut grpc = client::Grpc::new(link);
     let not_ready = |error: T::Error| Status::unknown(format!("not ready: {}", error.into()));
     grpc.ready().await.map_err(not_ready)?;
-    let path = http::uri::PathAndQuery::from_static(path);
+    let path = http::uri::PathAndQuery::try_from(path);
+    let path = path.map_err(|error| Status::internal(error.to_string()))?;
     grpc.unary(Request::new(request), path, Raw).await
 }
 

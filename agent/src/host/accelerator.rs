@@ -12,6 +12,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use nube_os::durable;
+pub use nube_types::hardware::Accelerator;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -42,33 +43,6 @@ const SECTOR_EXIT_CODE: i32 = 67;
 /// The firmware does not accept a smaller disk.
 const SECTOR_DISK_BYTES: usize = 1 << 20;
 const PASSED: &str = "passed";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Accelerator {
-    Kvm,
-    /// QEMU's translator: slow, and no isolation from hostile guests.
-    Tcg,
-}
-
-impl Accelerator {
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Kvm => "kvm",
-            Self::Tcg => "tcg",
-        }
-    }
-
-    /// `hardware`, or `none`: QEMU promises no isolation for emulated guests.
-    #[must_use]
-    pub fn isolation(self) -> &'static str {
-        match self {
-            Self::Kvm => "hardware",
-            Self::Tcg => "none",
-        }
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {

@@ -23,7 +23,7 @@ use serde_json::json;
 use super::backup::relaunch;
 use super::{App, hardware, image, instance, tunnel};
 use crate::commands::instance::args::{
-    Accelerator, Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Template, Wait,
+    Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Template, Wait,
 };
 use crate::output::now_ms;
 use crate::output::progress::{Progress, Track, warn};
@@ -201,11 +201,7 @@ fn template(args: Template) -> Result<LaunchInstancesRequest> {
         Isolation::SharedKernel => IsolationClass::SharedKernel,
         Isolation::Hardware => IsolationClass::Hardware,
     };
-    let accelerator = match args.accelerator {
-        None => "",
-        Some(Accelerator::Kvm) => "kvm",
-        Some(Accelerator::Tcg) => "tcg",
-    };
+    let accelerator = args.accelerator.as_deref().unwrap_or_default();
     let kind = match args.kind {
         None => InstanceKind::Unspecified,
         Some(Kind::Machine) => InstanceKind::Machine,

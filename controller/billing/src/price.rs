@@ -11,9 +11,7 @@ use crate::round::Unit;
 use crate::subject::{ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT};
 use crate::terms::{BASIS_POINTS, Rules, Terms};
 
-/// Hours in a billing month for price displays (365 × 24 ÷ 12). Bills use
-/// seconds; only the "per month" column of price lists uses this.
-pub const HOURS_PER_MONTH: u64 = 730;
+pub use nube_types::time::HOURS_PER_MONTH;
 /// Ten thousand currency units an hour. Sums over a hundred years at this price still fit into
 /// `Nanos`. With a larger limit a total could overflow; a smaller one could refuse a realistic
 /// price.

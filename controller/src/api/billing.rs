@@ -125,7 +125,7 @@ impl BillingService for Service {
     ) -> Reply<v1::BillVerification> {
         let caller = auth::caller(&request)?;
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
-        let only = (!caller.sees_hosts()).then_some(caller.project);
+        let only = (!caller.sees_all_projects()).then_some(caller.project);
         let proof =
             crate::replica::replay::prove(&self.0.proofs, self.0.raft.dir(), || self.0.read())
                 .await?;

@@ -191,11 +191,7 @@ fn constraints(needs: &HostNeeds) -> v1::LaunchInstancesRequest {
     v1::LaunchInstancesRequest {
         zone: needs.zone.clone().unwrap_or_default(),
         isolation: convert::isolation(needs.isolation).into(),
-        accelerator: match needs.accelerator {
-            None => String::new(),
-            Some(Accelerator::Kvm) => "kvm".to_owned(),
-            Some(Accelerator::Tcg) => "tcg".to_owned(),
-        },
+        accelerator: needs.accelerator.map_or("", Accelerator::name).to_owned(),
         ..v1::LaunchInstancesRequest::default()
     }
 }

@@ -216,7 +216,7 @@ fn options(
 fn node(state: &State, caller: &Caller, named: &str) -> Result<Option<NodeId>, Status> {
     match named {
         "" => Ok(None),
-        _ if !caller.sees_hosts() => Err(status::forbidden(
+        _ if !caller.is_operator() => Err(status::forbidden(
             "node: choosing a host needs a role in the cluster; leave it out, or name a zone",
         )),
         _ => Ok(Some(resolve::node(state, named)?.facts.id)),

@@ -35,7 +35,7 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Op
         .parse()
         .ok()
         .and_then(|id| state.operations.get(&id));
-    let found = found.filter(|it| it.project == caller.project || caller.sees_hosts());
+    let found = found.filter(|it| it.project == caller.project || caller.sees_all_projects());
     found.ok_or_else(|| status::not_found(Kind::Operation, reference))
 }
 
@@ -48,7 +48,7 @@ fn queue(
 ) -> Result<Command, Status> {
     let to = match request.node.as_str() {
         "" => None,
-        _ if !caller.sees_hosts() => {
+        _ if !caller.is_operator() => {
             let text = "node: choosing a host needs a role in the cluster; leave it out";
             return Err(status::forbidden(text));
         }
@@ -60,7 +60,7 @@ fn queue(
         instance: resolve::instance(state, caller.project, &request.instance)?.id,
         to,
         is_cold: request.cold,
-        by_operator: caller.sees_hosts(),
+        by_operator: caller.is_operator(),
     };
     let instance = begin::check(state, &command).map_err(|it| status::from_refusal(&it))?;
     let operation = begin::operation_of(state, &command, instance);
@@ -131,7 +131,7 @@ impl OperationService for Service {
         request: Request<v1::ListOperationsRequest>,
     ) -> Reply<v1::ListOperationsResponse> {
         let (caller, message) = auth::take(request)?;
-        if message.all_projects && !caller.sees_hosts() {
+        if message.all_projects && !caller.sees_all_projects() {
             return Err(status::forbidden(
                 "all_projects needs role `operator` in the cluster",
             ));
@@ -150,7 +150,7 @@ impl OperationService for Service {
         let (permit, change) = mutate::take(request)?;
         let cancel = |state: &State| {
             let found = find(state, &permit, &change.operation)?;
-            if found.by_operator && found.is_running() && !permit.sees_hosts() {
+            if found.by_operator && found.is_running() && !permit.is_operator() {
                 let text = "an operator started this move, and only an operator can cancel it";
                 return Err(status::precondition("STARTED_BY_OPERATOR", text.to_owned()));
             }

@@ -114,7 +114,7 @@ fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Sta
 impl PriceService for Service {
     async fn get_prices(&self, request: Request<v1::GetPricesRequest>) -> Reply<v1::PriceBook> {
         let caller = auth::caller(&request)?;
-        let only = (!caller.sees_hosts()).then_some(caller.project);
+        let only = (!caller.sees_all_projects()).then_some(caller.project);
         Ok(Response::new(price_book(&*self.0.read().await?, only)))
     }
 

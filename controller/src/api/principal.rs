@@ -32,13 +32,13 @@ pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
 /// Callers see themselves, project admins their project's principals, and cluster roles all.
 fn visible(caller: &Caller, principal: &Principal) -> bool {
     let admin = caller.project_role == Some(AccessRole::Admin);
-    caller.sees_hosts()
+    caller.sees_all_projects()
         || caller.principal == Some(principal.id)
         || admin && principal.role_at(Some(caller.project)).is_some()
 }
 
 fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Principal> {
-    let only = (!caller.sees_hosts()).then_some(caller.project);
+    let only = (!caller.sees_all_projects()).then_some(caller.project);
     Ok(Response::new(convert::principal(state, principal, only)))
 }
 
@@ -94,7 +94,7 @@ impl PrincipalService for Service {
     ) -> Reply<v1::ListPrincipalsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let only = (!caller.sees_hosts()).then_some(caller.project);
+        let only = (!caller.sees_all_projects()).then_some(caller.project);
         let principals = state.principals.iter().filter(|p| visible(&caller, p));
         let show = |it: &_| convert::principal(&state, it, only);
         page::list(&message, &state, principals, |it| it.id, show)

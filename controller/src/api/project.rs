@@ -58,7 +58,7 @@ fn show(state: &State, id: ProjectId) -> Result<v1::Project, Status> {
 
 /// Tenants see their own project. A cluster role sees all of them.
 fn visible(caller: &Caller, project: ProjectId) -> bool {
-    caller.sees_hosts() || caller.project == project
+    caller.sees_all_projects() || caller.project == project
 }
 
 fn made(done: &Done) -> Reply<v1::Project> {

@@ -141,7 +141,7 @@ pub fn project_of<'a>(
     reference: &str,
 ) -> Result<&'a Project, Status> {
     let found = project(state, reference)?;
-    if !caller.sees_hosts() && found.id != caller.project {
+    if !caller.sees_all_projects() && found.id != caller.project {
         return Err(not_found(Kind::Project, reference));
     }
     Ok(found)

@@ -42,7 +42,7 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Vo
 
 /// `None` for 0. The defaults protect the other users of a disk, so only operators exceed them.
 fn limits(caller: &Caller, iops: u32, mib_per_s: u32) -> Result<[Option<u32>; 2], Status> {
-    if (iops > VOLUME_IOPS || mib_per_s > VOLUME_MIB_PER_S) && !caller.sees_hosts() {
+    if (iops > VOLUME_IOPS || mib_per_s > VOLUME_MIB_PER_S) && !caller.is_operator() {
         return Err(status::forbidden(&format!(
             "more than {VOLUME_IOPS} IOPS or {VOLUME_MIB_PER_S} MiB/s needs a role in the \
              cluster; ask the operator"

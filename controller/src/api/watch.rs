@@ -102,7 +102,7 @@ impl Filter {
             let rule = format!("some of {}", known.join(", "));
             return Err(status::invalid("kinds", rule));
         }
-        if message.all_projects && !caller.sees_hosts() {
+        if message.all_projects && !caller.sees_all_projects() {
             let text = "all_projects needs role `operator` in the cluster";
             return Err(status::forbidden(text));
         }
@@ -130,7 +130,7 @@ impl Filter {
 
     /// The only project that this watcher sees, or `None` if it also sees cluster-wide records.
     fn whose(&self) -> Option<ProjectId> {
-        let sees_more = self.all_projects || self.caller.sees_hosts();
+        let sees_more = self.all_projects || self.caller.sees_all_projects();
         (!sees_more).then_some(self.caller.project)
     }
 

@@ -3,13 +3,13 @@
 //! cluster. `restore` creates the same files for a cluster that starts from a backup.
 
 use std::fs;
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use nube_os::durable;
+use nube_types::limits::MEMBERS_MAX;
 use nube_types::{Labels, NodeId};
 
 use crate::auth::identity;
@@ -18,7 +18,6 @@ use crate::auth::pki::{Issuer, Leaf};
 use crate::auth::secret::Secret;
 use crate::config::{CERTIFICATE_MINUTES_DEFAULT, Config, Member, SNAPSHOT_EVERY_ENTRIES_DEFAULT};
 
-pub(crate) const MEMBERS_MAX: u64 = 9;
 const NODES_MAX: u64 = 64;
 
 /// User ids reserved for the guests of each node.
@@ -126,7 +125,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 impl Args {
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
-            (1..=MEMBERS_MAX).contains(&self.controllers),
+            (1..=MEMBERS_MAX as u64).contains(&self.controllers),
             "controllers: 1 to {MEMBERS_MAX}"
         );
         anyhow::ensure!(self.nodes <= NODES_MAX, "nodes: at most {NODES_MAX}");
@@ -188,24 +187,16 @@ fn write_leaf(leaf: &Leaf, dir: &Path, name: &str) -> anyhow::Result<()> {
 }
 
 pub(crate) fn write_public(path: &Path, text: &str) -> anyhow::Result<()> {
-    let write = || {
-        let mut file = fs::File::create(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write().with_context(|| format!("writing {}", path.display()))
+    write_file(path, text, durable::PUBLIC)
 }
 
 fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
-    let file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path);
-    let mut file = file.with_context(|| format!("creating {}", path.display()))?;
-    file.write_all(text.as_bytes())?;
-    Ok(file.sync_all()?)
+    write_file(path, text, durable::SECRET)
+}
+
+fn write_file(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let written = durable::replace(path, text.as_bytes(), mode);
+    written.with_context(|| format!("writing {}", path.display()))
 }
 
 fn port(args: &Args, id: u64) -> u64 {

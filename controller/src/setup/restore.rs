@@ -193,7 +193,7 @@ fn keep_settings(args: &Args, staged: &bootstrap::Args, hosts: &[Host]) -> anyho
     let of = |id| replaced(args, &format!("controller-{id}/controller.toml"));
     for id in 1..=staged.controllers {
         // Controllers must agree on settings such as the bucket.
-        let any = || (1..=bootstrap::MEMBERS_MAX).find_map(of);
+        let any = || (1..=nube_types::limits::MEMBERS_MAX as u64).find_map(of);
         if let Some(old) = args.settings.clone().or_else(|| of(id)).or_else(any) {
             let new = bootstrap::controller_dir(staged, id).join("controller.toml");
             settings::of_controller(&old, &new)?;

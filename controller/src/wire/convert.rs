@@ -163,10 +163,7 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         state::Isolation::None | state::Isolation::SharedKernel => v1::IsolationClassOffered::None,
         state::Isolation::Hardware => v1::IsolationClassOffered::Hardware,
     };
-    let accelerator = match facts.accelerator {
-        state::Accelerator::Kvm => "kvm",
-        state::Accelerator::Tcg => "tcg",
-    };
+    let accelerator = facts.accelerator.name();
     v1::Node {
         id: facts.id.to_string(),
         name: facts.name.to_string(),

@@ -5,6 +5,7 @@ pub(crate) mod command;
 pub mod overcommit;
 
 use minicbor::{Decode, Encode};
+pub use nube_types::hardware::Accelerator;
 use nube_types::limits::{NODES_MAX, REASON_BYTES_MAX};
 use nube_types::{Labels, Mib, Name, NodeId, ProjectId, TimestampMs, label};
 
@@ -23,15 +24,6 @@ use crate::{event, network, overlay, resource};
 const UNKNOWN_LISTED_MAX: usize = 20;
 /// Limit on the drivers that a host may report; only a few exist.
 const DRIVERS_MAX: usize = 16;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cbor(index_only)]
-pub enum Accelerator {
-    #[n(0)]
-    Tcg,
-    #[n(1)]
-    Kvm,
-}
 
 /// What an agent reports about its host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -232,6 +232,35 @@ impl fmt::Display for Devices {
     }
 }
 
+/// How a host runs the instructions of VMs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cbor(index_only)]
+#[serde(rename_all = "lowercase")]
+pub enum Accelerator {
+    /// QEMU's emulation: slow, and no isolation from hostile guests.
+    #[n(0)]
+    Tcg,
+    #[n(1)]
+    Kvm,
+}
+
+impl Accelerator {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kvm => "kvm",
+            Self::Tcg => "tcg",
+        }
+    }
+
+    /// `hardware`, or `none`: QEMU promises no isolation for emulated guests.
+    pub fn isolation(self) -> &'static str {
+        match self {
+            Self::Kvm => "hardware",
+            Self::Tcg => "none",
+        }
+    }
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

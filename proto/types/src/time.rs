@@ -27,3 +27,7 @@ impl TimestampMs {
         self.0.saturating_sub(earlier.0)
     }
 }
+
+/// Hours in a billing month for price displays (365 × 24 ÷ 12). Bills use
+/// seconds; only the "per month" column of price lists uses this.
+pub const HOURS_PER_MONTH: u64 = 730;

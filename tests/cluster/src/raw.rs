@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -13,44 +12,6 @@ use crate::api::Api;
 
 /// A stream that is silent for this long counts as accepted.
 const PATIENCE: Duration = Duration::from_millis(1_500);
-
-/// Passes message bytes through unchanged.
-#[derive(Default, Clone, Copy)]
-pub struct BytesCodec;
-
-impl Codec for BytesCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-}
 
 /// The protobuf descriptors of the API.
 pub fn api() -> DescriptorPool {
@@ -96,7 +57,7 @@ pub async fn call_within(
     let request = api.request(up).map_err(|error| fault(&error))?;
     let uri = path.parse().map_err(|error| fault(&error))?;
     let answer = tokio::time::timeout(patience, async {
-        let response = grpc.streaming(request, uri, BytesCodec).await?;
+        let response = grpc.streaming(request, uri, nube_proto::rpc::Raw).await?;
         response.into_inner().message().await
     });
     // A stream that stays open without a message was accepted.

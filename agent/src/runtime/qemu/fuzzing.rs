@@ -22,9 +22,3 @@ pub fn seed_files(spec: &GuestSpec) -> Vec<(&'static str, Vec<u8>)> {
 pub fn cloud_texts(spec: &GuestSpec) -> [String; 3] {
     seed::cloud_texts(spec)
 }
-
-/// The whole volume for cloud-init.
-#[must_use]
-pub fn volume_fits(spec: &GuestSpec) -> bool {
-    seed::volume(spec).is_ok()
-}

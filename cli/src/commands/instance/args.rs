@@ -196,8 +196,8 @@ pub struct Template {
     pub isolation: Isolation,
 
     /// Minimum accelerator of the host. tcg is software emulation, so any host has it.
-    #[arg(long, value_enum)]
-    pub accelerator: Option<Accelerator>,
+    #[arg(long, value_parser = ["kvm", "tcg"])]
+    pub accelerator: Option<String>,
 
     /// Perform a full boot. By default, a VM resumes from the image's boot snapshot if the host has
     /// one, which is faster.
@@ -328,12 +328,6 @@ pub enum OnHostFailure {
     Keep,
     /// Start on another host with a new disk.
     Replace,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Accelerator {
-    Kvm,
-    Tcg,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]

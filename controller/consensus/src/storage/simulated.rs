@@ -90,8 +90,6 @@ struct Inner {
     lose: Option<u64>,
     misdirect: Option<u64>,
     atlas: Vec<Fault>,
-    /// Damaged ranges that reads returned.
-    read: Vec<(PathBuf, Range<u64>)>,
 }
 
 impl SimulatedDisk {
@@ -211,13 +209,6 @@ impl SimulatedDisk {
             damage.extend(ranges.into_iter().map(|range| (path.clone(), range)));
         }
         damage
-    }
-
-    /// The damaged ranges that reads returned since the last call. The reader must have detected
-    /// them, and rejected them or used another copy.
-    #[must_use]
-    pub fn take_damage_read(&self) -> Vec<(PathBuf, Range<u64>)> {
-        std::mem::take(&mut self.inner().read)
     }
 
     /// Names of all files, sorted.
@@ -407,13 +398,8 @@ impl Disk for SimulatedDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let mut inner = self.inner();
-        let id = inner.find(path)?;
-        let bytes = inner.files[id].read();
-        let damage = inner.files[id].damage_in_cache();
-        let damage = damage.into_iter().map(|range| (path.to_owned(), range));
-        inner.read.extend(damage);
-        Ok(bytes)
+        let inner = self.inner();
+        Ok(inner.files[inner.find(path)?].read())
     }
 
     fn len_bytes(&self, path: &Path) -> io::Result<u64> {

@@ -29,7 +29,7 @@ const MAGIC: &[u8; 8] = b"NUBESNAP";
 const FORMAT: u32 = 1;
 const FIXED_BYTES: usize = 8 + 4 + 4 + 16 + 8 + 8 + 8 + 32 + 4 + 4;
 /// Members that a header may list. The limit protects against absurd lengths in a damaged header.
-const MEMBERS_MAX: usize = 4096;
+const STORED_IDS_MAX: usize = 4096;
 /// Snapshots kept, counted back from the one that the log names. Recovery needs only that one. The
 /// one before it stays in case the named one turns out unreadable, and for a transfer that still
 /// reads it.
@@ -318,8 +318,8 @@ pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> 
         });
     }
     let (voters, learners) = (u32_at(88) as usize, u32_at(92) as usize);
-    if voters > MEMBERS_MAX
-        || learners > MEMBERS_MAX
+    if voters > STORED_IDS_MAX
+        || learners > STORED_IDS_MAX
         || header_bytes != FIXED_BYTES + 8 * (voters + learners) + 4
     {
         return Err(files::damaged(path, "header lengths do not fit"));

@@ -39,7 +39,7 @@ fn issued(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<Invoi
             all.rfind(|it| !it.document.is_credit_note())
         }
         (None, Ok(number @ InvoiceNumber(first))) => {
-            let only = (!caller.sees_hosts()).then_some(caller.project);
+            let only = (!caller.sees_all_projects()).then_some(caller.project);
             let found = reader.invoices(only, None, first).next().transpose()?;
             found.filter(|it| it.document.number == number)
         }

@@ -161,11 +161,6 @@ impl Bytes {
         self.differing(&self.platter)
     }
 
-    /// The ranges in which a read would differ from what was acknowledged.
-    pub(super) fn damage_in_cache(&self) -> Vec<Range<u64>> {
-        self.differing(&self.cache)
-    }
-
     fn differing(&self, seen: &[u8]) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         if !self.suspect {

@@ -60,7 +60,7 @@ pub async fn price(visit: &Visit) -> Result<Part> {
     let own = discounts.find(|it| it.project == visit.who.project_name);
     let nanos = listed - listed.saturating_mul(own.map_or(0, |it| it.basis_points.into())) / 10_000;
     let hour = format!("{} {currency} per GiB and hour", money(nanos, 4));
-    let month = amount(nanos.saturating_mul(730));
+    let month = amount(nanos.saturating_mul(nube_types::time::HOURS_PER_MONTH as i64));
     let month = format!("{month} {currency} per GiB and month");
     Ok(Part::facts([("Price", Value::from(month).detail(hour))]))
 }
