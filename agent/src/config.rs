@@ -164,7 +164,6 @@ impl Config {
     }
 
     /// As configured, or 20 GiB but at most a quarter of the disk, which must hold guests too.
-    #[must_use]
     pub fn image_cache_mib(&self, disk_mib: u64) -> u64 {
         self.image_cache_mib
             .unwrap_or((disk_mib / 4).min(20 * 1024))

@@ -13,7 +13,6 @@ pub const FILTER: Filter = Filter {
 };
 
 /// Formats an error and its sources on one line.
-#[must_use]
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

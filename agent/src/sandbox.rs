@@ -46,7 +46,6 @@ pub struct Host {
 }
 
 impl Host {
-    #[must_use]
     pub fn ceph(&self) -> Ceph<'_> {
         Ceph {
             config: self.config.ceph.as_ref(),
@@ -56,7 +55,6 @@ impl Host {
         }
     }
 
-    #[must_use]
     pub fn directory(&self, instance: InstanceId) -> Directory {
         Directory::of(&self.config.instances_dir, instance)
     }
@@ -91,7 +89,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    #[must_use]
     pub fn accelerator(&self) -> Accelerator {
         *self.accelerator.borrow()
     }

@@ -31,7 +31,6 @@ pub struct Desired {
 
 impl Desired {
     /// For the reconciler's `Input::Incoming`.
-    #[must_use]
     pub fn incoming(&self) -> BTreeMap<InstanceId, Option<Arc<GuestSpec>>> {
         let incoming = self
             .moves

@@ -44,7 +44,6 @@ impl Progress {
         self.1.store(total, Ordering::Relaxed);
     }
 
-    #[must_use]
     pub fn get(&self) -> (u64, u64) {
         let done = self.0.load(Ordering::Relaxed);
         (done, self.1.load(Ordering::Relaxed).max(done))

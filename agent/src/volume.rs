@@ -91,12 +91,10 @@ pub struct Disk {
 
 impl VolumeSpec {
     /// Whether its guest reaches it through an NBD socket instead of its file.
-    #[must_use]
     pub fn is_served(&self) -> bool {
         self.is_ceph && self.content == VolumeContent::Block
     }
 
-    #[must_use]
     pub fn is_container_root(&self) -> bool {
         self.content == VolumeContent::ContainerRoot
     }
@@ -156,12 +154,10 @@ impl Volumes {
         });
     }
 
-    #[must_use]
     pub fn desired(&self, id: VolumeId) -> Option<Arc<VolumeSpec>> {
         self.table.borrow().get(&id).map(|it| Arc::clone(&it.spec))
     }
 
-    #[must_use]
     pub fn facts(&self, id: VolumeId) -> Facts {
         let table = self.table.borrow();
         table
@@ -224,7 +220,6 @@ impl Volumes {
     }
 
     /// `None` if it has no user.
-    #[must_use]
     pub fn disk(&self, spec: &Arc<VolumeSpec>) -> Option<Disk> {
         Some(Disk {
             spec: Arc::clone(spec),
@@ -247,7 +242,6 @@ impl Volumes {
         self.directory.join(id.hex()).with_extension(extension)
     }
 
-    #[must_use]
     pub fn file(&self, id: VolumeId) -> PathBuf {
         self.path(id, "raw")
     }

@@ -6,7 +6,7 @@ use nube_present::json::POOL;
 use nube_proto::rpc;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 /// The RPC that lists one resource kind.
 #[derive(Debug, Clone)]
@@ -14,7 +14,6 @@ pub struct List(MethodDescriptor);
 
 impl List {
     /// `kind` is spelled as the controllers spell it: `ssh_key` or `ssh key`.
-    #[must_use]
     pub fn of(kind: &str) -> Option<Self> {
         let kind = kind.replace(['_', ' '], "").to_lowercase();
         let mut methods = POOL

@@ -4,7 +4,6 @@ use clap::Command;
 
 use crate::commands::TOPICS;
 
-#[must_use]
 pub fn by_topic(command: Command) -> Command {
     // One list for all topics, so that clap aligns and wraps them alike.
     let mut plain = command.clone().help_template("\n{subcommands}");

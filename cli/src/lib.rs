@@ -32,7 +32,6 @@ use clap::{CommandFactory, FromArgMatches};
 use crate::args::Cli;
 
 /// Runs the command line of this process and returns its exit code.
-#[must_use]
 pub fn run() -> u8 {
     // Before there are threads: it drops privileges of this process.
     if let Some(code) = nube_image::sandbox::enter() {

@@ -27,7 +27,6 @@ pub async fn of(global: &Global, kind: &str) -> Vec<String> {
 }
 
 /// The closest name by edit distance, if one is close enough.
-#[must_use]
 pub fn nearest<'a>(typed: &str, names: &'a [String]) -> Option<&'a str> {
     // A third of the letters may be wrong, but never most of a short name.
     let mistakes_max = (typed.chars().count() / 3).clamp(1, 4);

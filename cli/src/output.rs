@@ -22,7 +22,6 @@ pub struct Output {
 }
 
 impl Output {
-    #[must_use]
     pub fn new(format: Format) -> Self {
         let terminal = std::io::stdout().is_terminal();
         Self {
@@ -35,13 +34,11 @@ impl Output {
         }
     }
 
-    #[must_use]
     pub fn format(&self) -> Format {
         self.format
     }
 
     /// Table style for this output.
-    #[must_use]
     pub fn style(&self) -> Style {
         self.style
     }
@@ -102,7 +99,6 @@ impl Output {
     }
 
     /// Whether the output is human-readable, so that hints may follow it.
-    #[must_use]
     pub fn for_people(&self) -> bool {
         matches!(self.format, Format::Table | Format::Wide)
     }
@@ -159,7 +155,6 @@ pub fn print_bytes(bytes: &[u8]) -> Result<()> {
 }
 
 /// The local clock. It is only used to print ages.
-#[must_use]
 pub fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
 }

@@ -13,7 +13,6 @@ pub fn command_line(words: &[String]) -> Result<(), clap::Error> {
 }
 
 /// The keys that `ssh-key import` would send for this file.
-#[must_use]
 pub fn public_keys(file: &[u8]) -> Vec<String> {
     crate::commands::ssh_key::public::read(file).unwrap_or_default()
 }

@@ -68,7 +68,6 @@ macro_rules! services {
     };
 }
 
-#[must_use]
 pub fn routes(context: &SharedContext) -> Routes {
     services! {
         context,

@@ -27,7 +27,6 @@ use crate::wire::stream::{BoxStream, chunks};
 /// Decoded files that a reader keeps beyond those of its current project. Each takes about 256 KiB.
 const CACHED_FILES: usize = 128;
 
-#[must_use]
 pub fn blob_of(bytes: &[u8]) -> Blob {
     Blob {
         sha256: Sha256::digest(bytes).into(),
@@ -163,7 +162,6 @@ impl Reader<'_> {
     }
 
     /// `only`, or else every project that may have usage from `since` on.
-    #[must_use]
     pub fn projects(&self, only: Option<ProjectId>, since: TimestampMs) -> BTreeSet<ProjectId> {
         if let Some(only) = only {
             return [only].into();

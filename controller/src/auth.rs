@@ -52,7 +52,6 @@ pub struct Caller {
 
 impl Caller {
     /// Only cluster roles may see the names and details of hosts.
-    #[must_use]
     pub fn sees_hosts(&self) -> bool {
         self.is_operator()
     }
@@ -68,7 +67,6 @@ impl Caller {
     }
 
     /// Whether the project, the session and the role that authorized the call are still valid.
-    #[must_use]
     pub fn still_holds(&self, state: &State) -> bool {
         if state.projects.get(&self.project).is_none() {
             return false;
@@ -100,7 +98,6 @@ impl Caller {
         Ok((!all_projects).then_some(self.project))
     }
 
-    #[must_use]
     pub fn is_cluster_admin(&self) -> bool {
         self.cell_role == Some(AccessRole::Admin)
     }
@@ -122,7 +119,6 @@ pub enum Credentials {
 
 impl Credentials {
     /// Reads `Bearer nube1.ak-….SECRET`.
-    #[must_use]
     pub fn from_header(value: &str) -> Self {
         let token = value.strip_prefix("Bearer ").map(str::trim);
         let parts = token.and_then(|token| token.strip_prefix(TOKEN_PREFIX)?.split_once('.'));
@@ -135,7 +131,6 @@ impl Credentials {
 }
 
 /// The stored form of a secret.
-#[must_use]
 pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
@@ -160,7 +155,7 @@ pub enum Denied {
 }
 
 impl Denied {
-    fn status(&self) -> Status {
+    pub fn status(&self) -> Status {
         match self {
             Self::Unauthenticated(text) => status::unauthenticated(text),
             Self::Forbidden(text) => status::forbidden(text),
@@ -296,7 +291,6 @@ fn choose_project<'a>(
 }
 
 /// Finds a project by name or id, without an access check.
-#[must_use]
 pub fn find_project<'a>(state: &'a State, reference: &str) -> Option<&'a Project> {
     match reference.parse::<ProjectId>() {
         Ok(id) => state.projects.get(&id),

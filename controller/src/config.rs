@@ -113,7 +113,6 @@ impl Config {
     }
 
     /// The console's URL, under a name that the server certificate has.
-    #[must_use]
     pub fn console_url(&self) -> Option<String> {
         let (bound, port) = self.console_listen.first()?.rsplit_once(':')?;
         let named = self.api_names.iter().find(|it| !it.contains(['*', ':']));
@@ -188,7 +187,6 @@ impl Config {
         Ok(config)
     }
 
-    #[must_use]
     pub fn certificate_life(&self) -> Duration {
         Duration::from_secs(u64::from(self.certificate_minutes) * 60)
     }

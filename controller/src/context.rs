@@ -73,7 +73,6 @@ pub struct Context {
 pub type SharedContext = Arc<dyn Deref<Target = Context> + Send + Sync>;
 
 impl Context {
-    #[must_use]
     pub fn share(self) -> SharedContext {
         Arc::new(Box::new(self))
     }

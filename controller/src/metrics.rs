@@ -104,7 +104,6 @@ impl Events {
         self.stored_index.store(index, Ordering::Relaxed);
     }
 
-    #[must_use]
     pub fn stored_index(&self) -> u64 {
         self.stored_index.load(Ordering::Relaxed)
     }
@@ -191,12 +190,16 @@ impl Events {
     }
 }
 
+/// Records the request id in the current call's span.
+pub fn note_request(id: nube_types::RequestId) {
+    tracing::Span::current().record("request_id", hex::encode(id.0));
+}
+
 /// Increments a gauge until it is dropped.
 #[derive(Debug)]
 pub struct Held(Gauge);
 
 impl Held {
-    #[must_use]
     pub fn one(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())

@@ -154,7 +154,6 @@ impl Agents {
     }
 
     /// Empty if the agent is not connected to this controller.
-    #[must_use]
     pub fn health(&self, node: NodeId) -> HostHealth {
         let health = self.with(|registry| registry.sessions.get(&node)?.health.clone());
         health.unwrap_or_default()
@@ -162,7 +161,6 @@ impl Agents {
 
     /// Hosts to use only if no other fits: they cannot start such an instance, or their agent is
     /// too old to protect it or to give it the latest hardware.
-    #[must_use]
     pub fn to_avoid(&self, request: &Request) -> Vec<NodeId> {
         let is_container = request.driver == Driver::Container;
         let needs_kvm = !is_container && placement::needs(request).requires_kvm();
@@ -190,13 +188,11 @@ impl Agents {
         })
     }
 
-    #[must_use]
     pub fn connected(&self) -> usize {
         self.with(|registry| registry.sessions.len())
     }
 
     /// Time since the last message of each node that has ever sent one.
-    #[must_use]
     pub fn silence(&self) -> BTreeMap<NodeId, Silence> {
         let silence = |(at, is_known): &(Instant, bool)| Silence {
             lasts: at.elapsed(),
@@ -243,7 +239,6 @@ impl Agents {
         ticket.attached(wait + attach::GRACE).await
     }
 
-    #[must_use]
     pub fn waiting(&self) -> &Waiting {
         &self.waiting
     }

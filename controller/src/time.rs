@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use nube_types::TimestampMs;
 
 /// Milliseconds since the epoch by this host's wall clock.
-#[must_use]
 pub fn wall() -> TimestampMs {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

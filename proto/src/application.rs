@@ -14,7 +14,6 @@ const SIGNALS: [&str; 31] = [
 const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
 
 /// The number of a signal as images name it: `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
-#[must_use]
 pub fn signal(text: &str) -> Option<i32> {
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);

@@ -2,7 +2,6 @@
 
 /// Splits a path into its directory and last component. The component is empty if the path means a
 /// directory's contents: the root, or a path that ends in `.` or `..`.
-#[must_use]
 pub fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));

@@ -19,7 +19,6 @@ pub const CAPABILITIES: [&str; 2] = [REQUIRES_KVM, LATEST_HARDWARE];
 
 /// Compares versions such as `QEMU 7.2.22` by their first two numbers. QEMU accepts a migration
 /// from its own or an earlier release.
-#[must_use]
 pub fn is_older_qemu(version: &str, than: &str) -> bool {
     let numbers = |text: &str| -> Vec<u32> {
         let parts = text.trim_start_matches("QEMU ").split('.').take(2);
@@ -50,7 +49,6 @@ impl From<Problem> for HostProblem {
 
 impl HostProblem {
     /// Whether it keeps containers from starting, or else VMs.
-    #[must_use]
     pub fn stops(&self, containers: bool) -> bool {
         match self.effect() {
             HostProblemEffect::NoGuests => true,

@@ -5,7 +5,6 @@ use sha2::{Digest, Sha256};
 /// The VM's SMBIOS UUID, derived from the instance id: unique, stable, and usable to find the
 /// instance in a process list. With `metadata_only` it starts with `ec2`, because only then does
 /// cloud-init look for the EC2 metadata service.
-#[must_use]
 pub fn uuid(instance_id: &str, metadata_only: bool) -> String {
     let digest = Sha256::digest(format!("nube machine {instance_id}"));
     let mut bytes = [0; 16];
@@ -36,14 +35,12 @@ const WAITS: &str = "nube.moment";
 const WAITS_EARLY: &str = "nube.moment=early";
 
 /// Whether guests with this command line can wait for their identity.
-#[must_use]
 pub fn can_wait(cmdline: &str) -> bool {
     let mut words = cmdline.split(' ');
     words.any(|word| [WAITS, WAITS_EARLY].contains(&word))
 }
 
 /// The command line for an image made from a guest with this command line.
-#[must_use]
 pub fn cmdline_of_copies(cmdline: &str) -> String {
     let words = cmdline.split(' ').filter(|word| *word != WAITS);
     words.collect::<Vec<_>>().join(" ")

@@ -42,7 +42,6 @@ impl Lean {
 
 impl Ratio {
     /// The ratio of a host's whole capacity.
-    #[must_use]
     pub fn of(host: &Host) -> Self {
         let per_vcpu = host.memory_total.0 / host.vcpus_capacity().max(1);
         // No real host has more than 2^30 MiB per vCPU, so larger values are clamped.
@@ -60,7 +59,6 @@ impl Ratio {
     }
 
     /// The slack of the free part of a host.
-    #[must_use]
     pub fn slack(self, host: &Host) -> Slack {
         let vcpus = self.memory_for(host.vcpus_free());
         let memory = i128::from(host.memory_free().0) << 10;
@@ -72,7 +70,6 @@ impl Ratio {
 
     /// The slack that a host must have so that placing the request strands nothing. It
     /// is `i64::MIN` for a resource of which the request itself takes enough.
-    #[must_use]
     pub fn slack_needed(self, request: &Request) -> Slack {
         // Stranding less than a quarter of a vCPU, or the memory for it, does not
         // matter.
@@ -110,7 +107,6 @@ impl Ratio {
 }
 
 impl Slack {
-    #[must_use]
     pub fn covers(self, needed: Self) -> bool {
         self.memory >= needed.memory && self.vcpus >= needed.vcpus
     }

@@ -61,7 +61,6 @@ pub enum Reason {
 }
 
 /// Whether a host passes every filter. It allocates no memory.
-#[must_use]
 pub fn fits(host: &Host, request: &Request) -> bool {
     suits_host(host, request)
         && u64::from(request.vcpus) <= host.vcpus_free()
@@ -100,7 +99,6 @@ pub(crate) fn suits(
 }
 
 /// Every reason why a host does not fit, so that all can be fixed at once. Empty if it fits.
-#[must_use]
 pub fn reasons(host: &Host, request: &Request) -> Vec<Reason> {
     let filters = [
         ready,
@@ -192,7 +190,6 @@ fn disk(host: &Host, request: &Request) -> Option<Reason> {
 
 impl Reason {
     /// The reason as one word, for the API and for tables.
-    #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
             Self::NotReady => "unreachable",

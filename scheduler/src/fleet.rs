@@ -42,7 +42,6 @@ struct Slot {
 
 impl Fleet {
     /// If several hosts have the same id, the last one counts.
-    #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = Host>) -> Self {
         let mut fleet = Self::default();
         for host in hosts {
@@ -51,12 +50,10 @@ impl Fleet {
         fleet
     }
 
-    #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    #[must_use]
     pub fn host(&self, id: NodeId) -> Option<&Host> {
         self.ordinals.get(&id).map(|ordinal| &self.hosts[*ordinal])
     }
@@ -87,7 +84,6 @@ impl Fleet {
     }
 
     /// The best host and its score; `None` if no host fits. Reserves nothing.
-    #[must_use]
     pub fn place(&self, request: &Request) -> Option<(NodeId, Score)> {
         let id = self
             .index
@@ -112,7 +108,6 @@ impl Fleet {
     }
 
     /// The same choice with all scores and refusals. It looks at every host.
-    #[must_use]
     pub fn explain(&self, request: &Request) -> Decision {
         place(&self.hosts, request)
     }

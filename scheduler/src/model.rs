@@ -115,12 +115,10 @@ pub struct Request {
 }
 
 impl DriverSet {
-    #[must_use]
     pub fn of(drivers: &[Driver]) -> Self {
         Self(drivers.iter().fold(0, |bits, driver| bits | driver.bit()))
     }
 
-    #[must_use]
     pub fn contains(self, driver: Driver) -> bool {
         self.0 & driver.bit() != 0
     }
@@ -149,32 +147,27 @@ impl Driver {
 
 impl Host {
     /// Virtual CPUs that may be reserved: hardware threads × overcommit, rounded down.
-    #[must_use]
     pub fn vcpus_capacity(&self) -> u64 {
         u64::from(self.vcpus_total) * u64::from(self.vcpu_overcommit_percent) / 100
     }
 
     /// Virtual CPUs that are not reserved.
-    #[must_use]
     pub fn vcpus_free(&self) -> u64 {
         self.vcpus_capacity()
             .saturating_sub(u64::from(self.vcpus_used))
     }
 
     /// Memory that is not reserved.
-    #[must_use]
     pub fn memory_free(&self) -> Mib {
         Mib(self.memory_total.0.saturating_sub(self.memory_used.0))
     }
 
     /// Disk that is not reserved.
-    #[must_use]
     pub fn disk_free(&self) -> Mib {
         Mib(self.disk_total.0.saturating_sub(self.disk_used.0))
     }
 
     /// What separates guests of this driver on this host from each other.
-    #[must_use]
     pub fn isolation_for(&self, driver: Driver) -> Isolation {
         self.isolation.of_driver(driver)
     }
@@ -183,7 +176,6 @@ impl Host {
 impl Isolation {
     /// The isolation that guests of one driver have on a host of this class. Containers always
     /// share the kernel.
-    #[must_use]
     pub fn of_driver(self, driver: Driver) -> Self {
         match driver {
             Driver::Container => Self::SharedKernel,

@@ -47,7 +47,6 @@ pub struct Decision {
 
 /// The position of the best host in `hosts`, and its score. Between equal scores the
 /// lowest id wins, whatever the order of `hosts`.
-#[must_use]
 pub fn choose(hosts: &[Host], request: &Request) -> Option<(usize, Score)> {
     let census = Census::of(hosts, request);
     hosts
@@ -60,7 +59,6 @@ pub fn choose(hosts: &[Host], request: &Request) -> Option<(usize, Score)> {
 }
 
 /// Decides and gives all reasons. The order of `hosts` does not matter.
-#[must_use]
 pub fn place(hosts: &[Host], request: &Request) -> Decision {
     let census = Census::of(hosts, request);
     let mut candidates = Vec::new();
@@ -106,7 +104,6 @@ pub struct Verdict<'a> {
 
 impl Verdict<'_> {
     /// The first reason as one word; empty for a host that fits.
-    #[must_use]
     pub fn refused_for(&self) -> &'static str {
         self.reasons.first().map_or("", Reason::word)
     }
@@ -143,7 +140,6 @@ impl Decision {
 
     /// The refusals as text for a user: one line per host, at most `REFUSALS_SHOWN_MAX`
     /// of them, and one more that counts the rest.
-    #[must_use]
     pub fn summary(&self) -> Summary<'_> {
         Summary(self)
     }

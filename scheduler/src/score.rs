@@ -73,7 +73,6 @@ pub struct Census {
 impl Census {
     /// Counts the hosts that pass all filters of a request except those for free
     /// capacity.
-    #[must_use]
     pub fn of(hosts: &[Host], request: &Request) -> Self {
         if request.strategy == Strategy::Spread {
             return Self::default(); // spreading does not ask
@@ -158,7 +157,6 @@ pub struct Score {
 }
 
 impl Score {
-    #[must_use]
     pub fn total(&self) -> i64 {
         self.level() + self.balance + self.in_use + self.group
     }
@@ -169,7 +167,6 @@ impl Score {
 }
 
 /// Scores a host that has passed every filter.
-#[must_use]
 pub fn score(host: &Host, request: &Request, census: Census) -> Score {
     let parts = parts(host, request.strategy);
     let group = -GROUP_PENALTY * i64::from(host.same_group);

@@ -18,7 +18,6 @@ use crate::volume::ceph::Ceph;
 
 /// The id from which the names of host resources are derived. It includes the data directory,
 /// because a cloud restored from a backup has the original's node ids and may run on the same host.
-#[must_use]
 pub fn local_id(node: NodeId, data_dir: &Path) -> NodeId {
     let path = data_dir.canonicalize();
     let path = path.unwrap_or_else(|_| data_dir.to_owned());

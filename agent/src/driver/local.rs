@@ -177,13 +177,11 @@ impl LocalDriver {
     }
 
     /// The networks of this host's guests, for the code that sets their rules.
-    #[must_use]
     pub fn networks(&self) -> Arc<Networks> {
         Arc::clone(&self.host.networks)
     }
 
     /// Whether recent starts on this host have failed.
-    #[must_use]
     pub fn starts(&self) -> Starts {
         self.starts.clone()
     }
@@ -194,7 +192,6 @@ impl LocalDriver {
     }
 
     /// The guests that have a network port on this host.
-    #[must_use]
     pub fn guests(&self) -> &Guests {
         &self.host.guests
     }

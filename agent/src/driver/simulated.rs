@@ -57,7 +57,6 @@ impl Default for SimulatedDriver {
 }
 
 impl SimulatedDriver {
-    #[must_use]
     pub fn new() -> Self {
         let (ended, ended_taken) = mpsc::channel(ENDED_QUEUED);
         Self {

@@ -56,7 +56,6 @@ impl Starts {
         self.0.subscribe()
     }
 
-    #[must_use]
     pub fn problems(&self) -> Vec<HostProblem> {
         let problem = |(check, failures): (&&str, &Failures)| {
             let cause = format!("starts keep failing: {}", failures.cause);

@@ -14,7 +14,6 @@ use super::seed::{self, SeedFiles};
 const CLOUD_CONFIG: &str = "#cloud-config";
 const SAVED: &str = "/var/nube-user-data";
 
-#[must_use]
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     let keys = seed::key_lines(spec).into_iter().enumerate();
     let keys: Map<_, _> = keys

@@ -13,7 +13,6 @@ fn contents(bytes: &[u8]) -> Value {
 }
 
 /// `None` for a VM that gets no firmware files, or whose image has its own kernel.
-#[must_use]
 pub fn config(spec: &GuestSpec) -> Option<String> {
     let is_offered = spec.hardware.version >= VERSION_DEVICES && spec.image.boot.is_none();
     if !is_offered || !seed::has_volume(spec) {

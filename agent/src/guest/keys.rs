@@ -29,7 +29,6 @@ pub const UNFINISHED: &str = "nube: cloud-init has not finished";
 
 /// What the script prints when it has succeeded; at boot, on the console. The console's log
 /// outlives a replaced disk, so the text names the placement.
-#[must_use]
 pub fn confirmation(spec: &GuestSpec) -> String {
     let (version, disk) = (spec.login.version, spec.epoch.0);
     format!("nube: keys {version} installed on disk {disk}.")
@@ -39,7 +38,6 @@ fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-#[must_use]
 pub fn script(spec: &GuestSpec, when: When) -> String {
     let login = &spec.login;
     let line = |key: &String| format!("{} {key}\n", marker(key));

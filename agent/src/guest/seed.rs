@@ -38,7 +38,6 @@ pub const ENTROPY: &str = "entropy";
 /// The order is fixed, because a resuming guest gets the lengths in this order (`seed.c` in the
 /// micro image). A guest that uses the metadata service gets no files, so that its processes cannot
 /// read them without a token.
-#[must_use]
 pub fn files(spec: &GuestSpec) -> SeedFiles {
     if spec.metadata_only || spec.without_token {
         return Vec::new();
@@ -112,7 +111,6 @@ pub(crate) fn mac_text(mac: [u8; 6]) -> String {
 }
 
 /// Whether the VM gets its seed as a disk too. It is the same at every start of a disk.
-#[must_use]
 pub fn has_volume(spec: &GuestSpec) -> bool {
     let is_wanted = spec.image.boot.is_none() || spec.image.seed_volume;
     is_wanted && !spec.metadata_only && !spec.without_token

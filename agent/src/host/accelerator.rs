@@ -199,7 +199,6 @@ async fn probe_by_child(agent: &Path) -> io::Result<String> {
 
 /// Body of `cloud-agent kvm-probe`. Prints what it is about to try, so that the
 /// parent knows where it hung, and the verdict last.
-#[must_use]
 pub fn probe_child() -> ExitCode {
     println!("SSE code");
     if let Err(error) = kvm::run(&SSE_CODE) {

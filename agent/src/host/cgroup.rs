@@ -73,7 +73,6 @@ impl Cgroups {
     }
 
     /// Whether this host has cgroups that can be used.
-    #[must_use]
     pub fn is_available(&self) -> bool {
         self.layout != Layout::Missing
     }
@@ -94,7 +93,6 @@ impl Cgroups {
     }
 
     /// The cgroup of version 2, if this host has any.
-    #[must_use]
     pub fn version_2(&self, instance: &str) -> Option<PathBuf> {
         let trees = self.trees();
         let (_, tree) = trees
@@ -203,7 +201,6 @@ impl Cgroups {
 
     /// How often the kernel has killed a process in the cgroup because it ran out of
     /// memory.
-    #[must_use]
     pub fn memory_kills(&self, instance: &str) -> u64 {
         let (wanted, file) = match &self.layout {
             Layout::Unified(_) => ("", "memory.events"),
@@ -222,7 +219,6 @@ impl Cgroups {
     }
 
     /// The instances that have a cgroup on this node.
-    #[must_use]
     pub fn list(&self) -> Vec<String> {
         let mut names = Vec::new();
         for (_, tree) in self.trees() {

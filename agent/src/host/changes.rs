@@ -15,7 +15,6 @@ pub struct Changes(Vec<TokioSocket>);
 
 impl Changes {
     /// Watches the agent's own network namespace.
-    #[must_use]
     pub fn here() -> Self {
         Self::new(subscribe())
     }

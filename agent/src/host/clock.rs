@@ -6,7 +6,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Milliseconds since the host booted (`CLOCK_BOOTTIME`).
-#[must_use]
 pub fn boot_time_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     // Both numbers count up from zero, so they are never negative.
@@ -18,7 +17,6 @@ pub fn boot_time_ms() -> u64 {
 }
 
 /// Wall-clock seconds since 1970. Not monotonic.
-#[must_use]
 pub fn unix_now_s() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap_or_default().as_secs()
@@ -34,7 +32,6 @@ pub enum Clock {
 }
 
 impl Clock {
-    #[must_use]
     pub fn now_ms(self) -> u64 {
         match self {
             Self::BootTime => boot_time_ms(),

@@ -87,7 +87,6 @@ impl Flow {
 
     /// Whether a guest with these addresses is one of its ends, and it can continue elsewhere. A
     /// flow that is masqueraded to a link-local uplink leaves with its host's own address.
-    #[must_use]
     pub fn follows(&self, addresses: &[IpAddr]) -> bool {
         let is_masqueraded = matches!(self.reply[1].0, IpAddr::V4(it) if it.is_link_local());
         let ends = [self.original[0].0, self.reply[0].0];

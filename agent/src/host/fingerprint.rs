@@ -78,7 +78,6 @@ fn memory_mib(meminfo: &str) -> Option<u64> {
 }
 
 /// What a guest on KVM sees of the host's processor.
-#[must_use]
 pub fn processor(cpuinfo: &str) -> String {
     let first = cpuinfo.split("\n\n").next().unwrap_or_default();
     let told = ["vendor_id", "cpu family", "model", "stepping", "flags"];
@@ -90,7 +89,6 @@ pub fn processor(cpuinfo: &str) -> String {
 }
 
 /// A digest of [`processor`] for this host, to compare with another's.
-#[must_use]
 pub fn processor_digest() -> String {
     // Without the file, QEMU's own checks remain.
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

@@ -29,7 +29,6 @@ pub struct Namespace {
 
 impl Namespace {
     /// The namespace need not exist yet. Names must consist of ids and numbers, never user input.
-    #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
         Self {
             name: Some(name.into()),
@@ -37,7 +36,6 @@ impl Namespace {
     }
 
     /// The agent's own when there is no name.
-    #[must_use]
     pub fn of(name: Option<&str>) -> Self {
         Self {
             name: name.map(str::to_owned),
@@ -45,7 +43,6 @@ impl Namespace {
     }
 
     /// The namespace in which the process started: the real host's, even for an emulated host.
-    #[must_use]
     pub fn outer() -> Self {
         // `Path::join` uses an absolute name as it is.
         let path = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
@@ -54,7 +51,6 @@ impl Namespace {
         }
     }
 
-    #[must_use]
     pub fn path(&self) -> PathBuf {
         match &self.name {
             Some(name) => Path::new(DIRECTORY).join(name),
@@ -64,7 +60,6 @@ impl Namespace {
 
     /// A crash between creating the file and mounting the namespace on it leaves a plain file,
     /// which does not count.
-    #[must_use]
     pub fn exists(&self) -> bool {
         rustix::fs::statfs(self.path()).is_ok_and(|stat| stat.f_type as u64 == NSFS_MAGIC)
     }

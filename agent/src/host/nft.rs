@@ -30,13 +30,11 @@ pub struct Table {
 
 impl Table {
     /// Name of the chain that holds the content hash.
-    #[must_use]
     pub fn mark(&self) -> &str {
         &self.mark
     }
 
     /// The transaction, for tests and debugging.
-    #[must_use]
     pub fn commands(&self) -> &[Value] {
         &self.commands
     }
@@ -88,7 +86,6 @@ pub struct Rules {
 impl Rules {
     /// Starts a table that replaces the one with the same name. `add` precedes `delete`, so that
     /// the deletion cannot fail because the table is missing.
-    #[must_use]
     pub fn replacing(family: &'static str, table: &str) -> Self {
         let name = json!({ "family": family, "name": table });
         Self {
@@ -185,7 +182,6 @@ impl Rules {
     }
 
     /// Adds the content hash.
-    #[must_use]
     pub fn finish(mut self) -> Table {
         let mark = format!("{MARK_PREFIX}{:016x}", self.digest());
         self.chain(&mark);
@@ -212,14 +208,12 @@ impl Rules {
     }
 
     /// The transaction alone, without a mark.
-    #[must_use]
     pub fn commands(mut self) -> Value {
         self.order();
         json!({ "nftables": self.commands })
     }
 
     /// Hash of the commands so far.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hash = Sha256::new();
         for command in &self.commands {
@@ -238,7 +232,6 @@ fn kind(types: &[&str]) -> Value {
 }
 
 /// A transaction that removes a table, if it exists.
-#[must_use]
 pub fn no_table(family: &'static str, table: &str) -> Value {
     let mut rules = Rules::replacing(family, table);
     let name = json!({ "family": family, "name": table });
@@ -252,142 +245,117 @@ pub mod word {
 
     use serde_json::{Value, json};
 
-    #[must_use]
     pub fn accept() -> Value {
         json!({ "accept": null })
     }
 
-    #[must_use]
     pub fn drop() -> Value {
         json!({ "drop": null })
     }
 
     /// Increments a named counter.
-    #[must_use]
     pub fn count(counter: &str) -> Value {
         json!({ "counter": counter })
     }
 
     /// The `return` verdict.
-    #[must_use]
     pub fn back() -> Value {
         json!({ "return": null })
     }
 
-    #[must_use]
     pub fn jump(chain: &str) -> Value {
         json!({ "jump": { "target": chain } })
     }
 
-    #[must_use]
     pub fn goto(chain: &str) -> Value {
         json!({ "goto": { "target": chain } })
     }
 
-    #[must_use]
     pub fn masquerade() -> Value {
         json!({ "masquerade": null })
     }
 
     /// Equal to a value, or in a set.
-    #[must_use]
     pub fn matches(left: Value, right: Value) -> Value {
         json!({ "match": { "op": "==", "left": left, "right": right } })
     }
 
-    #[must_use]
     pub fn differs(left: Value, right: Value) -> Value {
         json!({ "match": { "op": "!=", "left": left, "right": right } })
     }
 
-    #[must_use]
     pub fn meta(key: &str) -> Value {
         json!({ "meta": { "key": key } })
     }
 
-    #[must_use]
     pub fn payload(protocol: &str, field: &str) -> Value {
         json!({ "payload": { "protocol": protocol, "field": field } })
     }
 
     /// Bits at an offset from the start of a header: `ll`, `nh` or `th`.
-    #[must_use]
     pub fn raw(base: &str, offset: u32, length: u32) -> Value {
         json!({ "payload": { "base": base, "offset": offset, "len": length } })
     }
 
-    #[must_use]
     pub fn concat(parts: Vec<Value>) -> Value {
         json!({ "concat": parts })
     }
 
     /// An anonymous set.
-    #[must_use]
     pub fn any_of(values: Vec<Value>) -> Value {
         json!({ "set": values })
     }
 
-    #[must_use]
     pub fn prefix(address: impl Display, length: u8) -> Value {
         json!({ "prefix": { "addr": address.to_string(), "len": length } })
     }
 
-    #[must_use]
     pub fn text(value: impl Display) -> Value {
         json!(value.to_string())
     }
 
-    #[must_use]
     pub fn mac(address: [u8; 6]) -> Value {
         let [a, b, c, d, e, f] = address;
         json!(format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"))
     }
 
     /// Matches the input interface.
-    #[must_use]
     pub fn from_link(pattern: &str) -> Value {
         matches(meta("iifname"), json!(pattern))
     }
 
     /// Matches the output interface.
-    #[must_use]
     pub fn to_link(pattern: &str) -> Value {
         matches(meta("oifname"), json!(pattern))
     }
 
     /// Matches the conntrack states `established` and `related`.
-    #[must_use]
     pub fn established() -> Value {
         state(json!(["established", "related"]))
     }
 
-    #[must_use]
     pub fn invalid() -> Value {
         state(json!("invalid"))
     }
 
     /// Matches any of these conntrack states.
-    #[must_use]
     pub fn state(states: Value) -> Value {
         let state = json!({ "ct": { "key": "state" } });
         json!({ "match": { "op": "in", "left": state, "right": states } })
     }
 
     /// The flow's destination was translated.
-    #[must_use]
     pub fn translated() -> Value {
         let status = json!({ "ct": { "key": "status" } });
         json!({ "match": { "op": "in", "left": status, "right": "dnat" } })
     }
 
     /// Matches the conntrack direction: `original` or `reply`.
-    #[must_use]
     pub fn direction(word: &str) -> Value {
         matches(json!({ "ct": { "key": "direction" } }), json!(word))
     }
 
     /// The destination that the flow's first packet had.
-    #[must_use]
     pub fn first_destination() -> Value {
         json!({ "ct": { "key": "ip daddr", "dir": "original" } })
     }

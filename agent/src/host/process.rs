@@ -24,7 +24,6 @@ pub struct Run {
 
 impl Run {
     /// How long ago the process started. Only for a run of this boot of the host.
-    #[must_use]
     pub fn age(&self) -> std::time::Duration {
         let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         // /proc counts 100 ticks per second.
@@ -36,7 +35,6 @@ impl Run {
     }
 
     /// The run as one text, for reports to the controllers.
-    #[must_use]
     pub fn id(&self) -> String {
         format!("{}/{}/{}", self.host_boot_id, self.pid, self.start_ticks)
     }
@@ -49,7 +47,6 @@ pub fn boot_id() -> io::Result<String> {
 }
 
 /// The run that has this pid now. `None` if the process has exited or is a zombie.
-#[must_use]
 pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
     let start_ticks = start_ticks(pid)?;
     Some(Run {
@@ -69,20 +66,17 @@ fn is_continued(pid: u32) -> bool {
 }
 
 /// Whether the process of this run still exists.
-#[must_use]
 pub fn is_alive(run: &Run, host_boot_id: &str) -> bool {
     run.host_boot_id == host_boot_id && start_ticks(run.pid) == Some(run.start_ticks)
 }
 
 /// Whether a process is in the agent's pid namespace and no nested one. QEMU and a container's
 /// processes are in nested ones.
-#[must_use]
 pub fn is_outermost(pid: u32) -> bool {
     numbers_of(pid).split_whitespace().count() <= 1
 }
 
 /// Whether a process has pid 1 in its namespace, as a container's init does.
-#[must_use]
 pub fn is_first(pid: u32) -> bool {
     numbers_of(pid).split_whitespace().next_back() == Some("1")
 }
@@ -95,7 +89,6 @@ fn numbers_of(pid: u32) -> String {
 }
 
 /// The oldest child that satisfies `is_meant`.
-#[must_use]
 pub fn child_of(pid: u32, is_meant: impl Fn(u32) -> bool) -> Option<u32> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     let mut children = children
@@ -106,7 +99,6 @@ pub fn child_of(pid: u32, is_meant: impl Fn(u32) -> bool) -> Option<u32> {
 
 /// Start time in milliseconds since the host booted. `USER_HZ` is 100 on all supported
 /// architectures.
-#[must_use]
 pub fn started_ms(run: &Run) -> u64 {
     run.start_ticks.saturating_mul(10)
 }
@@ -153,7 +145,6 @@ pub struct Family {
 
 impl Family {
     /// `None` when the process has ended.
-    #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
         let stat = read(pid, "stat")?;
         Self::parse(&stat)

@@ -13,20 +13,17 @@ pub const UIDS_PER_HOST: u32 = 4096;
 pub const UID_BASE_MIN: u32 = 65_536;
 
 /// The range that begins at `base`, if guests may have it.
-#[must_use]
 pub fn range(base: u32) -> Option<Range<u32>> {
     let end = base.checked_add(UIDS_PER_HOST)?;
     (base >= UID_BASE_MIN).then_some(base..end)
 }
 
 /// The last uid of the range is reserved for the snapshot builder's VMs, which run one at a time.
-#[must_use]
 pub fn of_snapshot_builder(base: u32) -> u32 {
     base + UIDS_PER_HOST - 1
 }
 
 /// The lowest uid of the range that no record holds.
-#[must_use]
 pub fn lowest_free(uids: Range<u32>, held: &BTreeSet<u32>) -> Option<u32> {
     uids.into_iter().find(|uid| !held.contains(uid))
 }

@@ -40,7 +40,6 @@ pub struct HostPolicy {
 }
 
 /// Rules of the agent's own namespace.
-#[must_use]
 pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Table {
     let mut rules = Rules::replacing("inet", table);
     let pair = |(address, link): (&Ipv4Addr, &String)| concat(vec![json!(link), text(address)]);
@@ -99,7 +98,6 @@ pub struct Closed {
 
 /// Closes the host a second time, from inside a network's namespace. `nft flush ruleset`
 /// on the host, which Debian's nftables.service runs, does not reach there.
-#[must_use]
 pub fn guard_rules(closed: &Closed) -> Table {
     let mut rules = Rules::replacing("inet", "nube_guard");
     rules.set(
@@ -124,7 +122,6 @@ pub fn guard_rules(closed: &Closed) -> Table {
 
 /// Rules of the WireGuard namespace. WireGuard authenticates the outer source address. The inner
 /// source MAC must match it, because networks identify the sending host by that MAC.
-#[must_use]
 pub fn overlay_rules(peers: &BTreeSet<Ipv4Addr>) -> Table {
     // Bit offset, past the UDP and VXLAN headers and the inner destination MAC.
     const INNER_SOURCE: u32 = (8 + 8 + 6) * 8;
@@ -154,7 +151,6 @@ pub fn overlay_rules(peers: &BTreeSet<Ipv4Addr>) -> Table {
 }
 
 /// Rules of a testbed in the namespace that carries its bridge.
-#[must_use]
 pub fn testbed_rules(table: &str, bridge: &str, subnet: Ipv4Prefix, gateway: Ipv4Addr) -> Table {
     let mut rules = Rules::replacing("inet", table);
     rules.base_chain("postrouting", "nat", "postrouting", 100, "accept");

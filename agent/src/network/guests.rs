@@ -35,7 +35,6 @@ impl Asked {
         time.store(crate::host::clock::boot_time_ms(), Ordering::Relaxed);
     }
 
-    #[must_use]
     pub fn since(time: &AtomicU64, started_ms: u64) -> bool {
         time.load(Ordering::Relaxed) > started_ms
     }
@@ -109,7 +108,6 @@ impl Guests {
         });
     }
 
-    #[must_use]
     pub fn asked(&self, instance: InstanceId) -> Arc<Asked> {
         let present = self.present.borrow();
         present
@@ -124,14 +122,12 @@ impl Guests {
     }
 
     /// Whether a guest besides this one belongs to a network.
-    #[must_use]
     pub fn are_in(&self, network_number: u32, besides: InstanceId) -> bool {
         let present = self.present.borrow();
         let mut others = present.iter().filter(|(instance, _)| **instance != besides);
         others.any(|(_, guest)| guest.port.network_number == network_number)
     }
 
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<Present> {
         self.present.subscribe()
     }

@@ -119,7 +119,6 @@ pub struct Health {
 pub type Answer = (Key, Check, Result<(), String>);
 
 impl Health {
-    #[must_use]
     pub fn new(answers: mpsc::Sender<Answer>) -> Self {
         Self {
             targets: BTreeMap::new(),
@@ -176,7 +175,6 @@ impl Health {
 }
 
 /// Targets of a network that are on this host.
-#[must_use]
 pub fn checks(
     namespace: &Namespace,
     spec: &NetworkSpec,

@@ -28,7 +28,6 @@ pub struct Hosts {
 impl Hosts {
     /// `own` is this host's overlay address. Its public keys are published to `handshake`, from
     /// where they go to the controllers.
-    #[must_use]
     pub fn new(
         own: Option<Ipv4Addr>,
         keys: OwnKeys,
@@ -45,7 +44,6 @@ impl Hosts {
         hosts
     }
 
-    #[must_use]
     pub fn own(&self) -> Option<Ipv4Addr> {
         self.own
     }
@@ -102,7 +100,6 @@ impl Hosts {
 
     /// Whether a peer may switch to its next key at any time. The leader usually reports the switch
     /// at once; without a leader, the peer's packets are dropped until the next check.
-    #[must_use]
     pub fn change_keys(&self) -> bool {
         let mut others = self
             .known

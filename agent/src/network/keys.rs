@@ -63,12 +63,10 @@ impl OwnKeys {
         Ok(keys)
     }
 
-    #[must_use]
     pub fn current(&self) -> &PrivateKey {
         &self.kept.current
     }
 
-    #[must_use]
     pub fn public(&self) -> PublicKeys {
         PublicKeys {
             current: self.kept.current.public(),

@@ -278,7 +278,6 @@ impl Meter {
         self.left.notified().await;
     }
 
-    #[must_use]
     pub fn report(&self) -> TrafficReport {
         self.lock().book.report()
     }

@@ -50,14 +50,12 @@ pub struct Plan {
 }
 
 /// A host's link-local IPv6 address on the overlay.
-#[must_use]
 pub fn transit_v6(overlay: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(0xfe80_u128 << 112 | u128::from(overlay.to_bits()))
 }
 
 /// `guests` are those with a tap in the namespace, whether or not `spec` lists them yet. Without
 /// `spec`, only they are planned. `uplink` is the host's address on the veth.
-#[must_use]
 pub fn plan(
     spec: Option<&NetworkSpec>,
     overlay: Option<Ipv4Addr>,

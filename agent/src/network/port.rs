@@ -56,7 +56,6 @@ pub struct Networks {
 
 impl Networks {
     /// Networks of a node whose host is a named namespace, or the agent's own.
-    #[must_use]
     pub fn new(
         node: NodeId,
         host_namespace: Option<&str>,
@@ -75,17 +74,14 @@ impl Networks {
         }
     }
 
-    #[must_use]
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
 
-    #[must_use]
     pub fn host(&self) -> &Namespace {
         &self.host
     }
 
-    #[must_use]
     pub fn wireguard(&self) -> &Wireguard {
         &self.wireguard
     }
@@ -126,7 +122,6 @@ impl Networks {
         self.host.run_async(move || uplink_address(number)).await
     }
 
-    #[must_use]
     pub fn namespace(&self, network_number: u32) -> Namespace {
         Namespace::named(namespace_name(self.node, network_number))
     }
@@ -146,7 +141,6 @@ impl Networks {
     }
 
     /// Whether the port's namespace exists. It may be incomplete; each new port repairs it.
-    #[must_use]
     pub fn is_here(&self, port: &PortSpec) -> bool {
         self.namespace(port.network_number).exists()
     }

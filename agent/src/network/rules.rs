@@ -80,7 +80,6 @@ impl<'a> Policy<'a> {
     }
 }
 
-#[must_use]
 pub fn table(policy: &Policy<'_>) -> Table {
     // The generation is the hash of the rules rendered with generation 0.
     let draft = render(policy, 0).digest();
@@ -99,7 +98,6 @@ fn render(policy: &Policy<'_>, generation: u32) -> Rules {
 
 /// The rules until a network's policy arrives: guests and the host's services reach each other, and
 /// nothing is forwarded.
-#[must_use]
 pub fn closed() -> Table {
     let mut rules = Rules::replacing("inet", TABLE);
     filter::counters(&mut rules);

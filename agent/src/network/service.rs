@@ -122,7 +122,6 @@ pub struct Services {
 impl Services {
     /// External names are resolved from the namespace `host`, using the resolvers in `resolv_conf`.
     /// `zone` is the host's availability zone.
-    #[must_use]
     pub fn new(host: Namespace, resolv_conf: PathBuf, zone: Option<String>) -> Self {
         let shared = Shared {
             tokens: Tokens::new(&rand::random()),

@@ -83,7 +83,6 @@ pub struct Task {
 
 impl Task {
     /// Starts from the list stored on disk.
-    #[must_use]
     pub fn new(parts: Parts) -> Self {
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
         let kept = parts.store.load().unwrap_or_else(|error| {
@@ -428,7 +427,6 @@ impl Task {
     }
 
     /// All that this task has changed on the host, by kind.
-    #[must_use]
     pub fn changed(&self) -> &Changes {
         &self.changed
     }

@@ -24,37 +24,31 @@ const UPLINKS_MAX: u32 = 1 << (32 - 2 - UPLINK_PREFIX.length());
 
 /// Name of the namespace of a network on a node. Several agents may share
 /// `/run/netns`, so the node is part of it.
-#[must_use]
 pub fn namespace_name(node: NodeId, network_number: u32) -> String {
     format!("{}{network_number}", namespace_prefix(node))
 }
 
 /// What names of a node's namespaces begin with.
-#[must_use]
 pub fn namespace_prefix(node: NodeId) -> String {
     format!("nb{}-", short(node))
 }
 
 /// Eight digits that distinguish the nodes sharing one kernel.
-#[must_use]
 pub fn short(node: NodeId) -> String {
     node.hex()[8..].to_owned()
 }
 
 /// Name of a guest's tap: fifteen bytes, as long as the kernel takes.
-#[must_use]
 pub fn tap_name(instance: InstanceId) -> String {
     format!("t{}", &instance.hex()[2..])
 }
 
 /// Name of the link into a network, in the host namespace.
-#[must_use]
 pub fn uplink_name(network_number: u32) -> String {
     format!("nl-{network_number:x}")
 }
 
 /// Name of the rule table in the host namespace.
-#[must_use]
 pub fn host_table(node: NodeId) -> String {
     format!("nube_{}", short(node))
 }

@@ -54,14 +54,12 @@ pub struct Wireguard {
 
 /// Unique per node, because all `wireguard-go` control sockets share one directory across
 /// namespaces.
-#[must_use]
 pub fn device_name(node: NodeId) -> String {
     format!("nw{}", short(node))
 }
 
 impl Wireguard {
     /// `host` is the namespace that encrypted packets leave from.
-    #[must_use]
     pub fn new(node: NodeId, host: Namespace) -> Self {
         Self {
             host,
@@ -71,7 +69,6 @@ impl Wireguard {
     }
 
     /// Where packets of networks are sent and received.
-    #[must_use]
     pub fn namespace(&self) -> &Namespace {
         &self.inside
     }

@@ -257,7 +257,6 @@ pub(crate) fn blob(what: &str, blob: Option<Blob>) -> Result<(String, u64), Stri
 }
 
 /// Whether a text is a SHA-256 in lower-case hexadecimal.
-#[must_use]
 pub fn is_digest(text: &str) -> bool {
     text.len() == 64
         && text

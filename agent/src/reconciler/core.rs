@@ -66,7 +66,6 @@ enum Turn {
 impl Core {
     /// Builds the state after an agent start from the journal and what the driver found. The result
     /// is published at once, because the next start would find it again.
-    #[must_use]
     pub fn recover(
         mut records: BTreeMap<InstanceId, Record>,
         found: Vec<Recovered>,
@@ -105,7 +104,6 @@ impl Core {
 
     /// Sets the deadline that a previous agent process gave the fencers during this host boot. It
     /// lets leased guests keep running, but not start.
-    #[must_use]
     pub fn with_deadline(self, deadline_ms: u64) -> Self {
         Self {
             terms: Terms::with_deadline(deadline_ms),
@@ -113,7 +111,6 @@ impl Core {
         }
     }
 
-    #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }

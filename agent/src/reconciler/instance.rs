@@ -184,7 +184,6 @@ pub enum Ending {
 
 impl Ending {
     /// Whether the leader has yet to commit an exit that it could not observe.
-    #[must_use]
     pub fn is_untold(self) -> bool {
         matches!(
             self,
@@ -237,7 +236,6 @@ pub struct LocalInstance {
 }
 
 impl LocalInstance {
-    #[must_use]
     pub fn new(id: InstanceId) -> Self {
         Self {
             id,
@@ -276,19 +274,16 @@ impl LocalInstance {
     }
 
     /// Whether a reboot was asked for that no boot has fulfilled.
-    #[must_use]
     pub fn owes_reboot(&self, desired: &DesiredInstance) -> bool {
         self.reboots.is_some_and(|done| desired.reboot_count > done)
     }
 
     /// Whether a process runs, or a reboot is in progress.
-    #[must_use]
     pub fn is_on(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::Stopping { .. }) || self.rebooting
     }
 
     /// The generation to report. Only the current placement counts.
-    #[must_use]
     pub fn applied_generation(&self) -> u64 {
         if self.applied.epoch == self.epoch {
             self.applied.generation
@@ -299,7 +294,6 @@ impl LocalInstance {
 }
 
 /// The pause after the n-th failure in a row.
-#[must_use]
 pub fn retry_ms(failures: u32) -> u64 {
     let doubled = RETRY_MS_FIRST << failures.saturating_sub(1).min(16);
     doubled.min(RETRY_MS_MAX)

@@ -24,13 +24,11 @@ pub struct Held {
 
 impl Held {
     /// When guests are killed: early enough that a slow kill still finishes in time.
-    #[must_use]
     pub fn stop_at_ms(&self) -> u64 {
         self.ends_at_ms.saturating_sub(LEASE_STOP_MARGIN_MS)
     }
 
     /// Whether the lease is valid now for a list with this fence epoch.
-    #[must_use]
     pub fn may_run(&self, fence_epoch: u64, now_ms: u64) -> bool {
         self.fence_epoch == fence_epoch && now_ms < self.stop_at_ms()
     }
@@ -80,19 +78,16 @@ impl Lease {
     }
 
     /// The latest lease, even if it has expired.
-    #[must_use]
     pub fn held(&self) -> Option<Held> {
         self.held
     }
 
     /// When the latest lease ends; 0 if none was granted.
-    #[must_use]
     pub fn ends_at_ms(&self) -> u64 {
         self.held.map_or(0, |held| held.ends_at_ms)
     }
 
     /// Whether the lease is valid now for a list with this fence epoch.
-    #[must_use]
     pub fn may_run(&self, fence_epoch: u64, now_ms: u64) -> bool {
         self.held
             .is_some_and(|held| held.may_run(fence_epoch, now_ms))

@@ -89,7 +89,6 @@ impl Plan {
     }
 }
 
-#[must_use]
 pub fn plan(
     desired: Option<&DesiredInstance>,
     machine: &LocalInstance,

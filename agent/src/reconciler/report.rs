@@ -66,7 +66,6 @@ struct UnderWay {
 }
 
 impl Outbox {
-    #[must_use]
     pub fn new(agent_epoch: u64) -> Self {
         Self {
             agent_epoch,
@@ -77,7 +76,6 @@ impl Outbox {
         }
     }
 
-    #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.under_way.is_some()
     }
@@ -169,7 +167,6 @@ impl Outbox {
 }
 
 /// Converts an instance's state for a report.
-#[must_use]
 pub fn observe(machine: &LocalInstance) -> ObservedInstance {
     let (state, stage) = state_and_stage(machine);
     ObservedInstance {
@@ -255,7 +252,6 @@ fn reason(machine: &LocalInstance) -> String {
 }
 
 /// Escapes control characters and truncates to the limit for reasons, at a character boundary.
-#[must_use]
 pub fn shorten(text: &str) -> String {
     let mut short = String::new();
     for c in text.chars() {

@@ -80,7 +80,6 @@ const STATE: &str = "/tmp/state";
 const GUEST: &str = "guest";
 
 /// Whether this host can run containers.
-#[must_use]
 pub fn is_possible() -> bool {
     let spaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
     let needed = [RUNTIME, disk::MAKER, disk::LOOPS, fuse::DEVICE];

@@ -39,7 +39,6 @@ pub struct Failed {
 
 impl Failed {
     /// From crun's error message.
-    #[must_use]
     pub fn saying(reason: String) -> Self {
         let code = match reason.contains("not found in $PATH") {
             true => NOT_FOUND,

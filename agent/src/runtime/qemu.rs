@@ -65,7 +65,6 @@ pub struct Qemu {
 
 impl Qemu {
     /// `stop` cancels the building of boot snapshots.
-    #[must_use]
     pub fn new(host: Arc<Host>, stop: CancellationToken) -> Self {
         let directory = host.config.instances_dir.with_file_name("moments");
         Self {

@@ -73,7 +73,6 @@ impl Spawned {
         })
     }
 
-    #[must_use]
     pub fn watch(self, context: Context) -> Live {
         let Process { run, watched } = self.process;
         let (connection, stderr) = (Some(self.connection), Some(self.stderr));
@@ -97,7 +96,6 @@ impl Process {
     }
 
     /// Watches a process that an earlier agent started.
-    #[must_use]
     pub fn adopt(self, context: Context, connection: Option<Connection>) -> Live {
         let adopted = Buffer::adopt(self.run.pid, &self.watched).and_then(|buffer| {
             buffer.as_ref().map_or(Ok(()), Buffer::seal)?;

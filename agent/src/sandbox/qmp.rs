@@ -55,7 +55,6 @@ pub enum Error {
 
 impl Error {
     /// Whether QEMU refused a command because its object does not exist.
-    #[must_use]
     pub fn is_absent(&self) -> bool {
         let says = |cause: &str| {
             ["not found", "Failed to find"]

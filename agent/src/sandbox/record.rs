@@ -51,7 +51,6 @@ pub struct Record {
 }
 
 impl Record {
-    #[must_use]
     pub fn new(uid: u32, spec: &GuestSpec, files: &ImageFiles) -> Self {
         Self {
             version: VERSION,
@@ -66,21 +65,18 @@ impl Record {
 }
 
 impl Directory {
-    #[must_use]
     pub fn of(instances: &Path, instance: InstanceId) -> Self {
         Self {
             path: instances.join(instance.hex()),
         }
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The guest's own disk. Each placement has one of its own, so that a record never
     /// goes with the disk of another.
-    #[must_use]
     pub fn overlay(&self, epoch: PlacementEpoch) -> PathBuf {
         self.path.join(format!("{DISK}{}.qcow2", epoch.0))
     }
@@ -119,13 +115,11 @@ impl Directory {
     }
 
     /// A container's own disk, which is an ext4 file system.
-    #[must_use]
     pub fn container_disk(&self, epoch: PlacementEpoch) -> PathBuf {
         self.path.join(format!("{DISK}{}.ext4", epoch.0))
     }
 
     /// The guest's UEFI variables.
-    #[must_use]
     pub fn uefi_variables(&self) -> PathBuf {
         self.path.join("uefi-variables.fd")
     }
@@ -177,7 +171,6 @@ impl Directory {
         durable::replace(&self.removing(), b"", 0o600)
     }
 
-    #[must_use]
     pub fn is_removing(&self) -> bool {
         self.removing().exists()
     }

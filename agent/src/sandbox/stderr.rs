@@ -38,7 +38,6 @@ impl Complaints {
     }
 
     /// As one printable line; empty when there were none.
-    #[must_use]
     pub fn text(&self) -> String {
         printable(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

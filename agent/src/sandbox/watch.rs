@@ -180,7 +180,6 @@ impl Live {
     }
 
     /// Whether the process has not ended yet.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         !*self.gone.borrow()
     }

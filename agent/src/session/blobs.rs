@@ -37,7 +37,6 @@ impl Controllers {
     }
 
     /// The controllers that are connected now, without waiting.
-    #[must_use]
     pub fn connected_now(&self) -> Vec<(LinkId, Channel)> {
         listed(&self.channels.borrow())
     }

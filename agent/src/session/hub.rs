@@ -97,7 +97,6 @@ struct Link {
 
 impl Hub {
     /// Starts without a leader. `obeyed_term` is the stored term and `view` the recovered state.
-    #[must_use]
     pub fn recover(agent_epoch: u64, obeyed_term: u64, roster: Roster, view: View) -> Self {
         Self {
             leadership: Leadership::new(obeyed_term),
@@ -115,17 +114,14 @@ impl Hub {
         }
     }
 
-    #[must_use]
     pub fn leader(&self) -> Option<LinkId> {
         self.leader
     }
 
-    #[must_use]
     pub fn obeyed_term(&self) -> u64 {
         self.leadership.obeyed_term()
     }
 
-    #[must_use]
     pub fn awaits_acknowledgement(&self) -> bool {
         self.outbox.is_under_way()
     }

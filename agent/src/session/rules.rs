@@ -31,7 +31,6 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    #[must_use]
     pub fn new(obeyed_term: u64) -> Self {
         Self {
             claims: BTreeMap::new(),
@@ -66,7 +65,6 @@ impl Leadership {
         Some(*link)
     }
 
-    #[must_use]
     pub fn obeyed_term(&self) -> u64 {
         self.obeyed_term
     }

@@ -28,7 +28,6 @@ pub struct Tls {
 
 impl Tls {
     /// Identifies the cluster by its CA, which it keeps for life.
-    #[must_use]
     pub fn cluster(&self) -> String {
         hex::encode(<sha2::Sha256 as sha2::Digest>::digest(self.identity.ca()))
     }
@@ -50,7 +49,6 @@ impl Tls {
     }
 
     /// The shared identity. A renewed certificate is used from the next connection on.
-    #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }

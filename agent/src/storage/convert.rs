@@ -12,7 +12,6 @@ use crate::driver::storage::MoveSpec;
 use crate::reconciler::convert;
 use crate::volume::{Source, User, VolumeSpec};
 
-#[must_use]
 pub fn desired(volumes: Vec<DesiredVolume>, moves: Vec<DesiredMove>) -> Desired {
     fn valid<T>(converted: Result<Arc<T>, String>) -> Option<Arc<T>> {
         converted

@@ -35,7 +35,6 @@ pub enum Job {
 }
 
 impl Job {
-    #[must_use]
     pub fn key(&self) -> Key {
         match self {
             Self::Volume(it) => Key::Volume(it.id),
@@ -44,7 +43,6 @@ impl Job {
     }
 
     /// The name of the job's step in log messages.
-    #[must_use]
     pub fn step(&self) -> &'static str {
         match self {
             Self::Volume(_) => "sync",

@@ -71,7 +71,6 @@ pub struct Ceph<'a> {
 }
 
 /// Whether the programs for Ceph volumes are installed.
-#[must_use]
 pub fn is_possible() -> bool {
     [DAEMON, rbd::RBD, rbd::CEPH]
         .iter()
@@ -110,7 +109,6 @@ impl<'a> Ceph<'a> {
             .is_some_and(|it| it.claimed == Some(spec.writer)))
     }
 
-    #[must_use]
     pub fn has_daemon(self, id: VolumeId) -> bool {
         self.volumes.path(id, "daemon").exists()
     }

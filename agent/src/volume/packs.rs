@@ -37,7 +37,6 @@ pub struct Plan {
     pub first_new: usize,
 }
 
-#[must_use]
 pub fn describe(bytes: &[u8]) -> Blob {
     Blob {
         sha256: hex::encode(Sha256::digest(bytes)),

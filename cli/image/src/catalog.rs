@@ -132,7 +132,6 @@ impl Catalog {
     }
 
     /// Ordered by name, and by release within a vendor.
-    #[must_use]
     pub fn entries(&self) -> Vec<(&str, &Entry)> {
         let mut all = Vec::from_iter(self.images.iter().map(|(name, it)| (name.as_str(), it)));
         all.sort_by_key(|(name, _)| natural_order(name));
@@ -140,7 +139,6 @@ impl Catalog {
     }
 
     /// Accepts `Ubuntu 24.04` and `ubuntu:24.04` too.
-    #[must_use]
     pub fn find(&self, typed: &str) -> Option<(&str, &Entry)> {
         let plain = |name: &str| {
             name.trim()
@@ -153,7 +151,6 @@ impl Catalog {
     }
 
     /// The URL of an image's directory, with a slash at its end.
-    #[must_use]
     pub fn directory(&self, entry: &Entry) -> String {
         let mirror = self.mirrors.get(&entry.mirror).map_or("", |it| it.trim());
         let url = format!(

@@ -19,7 +19,6 @@ pub struct Progress {
 }
 
 impl Progress {
-    #[must_use]
     pub fn new() -> Self {
         Self {
             screen: std::io::stderr().is_terminal().then(MultiProgress::new),
@@ -28,7 +27,6 @@ impl Progress {
     }
 
     /// Adds an operation whose stages are shown.
-    #[must_use]
     pub fn track(&self, subject: &str) -> Track<'_> {
         let bar = self.screen.as_ref().map(|screen| {
             let bar = screen.add(ProgressBar::new_spinner());
@@ -46,7 +44,6 @@ impl Progress {
     }
 
     /// Shows a step over `total` bytes (0 if unknown) until the meter is dropped.
-    #[must_use]
     pub fn bytes(&self, what: &str, total: u64) -> Meter {
         let bar = self.screen.as_ref().map(|screen| {
             let bar = screen.add(ProgressBar::new(total));

@@ -18,7 +18,6 @@ pub struct Style {
 
 impl Style {
     /// Rounded for reading, or exact with `-o wide`.
-    #[must_use]
     pub fn money(self, nanos: i64) -> String {
         match self.wide {
             true => money(nanos, 9),
@@ -29,7 +28,6 @@ impl Style {
 
 /// Colours a text by its meaning, if colours are wanted. The text must be escaped
 /// already.
-#[must_use]
 pub fn paint(style: Style, text: &str, tone: Tone) -> String {
     let code = match tone {
         _ if !style.color => return text.to_owned(),
@@ -64,13 +62,11 @@ impl Table {
         self.rows.push(values.into());
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// The table as text, or `nothing` if it has no rows.
-    #[must_use]
     pub fn render_or(&self, nothing: &str) -> String {
         if self.is_empty() {
             format!("{nothing}\n")
@@ -80,7 +76,6 @@ impl Table {
     }
 
     /// The table as text. Each line ends with a newline.
-    #[must_use]
     pub fn render(&self) -> String {
         let shown = |(at, column): (usize, &Heading)| {
             let is_unused = column.has("?") && self.rows.iter().all(|it| it[at].text.is_empty());
@@ -148,7 +143,6 @@ impl Fields {
     }
 
     /// The lines as text, with all values in one column.
-    #[must_use]
     pub fn render(&self) -> String {
         let width = self.lines.iter().map(|line| line.0.len()).max();
         let width = width.unwrap_or(0);

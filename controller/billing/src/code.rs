@@ -29,34 +29,28 @@ fn is_in(list: &str, code: &str) -> bool {
     list.split(' ').any(|listed| listed == code)
 }
 
-#[must_use]
 pub fn is_currency(code: &str) -> bool {
     is_in(DECIMAL, code) || is_in(WHOLE, code)
 }
 
 /// The decimals of an invoice's amounts.
-#[must_use]
 pub fn decimals(currency: &str) -> u32 {
     if is_in(WHOLE, currency) { 0 } else { 2 }
 }
 
-#[must_use]
 pub fn minor_unit(currency: &str) -> Nanos {
     Nanos(Nanos::PER_UNIT / 10_i64.pow(decimals(currency)))
 }
 
-#[must_use]
 pub fn is_country(code: &str) -> bool {
     is_in_eu(code) || is_in(ELSEWHERE, code)
 }
 
-#[must_use]
 pub fn is_in_eu(country: &str) -> bool {
     is_in(EUROPEAN_UNION, country)
 }
 
 /// The national currency of a member state.
-#[must_use]
 pub fn currency_in_eu(country: &str) -> Option<&'static str> {
     Some(match country {
         "CZ" => "CZK",

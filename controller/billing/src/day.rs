@@ -30,38 +30,32 @@ pub struct ParseDayError {
 
 impl UtcDay {
     /// The day of a second, counted from the beginning of 1970.
-    #[must_use]
     pub fn of_second(second: u64) -> Self {
         Self(second / SECONDS_PER_DAY)
     }
 
     /// The first second of the day, since the epoch.
-    #[must_use]
     pub fn first_second(self) -> u64 {
         self.0.saturating_mul(SECONDS_PER_DAY)
     }
 
     /// The first second after the day, since the epoch.
-    #[must_use]
     pub fn end_second(self) -> u64 {
         self.first_second().saturating_add(SECONDS_PER_DAY)
     }
 
     /// Midnight at the start of the day.
-    #[must_use]
     pub fn start(self) -> TimestampMs {
         TimestampMs(self.first_second().saturating_mul(1000))
     }
 
     /// Midnight at which the day ends (not part of it).
-    #[must_use]
     pub fn end(self) -> TimestampMs {
         TimestampMs(self.end_second().saturating_mul(1000))
     }
 
     /// The day of a calendar date; `None` for a date that does not exist or
     /// lies before 1970.
-    #[must_use]
     pub fn from_date(year: u64, month: u64, day: u64) -> Option<Self> {
         if !(1970..=400_000_000).contains(&year) || !(1..=12).contains(&month) {
             return None;
@@ -82,7 +76,6 @@ impl UtcDay {
     }
 
     /// Year, month (1-12) and day of the month (1-31).
-    #[must_use]
     pub fn date(self) -> (u64, u64, u64) {
         let shifted = self.0.min(DAY_MAX) + EPOCH_SHIFT;
         let (era, day_of_era) = (shifted / DAYS_PER_ERA, shifted % DAYS_PER_ERA);
@@ -136,7 +129,6 @@ impl FromStr for UtcDay {
 }
 
 /// In whole seconds, as `2026-11-30T23:59:59Z`.
-#[must_use]
 pub fn rfc3339(time: TimestampMs) -> String {
     let (day, second) = (UtcDay::from(time), time.seconds() % 86_400);
     let (hour, minute) = (second / 3600, second / 60 % 60);

@@ -67,7 +67,6 @@ pub struct UsageInterval {
 
 impl UsageInterval {
     /// Opens the interval of a run whose start was just committed.
-    #[must_use]
     pub fn open(
         subject: Subject,
         project: ProjectId,
@@ -103,27 +102,23 @@ impl UsageInterval {
         true
     }
 
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.end.is_none()
     }
 
     /// The first billed second, since the epoch.
-    #[must_use]
     pub fn start_second(&self) -> u64 {
         self.start.seconds()
     }
 
     /// The first second that is not billed at the instant `as_of`. A run that is still
     /// open then counts up to that instant.
-    #[must_use]
     pub fn end_second(&self, as_of: TimestampMs) -> u64 {
         let end = self.end.map_or(as_of, |end| end.min(as_of));
         end.seconds().max(self.start_second())
     }
 
     /// Seconds of use as of an instant, without any minimum charge.
-    #[must_use]
     pub fn seconds(&self, as_of: TimestampMs) -> u64 {
         self.end_second(as_of) - self.start_second()
     }

@@ -83,7 +83,6 @@ pub struct Credited {
 }
 
 impl Credited {
-    #[must_use]
     pub fn with(self, note: &Document) -> Self {
         Self {
             net: self.net.saturating_add(note.net()),
@@ -93,7 +92,6 @@ impl Credited {
     }
 
     /// What they take off the amount due.
-    #[must_use]
     pub fn due(self) -> Nanos {
         self.net
             .saturating_add(self.tax)
@@ -157,7 +155,6 @@ impl Document {
     }
 
     /// The items that [`Document::fill`] got.
-    #[must_use]
     pub fn items(&self) -> Vec<Item> {
         let items = self.lines.iter().map(|line| line.item.clone());
         items
@@ -165,7 +162,6 @@ impl Document {
             .collect()
     }
 
-    #[must_use]
     pub fn credit_used(&self) -> Credit {
         let last = self.lines.last();
         let granted = last.filter(|line| line.item.charge == Charge::GrantedCredit);
@@ -175,17 +171,14 @@ impl Document {
         }
     }
 
-    #[must_use]
     pub fn is_credit_note(&self) -> bool {
         self.corrects.as_ref().is_some_and(|it| it.is_credit_note)
     }
 
-    #[must_use]
     pub fn net(&self) -> Nanos {
         self.lines.iter().map(|line| line.amount).sum()
     }
 
-    #[must_use]
     pub fn tax(&self) -> Nanos {
         self.tax.unwrap_or_else(|| self.tax_on(self.net()))
     }
@@ -196,7 +189,6 @@ impl Document {
     }
 
     /// In the currency of the exchange rate.
-    #[must_use]
     pub fn national_tax(&self) -> Option<Nanos> {
         let ExchangeRate { currency, rate } = self.exchange_rate.as_ref()?;
         let exact = i128::from(self.tax().0) * i128::from(rate.0) / i128::from(Nanos::PER_UNIT);
@@ -206,7 +198,6 @@ impl Document {
 
     /// The amounts of a credit note for a part of this invoice's net amount. Each is what all notes
     /// together owe, less what the earlier ones gave, so that their rounding does not add up.
-    #[must_use]
     pub fn part(&self, earlier: Credited, amount: Nanos) -> Self {
         let net = earlier.net.saturating_add(amount);
         let tax = self.tax_on(net).saturating_sub(earlier.tax).max(Nanos(0));
@@ -231,17 +222,14 @@ impl Document {
         }
     }
 
-    #[must_use]
     pub fn gross(&self) -> Nanos {
         self.net().saturating_add(self.tax())
     }
 
-    #[must_use]
     pub fn due(&self) -> Nanos {
         self.gross().saturating_sub(self.prepaid)
     }
 
-    #[must_use]
     pub fn due_day(&self) -> UtcDay {
         let days = self.seller.as_ref().map_or(0, |seller| seller.payment_days);
         UtcDay(self.issued.0.saturating_add(days.into()))
@@ -250,7 +238,6 @@ impl Document {
 
 impl Credit {
     /// The most net usage that it pays for, in whole minor units.
-    #[must_use]
     pub fn covers(self, vat: Vat, currency: &str) -> Nanos {
         let Nanos(paid) = scale(self.paid, BASIS_POINTS, BASIS_POINTS + vat.basis_points());
         let paid = Nanos(paid - paid % code::minor_unit(currency).0);
@@ -258,7 +245,6 @@ impl Credit {
     }
 
     /// What is left after this net usage.
-    #[must_use]
     pub fn balance(self, vat: Vat, net: Nanos) -> Nanos {
         let left = self.granted.saturating_sub(net);
         let left = match left.0 {
@@ -270,7 +256,6 @@ impl Credit {
 }
 
 /// Whether the items make an invoice.
-#[must_use]
 pub fn is_billable(items: &[Item], currency: &str) -> bool {
     let unit = code::minor_unit(currency);
     items.iter().any(|item| round(item.exact, unit).0 > 0)
@@ -298,7 +283,6 @@ fn round(Nanos(amount): Nanos, Nanos(unit): Nanos) -> Nanos {
 }
 
 /// `amount × numerator ÷ denominator`, rounded towards zero.
-#[must_use]
 pub fn scale(amount: Nanos, numerator: u32, denominator: u32) -> Nanos {
     let scaled = i128::from(amount.0) * i128::from(numerator) / i128::from(denominator);
     Nanos(scaled.clamp(i64::MIN.into(), i64::MAX.into()) as i64)

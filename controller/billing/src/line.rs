@@ -37,13 +37,11 @@ pub struct LinePart {
 }
 
 impl LinePart {
-    #[must_use]
     pub fn seconds(&self) -> u64 {
         self.to.seconds().saturating_sub(self.from.seconds())
     }
 
     /// Its contribution to the line's quantity.
-    #[must_use]
     pub fn quantity(&self) -> u64 {
         let charged = self.seconds().saturating_add(self.minimum_seconds_added);
         charged.saturating_mul(self.size)
@@ -98,7 +96,6 @@ pub struct TrafficRow {
 }
 
 impl RatedLine {
-    #[must_use]
     pub fn unit(&self) -> Unit {
         match self.traffic {
             Some(_) => Unit::Byte,
@@ -107,12 +104,10 @@ impl RatedLine {
     }
 
     /// Quantity × price, with the exact remainder.
-    #[must_use]
     pub fn rounded(&self) -> Rounded {
         price_of(self.quantity, self.price_nanos, self.unit())
     }
 
-    #[must_use]
     pub fn id(&self) -> LineId {
         LineId {
             subject: self.subject,
@@ -123,13 +118,11 @@ impl RatedLine {
     }
 
     /// The seconds that are charged: the use and what was added for the minimum charge.
-    #[must_use]
     pub fn charged_seconds(&self) -> u64 {
         self.seconds.saturating_add(self.minimum_seconds_added)
     }
 
     /// False when the book had no price for this resource at that time.
-    #[must_use]
     pub fn is_priced(&self) -> bool {
         self.price_version != UNPRICED
     }
@@ -212,7 +205,6 @@ pub struct SubjectTotal {
 }
 
 /// Sums lines by project and subject. No second rounding.
-#[must_use]
 pub fn totals_by_subject(lines: &[RatedLine]) -> BTreeMap<(ProjectId, Subject), SubjectTotal> {
     let mut totals: BTreeMap<_, SubjectTotal> = BTreeMap::new();
     for line in lines {
@@ -226,7 +218,6 @@ pub fn totals_by_subject(lines: &[RatedLine]) -> BTreeMap<(ProjectId, Subject), 
     totals
 }
 
-#[must_use]
 pub fn total(lines: &[RatedLine]) -> Nanos {
     lines.iter().map(|line| line.amount).sum()
 }

@@ -14,13 +14,11 @@ use crate::day::UtcDay;
 pub struct UtcMonth(#[n(0)] pub u32);
 
 impl UtcMonth {
-    #[must_use]
     pub fn of(instant: TimestampMs) -> Self {
         let (year, month, _) = UtcDay::from(instant).date();
         Self(u32::try_from((year - 1970) * 12 + month - 1).unwrap_or(u32::MAX))
     }
 
-    #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -30,24 +28,20 @@ impl UtcMonth {
         (self.0..=last.0).map(Self)
     }
 
-    #[must_use]
     pub fn first_day(self) -> UtcDay {
         let (year, month) = self.date();
         UtcDay::from_date(year, month, 1).expect("2^32 months lie within the calendar's range")
     }
 
-    #[must_use]
     pub fn last_day(self) -> UtcDay {
         UtcDay(self.next().first_day().0.saturating_sub(1))
     }
 
-    #[must_use]
     pub fn start(self) -> TimestampMs {
         self.first_day().start()
     }
 
     /// The first instant after the month.
-    #[must_use]
     pub fn end(self) -> TimestampMs {
         self.next().start()
     }

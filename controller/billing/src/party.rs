@@ -148,7 +148,6 @@ impl Party {
     }
 
     /// The country whose VAT applies at its address, or the name of a territory that is excluded.
-    #[must_use]
     pub fn territory(&self) -> &str {
         let digits: String = self.postal_code.matches(char::is_numeric).collect();
         let excluded = EXCLUDED.iter().find(|(country, starts, _)| {
@@ -162,7 +161,6 @@ impl Party {
     }
 
     /// Whether it has the full address that an invoice with VAT must show.
-    #[must_use]
     pub fn has_address(&self) -> bool {
         !self.street.is_empty() && !self.city.is_empty()
     }
@@ -190,7 +188,6 @@ impl Seller {
     }
 
     /// The currency in which its invoices must also state their VAT (Article 230 of the directive).
-    #[must_use]
     pub fn tax_currency(&self, invoiced_in: &str) -> Option<&'static str> {
         let national = code::currency_in_eu(self.party.territory());
         national.filter(|it| *it != invoiced_in && !self.party.vat_id.is_empty())
@@ -199,13 +196,11 @@ impl Seller {
 
 impl Vat {
     /// `rate` is the operator's override for this buyer.
-    #[must_use]
     pub fn between(seller: Option<&Seller>, buyer: Option<&Party>, rate: Option<u32>) -> Self {
         Self::by_place(seller, buyer, rate, Party::territory)
     }
 
     /// `place` says where a party is.
-    #[must_use]
     pub fn by_place(
         seller: Option<&Seller>,
         buyer: Option<&Party>,
@@ -228,7 +223,6 @@ impl Vat {
         }
     }
 
-    #[must_use]
     pub fn basis_points(self) -> u32 {
         match self {
             Self::Standard(points) => points,

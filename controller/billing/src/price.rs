@@ -51,7 +51,6 @@ pub struct PriceVersion {
 }
 
 impl PriceVersion {
-    #[must_use]
     pub fn terms(&self, resource: &str) -> &Terms {
         static NONE: Terms = Terms {
             monthly_cap: 0,
@@ -63,7 +62,6 @@ impl PriceVersion {
     }
 
     /// In basis points.
-    #[must_use]
     pub fn discount(&self, project: ProjectId) -> u32 {
         let points = self
             .rules
@@ -154,7 +152,6 @@ pub struct PriceBook {
 impl PriceBook {
     /// The prices of the instance types in EUR. A container needs no kernel or emulator of its own,
     /// so it costs about a quarter less than a VM of the same size.
-    #[must_use]
     pub fn default_book(effective_from: TimestampMs) -> Self {
         let prices = [
             ("n1.micro", 2_000_000),
@@ -180,7 +177,6 @@ impl PriceBook {
     }
 
     /// The book of a new cluster, which also prices addresses, traffic and storage.
-    #[must_use]
     pub fn complete(effective_from: TimestampMs) -> Self {
         let mut book = Self::default_book(effective_from);
         for version in &mut book.versions {
@@ -260,7 +256,6 @@ impl PriceBook {
     }
 
     /// The version in force at an instant; `None` before the first one.
-    #[must_use]
     pub fn version_at(&self, instant: TimestampMs) -> Option<&PriceVersion> {
         let later = self
             .versions
@@ -271,7 +266,6 @@ impl PriceBook {
     }
 
     /// The versions that are in force at some time in a month.
-    #[must_use]
     pub fn during(&self, month: UtcMonth) -> &[PriceVersion] {
         let all = &self.versions;
         let started = all.partition_point(|version| version.effective_from <= month.start());
@@ -281,14 +275,12 @@ impl PriceBook {
 
     /// Number of the price version, and nano-units per hour of the resource, at an
     /// instant.
-    #[must_use]
     pub fn price_at(&self, resource: &str, instant: TimestampMs) -> Option<(u32, u64)> {
         let version = self.version_at(instant)?;
         let price = version.entries.get(resource)?;
         Some((version.version, *price))
     }
 
-    #[must_use]
     pub fn version(&self, number: u32) -> Option<&PriceVersion> {
         self.versions
             .iter()
@@ -298,7 +290,6 @@ impl PriceBook {
     /// The first whole second after `second` whose price may differ from that of
     /// `second`. The version that is in force at the start of a second prices all of
     /// it.
-    #[must_use]
     pub(crate) fn next_change_second(&self, second: u64) -> Option<u64> {
         let starts = self
             .versions

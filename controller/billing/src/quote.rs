@@ -26,7 +26,6 @@ impl Quote<'_> {
     }
 
     /// `size` is MiB of storage, or else a number of instances or addresses.
-    #[must_use]
     pub fn hourly(self, resource: &str, size: u64) -> Nanos {
         let quantity = size.saturating_mul(3_600);
         self.discounted(price_of(quantity, self.price(resource), Unit::of(resource)).amount)
@@ -34,7 +33,6 @@ impl Quote<'_> {
 
     /// For [`HOURS_PER_MONTH`] hours. Allowances and tiers belong to the whole project, so they
     /// count only for something new, on top of the size that is `held` already.
-    #[must_use]
     pub fn monthly(self, resource: &str, size: u64, held: Option<u64>) -> Nanos {
         let Some(terms) = self.version.map(|it| it.terms(resource)) else {
             return Nanos(0);

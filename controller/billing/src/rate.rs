@@ -40,7 +40,6 @@ struct Key {
 ///
 /// The amounts of two ranges add up to the amount of both together if they meet at
 /// midnight. A day that is cut in two is rounded twice.
-#[must_use]
 pub fn rate<'a>(
     intervals: impl IntoIterator<Item = &'a UsageInterval>,
     book: &PriceBook,
@@ -58,7 +57,6 @@ pub fn rate<'a>(
 }
 
 /// Rates the rows whose days start within `range`, and keeps their order.
-#[must_use]
 pub fn rate_traffic(
     rows: impl IntoIterator<Item = TrafficRow>,
     book: &PriceBook,

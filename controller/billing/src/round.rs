@@ -22,7 +22,6 @@ pub enum Unit {
 }
 
 impl Unit {
-    #[must_use]
     pub fn of(resource: &str) -> Self {
         match resource {
             INTERNET_OUT => Self::Byte,
@@ -32,7 +31,6 @@ impl Unit {
     }
 
     /// The quantity that one price covers.
-    #[must_use]
     pub fn per_price(self) -> u64 {
         match self {
             Self::Second => 3_600,
@@ -42,7 +40,6 @@ impl Unit {
     }
 
     /// The same in words, as in "per hour".
-    #[must_use]
     pub fn priced_per(self) -> &'static str {
         match self {
             Self::Second => "hour",
@@ -98,7 +95,6 @@ impl std::fmt::Display for Rounded {
 
 /// Computes the price of a quantity. More of it, or a higher price, never gives a lower
 /// amount. What is too large for `Nanos` becomes its largest value.
-#[must_use]
 pub fn price_of(quantity: u64, price: u64, unit: Unit) -> Rounded {
     divide(u128::from(quantity) * u128::from(price), unit.per_price())
 }

@@ -50,13 +50,11 @@ pub struct Item {
     pub exact: Nanos,
 }
 
-#[must_use]
 pub fn net(items: &[Item]) -> Nanos {
     items.iter().map(|item| item.exact).sum()
 }
 
 /// The part of [`net`] that is at most due to running instances.
-#[must_use]
 pub fn compute(items: &[Item]) -> Nanos {
     let is_compute = |item: &&Item| match &item.charge {
         Charge::Usage { resource, .. } | Charge::MonthlyCap(resource) => {
@@ -79,7 +77,6 @@ struct Window<'a> {
 pub struct Windows<'a>(Vec<Window<'a>>);
 
 impl<'a> Windows<'a> {
-    #[must_use]
     pub fn of(book: &'a PriceBook, month: UtcMonth) -> Self {
         let (from, mut to) = (month.start().seconds(), month.end().seconds());
         let mut windows = Vec::new();
@@ -160,7 +157,6 @@ pub struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     /// Open intervals count up to `as_of`, which may lie in the future for a forecast.
-    #[must_use]
     pub fn new(
         book: &'a PriceBook,
         project: ProjectId,
@@ -254,7 +250,6 @@ impl<'a> Meter<'a> {
     }
 
     /// Usage, then caps, then discounts.
-    #[must_use]
     pub fn finish(mut self) -> Vec<Item> {
         self.apply_caps();
         self.resources.sort_by_key(|resource| resource.name);

@@ -58,7 +58,6 @@ impl Subject {
     /// Sorts before all others.
     pub const FIRST: Self = Self::Instance(InstanceId(0));
 
-    #[must_use]
     pub fn unit(self) -> Unit {
         match self {
             Self::Instance(_) | Self::Address(_) => Unit::Second,
@@ -72,7 +71,6 @@ impl Subject {
     }
 
     /// The instance that it is, or that it belongs to.
-    #[must_use]
     pub fn instance(self) -> Option<InstanceId> {
         match self {
             Self::Instance(id) | Self::Disk(id) => Some(id),

@@ -33,7 +33,6 @@ pub fn check(id: &str, country: &str, territory: &str) -> Result<(), String> {
 }
 
 /// Whether it has the form and check digits of ISO 13616, in capitals and without spaces.
-#[must_use]
 pub fn is_iban(text: &str) -> bool {
     let is_plain = |it: u8| it.is_ascii_digit() || it.is_ascii_uppercase();
     (15..=34).contains(&text.len())

@@ -68,7 +68,6 @@ pub enum TransitionKind {
 }
 
 impl TransitionKind {
-    #[must_use]
     pub fn starts_a_run(self) -> bool {
         matches!(self, Self::Started | Self::Resized | Self::Restarted { .. })
     }
@@ -213,7 +212,6 @@ pub struct Report {
 }
 
 impl Report {
-    #[must_use]
     pub fn is_clean(&self) -> bool {
         self.findings.is_empty()
     }
@@ -221,7 +219,6 @@ impl Report {
 
 /// Compares the ledger with the committed history as of an instant. The history must be complete,
 /// from the cluster's first entry on, and in log order.
-#[must_use]
 pub fn verify(
     transitions: &[Transition],
     ledger: &[UsageInterval],

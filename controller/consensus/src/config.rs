@@ -76,7 +76,6 @@ impl Config {
     /// Settings for a LAN: ticks of 50 ms and timeouts of 9 to 16 ticks. In simulation a dead
     /// leader is replaced after 0.56 s in the median and 0.86 s at p99; in 0.4 % of cases votes are
     /// split twice and it takes up to 2 s.
-    #[must_use]
     pub fn new(id: u64, cluster_id: [u8; 16], dir: impl Into<PathBuf>) -> Self {
         Self {
             id,

@@ -207,7 +207,6 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    #[must_use]
     pub fn has_more(&self) -> bool {
         self.raw.has_ready()
     }

@@ -63,7 +63,6 @@ pub enum MembershipChange {
 }
 
 impl MembershipChange {
-    #[must_use]
     pub fn subject(&self) -> u64 {
         match *self {
             Self::AddLearner(id) | Self::Promote(id) | Self::Remove(id) => id,
@@ -72,7 +71,6 @@ impl MembershipChange {
 }
 
 impl Membership {
-    #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = u64>) -> Self {
         let mut voters: Vec<u64> = voters.into_iter().collect();
         voters.sort_unstable();
@@ -83,12 +81,10 @@ impl Membership {
         }
     }
 
-    #[must_use]
     pub fn contains(&self, id: u64) -> bool {
         self.voters.contains(&id) || self.learners.contains(&id)
     }
 
-    #[must_use]
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }

@@ -60,7 +60,6 @@ pub enum Error {
 
 impl Error {
     /// Whether this member's durable state is lost or damaged. It can only rejoin with a new id.
-    #[must_use]
     pub fn identity_is_lost(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Amnesia { .. })
     }
@@ -90,7 +89,6 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// Whether the same request, with the same request id, may succeed later or on another member.
-    #[must_use]
     pub fn retryable(&self) -> bool {
         !matches!(self, Self::BadSize { .. })
     }
@@ -108,7 +106,6 @@ pub enum ReadError {
 
 impl ReadError {
     /// Always true: a read changes nothing, so every failed read may be tried again.
-    #[must_use]
     pub fn retryable(&self) -> bool {
         true
     }
@@ -135,7 +132,6 @@ pub enum MembershipError {
 
 impl MembershipError {
     /// Whether the same call may succeed later or on another member.
-    #[must_use]
     pub fn retryable(&self) -> bool {
         !matches!(self, Self::Refused(_))
     }

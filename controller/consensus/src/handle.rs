@@ -53,18 +53,15 @@ impl<R: Send + 'static> Clone for Handle<R> {
 }
 
 impl<R: Send + 'static> Handle<R> {
-    #[must_use]
     pub fn id(&self) -> u64 {
         self.shared.id
     }
 
     /// How often this member has started with its directory, this start included.
-    #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.shared.incarnation
     }
 
-    #[must_use]
     pub fn dir(&self) -> &std::path::Path {
         &self.shared.dir
     }
@@ -127,13 +124,11 @@ impl<R: Send + 'static> Handle<R> {
         answer.await.unwrap_or(Err(ReadError::Stopped))
     }
 
-    #[must_use]
     pub fn status(&self) -> Status {
         self.shared.status.borrow().clone()
     }
 
     /// The status as a channel, for code that reacts to changes of leader or membership.
-    #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Status> {
         self.shared.status.clone()
     }
@@ -221,7 +216,6 @@ impl<R: Send + 'static> Handle<R> {
     }
 
     /// The handshake that opens a stream to member `to`.
-    #[must_use]
     pub fn hello(&self, to: u64) -> PeerHello {
         PeerHello {
             cluster_id: self.shared.cluster_id,

@@ -33,7 +33,6 @@ pub fn peer_bytes(bytes: &[u8]) {
 
 /// Valid inputs for a fuzzer to start from: log records, a snapshot file, and peer
 /// messages.
-#[must_use]
 pub fn samples() -> (Vec<Vec<u8>>, Vec<u8>, Vec<Vec<u8>>) {
     let hello = PeerHello {
         cluster_id: [7; 16],

@@ -56,13 +56,11 @@ pub struct Status {
 }
 
 impl Status {
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
     /// Whether `id` is a voter or a learner in the newest membership applied here.
-    #[must_use]
     pub fn is_member(&self, id: u64) -> bool {
         self.members.iter().any(|m| m.id == id)
     }

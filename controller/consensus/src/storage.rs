@@ -59,7 +59,6 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    #[must_use]
     pub fn last_index(&self) -> u64 {
         self.entries
             .last()

@@ -15,7 +15,6 @@ pub use incoming::{ReceiveError, SnapshotReceiver};
 pub use outgoing::{OutgoingSnapshot, SNAPSHOT_CHUNK_BYTES};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use]
 pub enum Sent {
     /// They wait in the queue for the peer. They may still be lost, and raft then sends them again.
     Queued,

@@ -56,7 +56,6 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 impl Loopback {
     /// Also returns the URL that logs in, once.
-    #[must_use]
     pub fn new(client: Client, port: u16) -> (Self, String) {
         let token = random();
         let url = format!("http://127.0.0.1:{port}/login?token={token}");

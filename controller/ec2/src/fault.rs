@@ -114,7 +114,6 @@ fn code(error: &Error) -> &'static str {
 
 pub trait Recode {
     /// Gives the error another code if it has this cause: a reason of the API, or an invalid field.
-    #[must_use]
     fn on(self, cause: &str, code: &'static str) -> Self;
 }
 

@@ -107,7 +107,6 @@ impl Xml {
     }
 
     /// These fields, followed by the other's.
-    #[must_use]
     pub fn and(mut self, more: Self) -> Self {
         if let (Self::Fields(own), Self::Fields(more)) = (&mut self, more) {
             own.extend(more);

@@ -28,7 +28,6 @@ const WARM_MAX: usize = 4;
 /// rest of an instance's specification.
 pub type HostKeys = BTreeMap<InstanceId, String>;
 
-#[must_use]
 pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId) -> Desired {
     let mut earlier = std::mem::take(keys);
     let mut with_key = |placed: &Instance| {
@@ -88,7 +87,6 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
 }
 
 /// An image for a host, and the `base_format` that goes with it.
-#[must_use]
 pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
     let mut message = convert::image(image);
     let base_format = match message.layer {
@@ -115,7 +113,6 @@ fn warm(state: &State) -> Vec<&Image> {
 }
 
 /// A VM of each likely image, with the type that a launch gets by default.
-#[must_use]
 pub fn warm_images(state: &State) -> WarmImages {
     let has_hardware = version::of(state) >= version::HARDWARE;
     let latest = |it: &Image| Hardware {
@@ -202,7 +199,6 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
 }
 
 /// Whether the node needs the blob for an instance, a snapshot of one, a volume or a backup.
-#[must_use]
 pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
     let snapshots = state.snapshots.iter().filter(|snapshot| {
         let whose = state.instances.get(&snapshot.instance);

@@ -126,7 +126,6 @@ fn overlay_address(text: &str) -> Result<Option<u32>, Status> {
 const CPU_FEATURES_BYTES_MAX: usize = 8 << 10;
 
 /// The problems and capabilities in a `Hello`, truncated to their limits.
-#[must_use]
 pub fn health_of_host(hello: &Hello) -> HostHealth {
     let text = |text: &String| cut(text, REASON_BYTES_MAX);
     let problem = |problem: &v1::HostProblem| v1::HostProblem {
@@ -253,7 +252,6 @@ pub fn keys(node: NodeId, report: &KeyReport) -> Result<ReportKeys, Status> {
 }
 
 /// The UEFI variables that a host has sent. Empty if the cluster cannot store them yet.
-#[must_use]
 pub fn uefi_variables<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
     use nube_state::version;
     let fits = sent.len() <= nube_types::limits::UEFI_VARIABLES_BYTES_MAX;
@@ -263,7 +261,6 @@ pub fn uefi_variables<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8]
     }
 }
 
-#[must_use]
 pub fn disk_use(of: v1::DiskUse) -> DiskUse {
     match of {
         // Older agents do not report it.

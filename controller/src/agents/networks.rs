@@ -20,7 +20,6 @@ use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
 
 use crate::wire::convert;
 
-#[must_use]
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
     // The target of a move prepares its tunnels and rules before the guest arrives.
     let copying = operation::running(state).filter_map(|it| {

@@ -81,7 +81,6 @@ enum UnderWay {
 }
 
 impl AgentSession {
-    #[must_use]
     pub fn new(node: NodeId, member_id: u64, secret: Secret) -> Self {
         Self {
             node,

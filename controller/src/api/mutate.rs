@@ -57,13 +57,11 @@ impl<T> Deref for Change<T> {
 
 impl<T> Change<T> {
     /// The request id, which secrets are derived from.
-    #[must_use]
     pub fn id(&self) -> RequestId {
         self.request.id
     }
 
     /// An intermediate step of this change. It gets a new request id, so a retry performs it again.
-    #[must_use]
     pub fn aside(&self) -> Change<()> {
         let mut request = self.request;
         request.id = RequestId(rand::random());
@@ -156,7 +154,7 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
     let method = method.ok_or_else(|| status::fault("reading a request", &"no method"))?;
     let (caller, mut message) = auth::take(request)?;
     let (id, dry_run) = parse_id(&std::mem::take(message.request_id()))?;
-    tracing::Span::current().record("request_id", hex::encode(id.0));
+    crate::metrics::note_request(id);
     let given = message.labels().into_iter().filter(|it| !it.1.is_empty());
     let labels = given.map(|(kind, it)| (kind, std::mem::take(it))).collect();
     let options = Options { dry_run, labels };

@@ -46,7 +46,6 @@ impl Role {
     }
 
     /// As in the certificate.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Operator => "operator",
@@ -58,20 +57,17 @@ impl Role {
 
 impl Identity {
     /// Or not valid yet. Only such a certificate of an agent passes the handshake, to be renewed.
-    #[must_use]
     pub fn is_expired(&self) -> bool {
         !(self.begins_s..=self.expires_s).contains(&crate::time::wall().seconds())
     }
 
     /// The actor name for logs and audit events.
-    #[must_use]
     pub fn actor(&self) -> String {
         format!("{}/{}", self.role.word(), self.name)
     }
 }
 
 /// The name in the certificate of one installation of a host.
-#[must_use]
 pub fn agent_name(node: &str, installation: u64) -> String {
     match installation {
         0 => node.to_owned(),
@@ -80,20 +76,17 @@ pub fn agent_name(node: &str, installation: u64) -> String {
 }
 
 /// The name in an operator certificate of this number.
-#[must_use]
 pub fn operator_name(number: u64) -> String {
     format!("admin.{number:016x}")
 }
 
 /// The name for an operator certificate that is issued offline.
-#[must_use]
 pub fn new_operator_name() -> String {
     let now_s = crate::time::wall().seconds();
     operator_name(nube_state::operator::number(now_s, rand::random()))
 }
 
 /// The SAN of a certificate.
-#[must_use]
 pub fn uri(cluster_id: &str, role: Role, name: &str) -> String {
     format!("nube://{cluster_id}/{}/{name}", role.word())
 }
@@ -127,7 +120,6 @@ pub fn of_file(path: &Path, cluster_id: &str) -> Option<Identity> {
 }
 
 /// Reads the identity without verifying the certificate.
-#[must_use]
 pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
     use x509_parser::extensions::GeneralName;
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -150,7 +142,6 @@ pub fn from_certificate(der: &[u8], cluster_id: &str) -> Option<Identity> {
 }
 
 /// The identity in the leaf of a verified chain, if it belongs to this cluster.
-#[must_use]
 pub fn from_chain(chain: &[CertificateDer<'static>], cluster_id: &str) -> Option<Identity> {
     from_certificate(chain.first()?, cluster_id)
 }

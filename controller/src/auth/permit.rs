@@ -33,7 +33,6 @@ impl Permit {
     }
 
     /// The caller, for streams that check its permission again.
-    #[must_use]
     pub fn caller(&self) -> Caller {
         self.0.clone()
     }
@@ -50,7 +49,6 @@ pub fn permit<T>(request: &Request<T>) -> Result<Permit, Status> {
 pub struct KeyPermissions<'a>(&'a Caller);
 
 impl<'a> KeyPermissions<'a> {
-    #[must_use]
     pub fn of(caller: &'a Caller) -> Self {
         Self(caller)
     }
@@ -65,7 +63,6 @@ impl<'a> KeyPermissions<'a> {
     }
 
     /// A caller sees its own keys in its scope. An admin sees all keys in that scope.
-    #[must_use]
     pub fn sees(&self, key: &AccessKey) -> bool {
         let own = self.0.principal == Some(key.principal);
         self.0.is_cluster_admin()

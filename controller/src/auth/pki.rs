@@ -17,7 +17,6 @@ use x509_parser::prelude::FromDer;
 
 use crate::auth::identity;
 use crate::auth::identity::Role;
-use crate::replica::clock;
 
 const CA_DAYS: u64 = 3650;
 /// The browsers' limit. Long enough that an absence does not lock an operator out.
@@ -119,30 +118,25 @@ impl Issuer {
     }
 
     /// Sets the lifetime of agent and controller certificates. The default is one day.
-    #[must_use]
     pub fn with_lifetime(mut self, leaf: Duration) -> Self {
         self.leaf = leaf;
         self
     }
 
-    #[must_use]
     pub fn lifetime(&self) -> Duration {
         self.leaf
     }
 
     /// SHA-256 of the CA certificate's DER, in hex. Join tokens pin it.
-    #[must_use]
     pub fn fingerprint(&self) -> String {
         self.fingerprint.clone()
     }
 
-    #[must_use]
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem
     }
 
     /// The CA's private key. Only for joining controllers and files of mode 0600.
-    #[must_use]
     pub fn ca_key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }

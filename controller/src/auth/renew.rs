@@ -5,10 +5,8 @@ use nube_tls::{Identity, KeyRequest};
 
 use crate::auth::identity::Role;
 use crate::auth::pki::Issuer;
-use crate::replica::clock;
 
 /// Whether two thirds of the lifetime have passed, or it exceeds the configured one.
-#[must_use]
 pub fn is_due(identity: &Identity, issuer: &Issuer, jitter: f64) -> bool {
     let life = identity.life();
     life.is_due(crate::time::wall().seconds(), jitter)

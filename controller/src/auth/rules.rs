@@ -43,7 +43,6 @@ impl Rule {
     }
 
     /// Looks up a path such as `/nube.v1.ImageService/GetImage`. Also returns the static path.
-    #[must_use]
     pub fn of(path: &str) -> Option<(&'static str, Self)> {
         let row = CALLERS.binary_search_by(|(row, _)| (*row).cmp(path));
         match row {

@@ -27,7 +27,6 @@ impl hkdf::KeyType for Length {
 }
 
 impl Secret {
-    #[must_use]
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(std::sync::Arc::new(bytes))
     }
@@ -54,7 +53,6 @@ impl Secret {
     }
 
     /// The file format, also sent to a joining controller.
-    #[must_use]
     pub fn text(&self) -> String {
         hex::encode(self.0.as_ref()) + &self.check_digits()
     }
@@ -66,7 +64,6 @@ impl Secret {
 
     /// The secret of a join token. It is derived from the request id, so a retry returns the same
     /// token although only its hash is stored.
-    #[must_use]
     pub fn join_token(&self, permit: &Permit, request: RequestId) -> [u8; 32] {
         let mut context = permit.project.0.to_be_bytes().to_vec();
         context.extend_from_slice(&request.0);
@@ -85,13 +82,11 @@ impl Secret {
     }
 
     /// The key of the connections between the two hosts of a move.
-    #[must_use]
     pub fn move_key(&self, operation: nube_types::OperationId) -> [u8; 32] {
         self.derive("move", &operation.0.to_be_bytes())
     }
 
     /// A guest's SSH host key. It is unique to the instance and stable across restarts.
-    #[must_use]
     pub fn ssh_host_key(&self, instance: InstanceId) -> PrivateKey {
         let seed = self.derive("ssh-host-key", &instance.0.to_be_bytes());
         PrivateKey::from(Ed25519Keypair::from_seed(&seed))
@@ -99,7 +94,6 @@ impl Secret {
 
     /// A generated SSH key pair. Deriving it lets a retry return the same pair without storing it.
     /// The random key id is mixed in, because request ids appear in the audit log.
-    #[must_use]
     pub fn generated_ssh_key(&self, _: &Permit, id: SshKeyId, request: RequestId) -> PrivateKey {
         let mut context = id.0.to_be_bytes().to_vec();
         context.extend_from_slice(&request.0);
@@ -108,7 +102,6 @@ impl Secret {
 
     /// The secret of an access key. Deriving it lets a retry return the same secret although only
     /// its hash is stored. The key id is mixed in, because request ids appear in the audit log.
-    #[must_use]
     pub fn access_key_secret(&self, _: &Permit, id: AccessKeyId, request: RequestId) -> String {
         use base64::Engine;
         let mut context = id.0.to_be_bytes().to_vec();
@@ -119,20 +112,17 @@ impl Secret {
 
     /// The secret with which AWS clients sign as this key. Signature V4 needs the secret itself, and
     /// the key's own is stored only as a hash.
-    #[must_use]
     pub fn signing_secret(&self, key: &nube_state::AccessKey) -> String {
         let context = [&key.id.0.to_be_bytes()[..], &key.secret_hash].concat();
         hex::encode(&self.derive("aws-signing", &context)[..20])
     }
 
     /// The key that signs a webhook's messages.
-    #[must_use]
     pub fn webhook_key(&self, id: WebhookId) -> [u8; 32] {
         self.derive("webhook", &id.0.to_be_bytes())
     }
 
     /// Encrypts bytes for the log. Empty input stays empty.
-    #[must_use]
     pub fn seal(&self, project: ProjectId, clear: &[u8]) -> Vec<u8> {
         if clear.is_empty() {
             return Vec::new();
@@ -141,7 +131,6 @@ impl Secret {
     }
 
     /// Decrypts the output of [`Secret::seal`]. Returns `None` for another secret or project.
-    #[must_use]
     pub fn open(&self, project: ProjectId, sealed: &[u8]) -> Option<Vec<u8>> {
         if sealed.is_empty() {
             return Some(Vec::new());
@@ -194,7 +183,6 @@ impl Secret {
 }
 
 /// OpenSSH's private key form.
-#[must_use]
 pub fn private_text(key: &PrivateKey) -> String {
     key.to_openssh(LineEnding::LF)
         .expect("an ed25519 key has a text form")
@@ -202,7 +190,6 @@ pub fn private_text(key: &PrivateKey) -> String {
 }
 
 /// OpenSSH's public key form.
-#[must_use]
 pub fn public_text(key: &PrivateKey) -> String {
     key.public_key()
         .to_openssh()

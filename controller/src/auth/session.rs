@@ -14,7 +14,6 @@ const PREFIX: &str = "nube1.session.";
 
 /// The token, in characters that are valid in a cookie. It is bound to the cluster's id, because a
 /// restored cluster has the same secret and lacks the logouts since its backup.
-#[must_use]
 pub fn token(secret: &Secret, cluster: &str, key: &AccessKey, session: Session) -> String {
     let numbers = [key.id.0, session.id, session.issued, session.expires_at.0];
     let clear = [
@@ -27,7 +26,7 @@ pub fn token(secret: &Secret, cluster: &str, key: &AccessKey, session: Session) 
 }
 
 /// Reads `Bearer TOKEN`. `None` unless this cluster has issued the token.
-pub(super) fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Credentials> {
+pub fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Credentials> {
     let text = value.strip_prefix("Bearer ")?.trim().strip_prefix(PREFIX)?;
     let clear = secret.open_session(cluster, &URL_SAFE_NO_PAD.decode(text).ok()?)?;
     let (secret_hash, numbers) = clear.split_first_chunk()?;

@@ -46,17 +46,14 @@ impl Tls {
     }
 
     /// The shared identity. Renewal replaces its certificate.
-    #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
-    #[must_use]
     pub fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.clone()
     }
 
-    #[must_use]
     pub fn console_acceptor(&self) -> TlsAcceptor {
         self.console.clone()
     }

@@ -219,7 +219,6 @@ impl Blobs {
     }
 
     /// The directory used before the bucket was configured.
-    #[must_use]
     pub fn former(&self) -> Option<&Self> {
         self.former.as_deref()
     }

@@ -50,7 +50,6 @@ pub fn due(state: &State, mut new_id: impl FnMut() -> OperationId) -> Vec<Comman
 }
 
 /// A backup waits while one of its disks is being moved. A volume's may run with its root disk's.
-#[must_use]
 pub fn can_run(state: &State, operation: &Operation) -> bool {
     let is_still = |it: &Operation| {
         let moving = match it.subject {

@@ -32,7 +32,6 @@ pub enum Step {
 }
 
 /// The pending steps, most urgent first.
-#[must_use]
 pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step> {
     if state.members.is_empty() {
         let new = |seed: &config::Member| NewMember {

@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 
 use super::{leading_term, propose};
 use crate::context::{Context, SharedContext};
-use crate::replica::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const IN_FLIGHT_MAX: usize = 128;
@@ -134,7 +133,6 @@ pub fn parse_url(text: &str) -> Result<Url, String> {
 }
 
 /// The host of a URL, if it is an address.
-#[must_use]
 pub fn literal(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
@@ -149,7 +147,6 @@ pub struct Targets {
 }
 
 impl Targets {
-    #[must_use]
     pub fn of(state: &State) -> Self {
         let hosts = state.hosts().filter_map(|it| it.facts.overlay_address);
         let mut own: BTreeSet<_> = hosts.map(|it| IpAddr::V4(it.into())).collect();

@@ -5,7 +5,6 @@
 pub mod cluster;
 
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use nube_types::TimestampMs;
 use rustix::time::{ClockId, clock_gettime};
@@ -15,7 +14,6 @@ use cluster::{ClusterClock, Sample, Steered};
 use crate::time::wall;
 
 /// The kernel's time, to the second, if a time service keeps it synchronized.
-#[must_use]
 pub fn synchronized() -> Option<TimestampMs> {
     // SAFETY: the structure has only integers, and with `modes` zero the call only fills it in.
     let (state, status) = unsafe {
@@ -28,7 +26,6 @@ pub fn synchronized() -> Option<TimestampMs> {
 
 /// This host's monotonic clock. It includes suspended time, so a leader that resumes does not use
 /// an outdated timestamp.
-#[must_use]
 pub fn mono_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     let (seconds, nanos) = (now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs());
@@ -51,7 +48,6 @@ pub struct Comparison {
 }
 
 impl Clock {
-    #[must_use]
     pub fn new(own: u64, replicated: TimestampMs) -> Self {
         let cluster = Mutex::new(ClusterClock::new(mono_ms(), replicated));
         Self { own, cluster }
@@ -62,13 +58,11 @@ impl Clock {
     }
 
     /// The timestamp for a new entry.
-    #[must_use]
     pub fn now(&self) -> TimestampMs {
         self.with(|cluster| cluster.now(mono_ms()))
     }
 
     /// See [`ClusterClock::is_set`].
-    #[must_use]
     pub fn is_set(&self) -> bool {
         self.with(|cluster| cluster.is_set())
     }
@@ -91,13 +85,11 @@ impl Clock {
     }
 
     /// How far a member's wall clock is ahead of the majority's.
-    #[must_use]
     pub fn error_ms(&self, member: u64) -> Option<i64> {
         self.with(|cluster| cluster.error_ms(member, mono_ms()))
     }
 
     /// For metrics and warnings.
-    #[must_use]
     pub fn compare(&self) -> Comparison {
         let mono_ms = mono_ms();
         self.with(|cluster| Comparison {

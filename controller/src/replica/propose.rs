@@ -90,7 +90,6 @@ fn is_final(error: &ProposeError) -> bool {
 }
 
 /// Encodes the error of a forwarded proposal so that the sender can apply [`is_final`].
-#[must_use]
 pub fn forwarded(error: &ProposeError) -> Status {
     let code = match error {
         ProposeError::Overloaded => Code::ResourceExhausted,
@@ -116,7 +115,6 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    #[must_use]
     pub fn new(raft: Handle<Outcome>, views: Views, peers: Arc<Peers>, clock: Arc<Clock>) -> Self {
         Self {
             raft,

@@ -38,7 +38,6 @@ struct Batch {
 
 impl Machine {
     /// Starts from a recovered state. `diverged` is the marker file to write on divergence.
-    #[must_use]
     pub fn new(
         state: State,
         publisher: Publisher,

@@ -39,7 +39,6 @@ fn share(state: State) -> View {
     Arc::new(Box::new(state))
 }
 
-#[must_use]
 pub fn channel(first: State) -> (Publisher, Views) {
     let (sender, receiver) = watch::channel(share(first));
     let waiting = Arc::new(Waiting::default());
@@ -76,7 +75,6 @@ impl Publisher {
 }
 
 impl Views {
-    #[must_use]
     pub fn now(&self) -> View {
         Arc::clone(&self.views.borrow())
     }

@@ -40,7 +40,6 @@ pub struct Shown {
 
 impl Shown {
     /// The encoded `nube.v1.Change`; a clone shares the bytes.
-    #[must_use]
     pub fn bytes(&self, sees_hosts: bool) -> Bytes {
         if sees_hosts {
             self.for_operators.clone()
@@ -69,7 +68,6 @@ impl Revision {
 }
 
 /// Encodes a record as a change. A removal has no object.
-#[must_use]
 pub fn show(view: &State, record: &Watched, removed: bool) -> Shown {
     let encode = |sees_hosts| {
         let project = record.project();
@@ -192,7 +190,6 @@ pub struct Recorder(watch::Sender<Past>);
 pub struct History(watch::Receiver<Past>);
 
 /// An empty history that starts at `first`.
-#[must_use]
 pub fn channel(first: &State) -> (Recorder, History) {
     let (sender, receiver) = watch::channel(Past::beginning(first));
     (Recorder(sender), History(receiver))
@@ -228,7 +225,6 @@ fn size(change: &Change) -> usize {
 }
 
 impl History {
-    #[must_use]
     pub fn now(&mut self) -> Past {
         self.0.borrow_and_update().clone()
     }

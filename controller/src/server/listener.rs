@@ -91,7 +91,6 @@ impl Limits {
 
     /// Raises the limit for open files of this process as far as allowed, and lowers these limits
     /// if they still exceed it.
-    #[must_use]
     pub fn fit_files(self) -> Self {
         let now = getrlimit(Resource::Nofile);
         let raised = Rlimit {
@@ -112,7 +111,6 @@ impl Limits {
     }
 
     /// Lowers the total, and the other limits in proportion.
-    #[must_use]
     pub fn at_most(mut self, connections: usize) -> Self {
         self.connections = self.connections.min(connections);
         self.unproven = self.unproven.min(self.connections / 8);

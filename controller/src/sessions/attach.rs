@@ -180,7 +180,6 @@ fn data_of(mut up: Streaming<StreamUp>) -> Up {
 }
 
 impl Ticket {
-    #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }

@@ -54,7 +54,6 @@ impl Leases {
     }
 
     /// Start of the current uninterrupted leadership.
-    #[must_use]
     pub fn leading_since_ms(&self) -> Option<u64> {
         self.leading.map(|(_, since_ms)| since_ms)
     }
@@ -88,7 +87,6 @@ impl Leases {
     }
 
     /// Whether all leases of this host have expired, including those of earlier leaders.
-    #[must_use]
     pub fn is_over(&self, node: NodeId, now_ms: u64) -> bool {
         let Some((_, ready_ms)) = self.leading else {
             return false;

@@ -47,7 +47,6 @@ pub struct Backup {
 }
 
 /// Encodes the state and builds its header. The archive files must be added to both.
-#[must_use]
 pub fn take(state: &State, cluster_id: &str, term: u64) -> (BackupHeader, Vec<u8>) {
     let mut data = codec::encode_snapshot(state);
     if !state.archives.is_empty() {
@@ -76,7 +75,6 @@ pub fn add_archive(header: &mut BackupHeader, data: &mut Vec<u8>, files: &[Bytes
 }
 
 /// What stands for an archive file that could not be read.
-#[must_use]
 pub fn placeholder(file: &nube_state::Blob) -> Bytes {
     vec![0; usize::try_from(file.size_bytes).unwrap_or_default()].into()
 }

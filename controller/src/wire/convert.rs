@@ -349,7 +349,6 @@ pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
 }
 
 /// Converts a record for a watch stream.
-#[must_use]
 pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v1::change::Object {
     use nube_state::Watched;
     use v1::change::Object;

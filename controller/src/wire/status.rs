@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use nube_consensus::ProposeError;
 use nube_state::Refusal;
 use nube_types::limits::REQUESTS_PER_SECOND_MAX;
 use tonic::{Code, Status};
@@ -21,7 +20,6 @@ pub fn with_reason(code: Code, reason: &str, text: String, mut details: ErrorDet
 }
 
 /// A field that breaks a rule.
-#[must_use]
 pub fn invalid(field: &str, rule: impl Into<String>) -> Status {
     let rule = rule.into();
     let text = format!("{field}: {rule}");
@@ -30,7 +28,6 @@ pub fn invalid(field: &str, rule: impl Into<String>) -> Status {
 }
 
 /// A resource that does not exist or belongs to another project. Both look the same.
-#[must_use]
 pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
     let shown: String = reference.chars().take(80).collect();
     let shown = shown.escape_debug();
@@ -41,7 +38,6 @@ pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
 }
 
 /// Missing or invalid credentials.
-#[must_use]
 pub fn unauthenticated(text: &str) -> Status {
     with_reason(
         Code::Unauthenticated,
@@ -52,7 +48,6 @@ pub fn unauthenticated(text: &str) -> Status {
 }
 
 /// Authenticated but not allowed. The text names the required permission.
-#[must_use]
 pub fn forbidden(text: &str) -> Status {
     with_reason(
         Code::PermissionDenied,
@@ -63,13 +58,11 @@ pub fn forbidden(text: &str) -> Status {
 }
 
 /// Changes since that revision are no longer kept here.
-#[must_use]
 pub fn compacted(text: String) -> Status {
     with_reason(Code::OutOfRange, "COMPACTED", text, ErrorDetails::new())
 }
 
 /// No host fits.
-#[must_use]
 pub fn no_capacity(text: String) -> Status {
     with_reason(
         Code::ResourceExhausted,
@@ -80,7 +73,6 @@ pub fn no_capacity(text: String) -> Status {
 }
 
 /// The caller has reached a per-caller limit.
-#[must_use]
 pub fn too_many(what: &str) -> Status {
     let text = format!("you hold as many {what} here as one caller may; close some first");
     let details = ErrorDetails::new();
@@ -88,7 +80,6 @@ pub fn too_many(what: &str) -> Status {
 }
 
 /// The caller has exceeded its rate limit. The details carry the retry delay.
-#[must_use]
 pub fn too_fast(wait: Duration) -> Status {
     let text = format!(
         "more than {REQUESTS_PER_SECOND_MAX} requests per second; ask again in {} ms",
@@ -99,7 +90,6 @@ pub fn too_fast(wait: Duration) -> Status {
 }
 
 /// Storage is full.
-#[must_use]
 pub fn full(text: String) -> Status {
     with_reason(
         Code::ResourceExhausted,
@@ -110,20 +100,17 @@ pub fn full(text: String) -> Status {
 }
 
 /// The resource's state does not allow the operation.
-#[must_use]
 pub fn precondition(reason: &str, text: String) -> Status {
     with_reason(Code::FailedPrecondition, reason, text, ErrorDetails::new())
 }
 
 /// The resource has changed since the caller read it.
-#[must_use]
 pub fn changed(text: &str) -> Status {
     let details = ErrorDetails::new();
     with_reason(Code::Aborted, "RESOURCE_CHANGED", text.to_owned(), details)
 }
 
 /// Another client has taken over the stream.
-#[must_use]
 pub fn taken_over(text: &str) -> Status {
     let details = ErrorDetails::new();
     with_reason(Code::Aborted, "TAKEN_OVER", text.to_owned(), details)
@@ -132,7 +119,6 @@ pub fn taken_over(text: &str) -> Status {
 const MEMBER_REMOVED: &str = "MEMBER_REMOVED";
 
 /// The response to a controller that was removed.
-#[must_use]
 pub fn member_removed(member: u64) -> Status {
     with_reason(
         Code::PermissionDenied,
@@ -143,14 +129,12 @@ pub fn member_removed(member: u64) -> Status {
 }
 
 /// Whether `status` is from [`member_removed`].
-#[must_use]
 pub fn is_member_removed(status: &Status) -> bool {
     let info = status.get_details_error_info();
     status.code() == Code::PermissionDenied && info.is_some_and(|i| i.reason == MEMBER_REMOVED)
 }
 
 /// A temporary failure. Retrying is safe.
-#[must_use]
 pub fn unavailable(cause: &dyn std::error::Error) -> Status {
     with_reason(
         Code::Unavailable,
@@ -161,7 +145,6 @@ pub fn unavailable(cause: &dyn std::error::Error) -> Status {
 }
 
 /// The host could not open a stream to the guest, for the reason that it gave.
-#[must_use]
 pub fn guest_unreachable(text: String) -> Status {
     with_reason(
         Code::Unavailable,
@@ -172,7 +155,6 @@ pub fn guest_unreachable(text: String) -> Status {
 }
 
 /// An internal error. The cause is logged and not returned.
-#[must_use]
 pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
     tracing::error!("{step}: {cause}");
     let text = format!("{step} failed; the controller's log says why");
@@ -180,7 +162,6 @@ pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
 }
 
 /// Why a committed command changed nothing.
-#[must_use]
 pub fn from_refusal(refusal: &Refusal) -> Status {
     let text = refusal.to_string();
     let plain = |code, reason| with_reason(code, reason, text.clone(), ErrorDetails::new());

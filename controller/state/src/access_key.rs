@@ -74,7 +74,6 @@ impl crate::Resource for AccessKey {
 }
 
 impl AccessKey {
-    #[must_use]
     pub fn is_expired(&self, now: TimestampMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
@@ -82,14 +81,12 @@ impl AccessKey {
 
 /// Whether the key is suspended: it was restored from a backup and not confirmed since. It may have
 /// been stolen and deleted after the backup.
-#[must_use]
 pub fn is_asleep(state: &State, key: &AccessKey) -> bool {
     let restored_at = state.cluster.and_then(|cluster| cluster.restored_at);
     restored_at.is_some_and(|index| key.revision <= index)
 }
 
 /// The key's effective role, which never exceeds that of its principal.
-#[must_use]
 pub fn permissions(state: &State, key: &AccessKey) -> Option<AccessRole> {
     if key.is_expired(state.time) || is_asleep(state, key) {
         return None;

@@ -57,7 +57,6 @@ impl Record for Account {
 }
 
 impl Account {
-    #[must_use]
     pub fn vat(&self, state: &State) -> Vat {
         self.vat_as(state, self.buyer.as_deref())
     }
@@ -85,7 +84,6 @@ pub struct AddCredit {
 }
 
 /// A copy of the account, with defaults if there is no record.
-#[must_use]
 pub fn of(state: &State, project: ProjectId) -> Account {
     state.accounts.get(&project).cloned().unwrap_or(Account {
         project,
@@ -102,7 +100,6 @@ pub fn of(state: &State, project: ProjectId) -> Account {
 }
 
 /// Also of a deleted project. Its id if the name is unknown.
-#[must_use]
 pub fn project_name(state: &State, project: ProjectId) -> String {
     let existing = state.projects.get(&project).map(|it| &it.name);
     let name = existing.or_else(|| state.accounts.get(&project)?.last_name.as_ref());

@@ -99,20 +99,17 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Ad
     ids.filter_map(|(_, id)| state.addresses.get(id))
 }
 
-#[must_use]
 pub fn by_number(state: &State, number: u32) -> Option<&Address> {
     state
         .addresses
         .get(state.derived.network.numbers.get(&number)?)
 }
 
-#[must_use]
 pub fn of_instance(state: &State, instance: InstanceId) -> Option<&Address> {
     let id = state.derived.network.of_instance.get(&instance)?;
     state.addresses.get(id)
 }
 
-#[must_use]
 pub fn of_load_balancer(state: &State, balancer: LoadBalancerId) -> Option<&Address> {
     let id = state.derived.network.of_balancer.get(&balancer)?;
     state.addresses.get(id)

@@ -92,7 +92,6 @@ fn check_idle(state: &State, node: NodeId, disk: Origin) -> Result<(), Refusal> 
 }
 
 /// Whether the cluster itself is changing where the disk is, so that the host may differ.
-#[must_use]
 pub fn is_in_transit(state: &State, node: NodeId, disk: Origin) -> bool {
     let is_owed = match disk {
         Origin::Instance(id) => state.evictions.get(&(id, node)).is_some(),

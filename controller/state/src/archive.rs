@@ -65,7 +65,6 @@ impl Record for Archive {
 }
 
 impl Archive {
-    #[must_use]
     pub fn has(&self, project: ProjectId) -> bool {
         self.projects.binary_search(&project).is_ok()
     }
@@ -134,13 +133,11 @@ pub struct Batch {
 }
 
 impl Batch {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.contents == Contents::default()
     }
 
     /// `file` holds the encoded contents, unless the batch is empty.
-    #[must_use]
     pub fn command(self, file: Option<Blob>) -> Command {
         let owners = self.contents.events.iter().filter_map(|it| it.project);
         let projects: BTreeSet<_> = self.contents.usage.into_keys().chain(owners).collect();
@@ -176,7 +173,6 @@ pub fn events(state: &State) -> impl Iterator<Item = &Archive> {
     all.filter(|archive| archive.first_event.is_some())
 }
 
-#[must_use]
 pub fn plan(state: &State) -> Option<Batch> {
     let (contents, dropped) = match books::of(state).closing {
         Some(Closing::Archiving(first)) => {

@@ -36,7 +36,6 @@ pub enum Origin {
 }
 
 impl Origin {
-    #[must_use]
     pub fn digits(self) -> u64 {
         match self {
             Self::Instance(id) => id.0,
@@ -44,7 +43,6 @@ impl Origin {
         }
     }
 
-    #[must_use]
     pub fn kind(self) -> Kind {
         match self {
             Self::Instance(_) => Kind::Instance,
@@ -180,7 +178,6 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a B
 }
 
 /// The backups of one disk, oldest first.
-#[must_use]
 pub fn of_origin(state: &State, project: ProjectId, origin: Origin) -> Vec<&Backup> {
     let mut all: Vec<_> = of_project(state, project)
         .filter(|it| it.origin == origin)

@@ -65,7 +65,6 @@ impl Record for Books {
     }
 }
 
-#[must_use]
 pub fn of(state: &State) -> &Books {
     static DEFAULTS: Books = Books {
         seller: None,
@@ -90,13 +89,11 @@ pub(crate) fn update(state: &mut State, change: impl FnOnce(&mut Books)) {
 }
 
 /// Usage before this instant can no longer change.
-#[must_use]
 pub fn sealed_until(state: &State) -> TimestampMs {
     of(state).sealed.map_or(TimestampMs(0), UtcMonth::end)
 }
 
 /// The oldest month that is not sealed.
-#[must_use]
 pub fn first_open(state: &State) -> UtcMonth {
     let created = state.cluster.map_or(state.time, |it| it.created_at);
     let sealed = of(state).sealed;
@@ -104,7 +101,6 @@ pub fn first_open(state: &State) -> UtcMonth {
 }
 
 /// The oldest month for which the project is not invoiced.
-#[must_use]
 pub fn first_uninvoiced(state: &State, project: ProjectId) -> UtcMonth {
     match (of(state).sealed, of(state).closing) {
         (Some(sealed), Some(Closing::Invoicing(last))) if Some(project) > last => sealed,

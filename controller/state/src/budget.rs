@@ -31,7 +31,6 @@ pub enum Action {
 }
 
 impl Action {
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Warn => "warn",
@@ -60,7 +59,6 @@ pub struct Budget {
 }
 
 impl Budget {
-    #[must_use]
     pub fn amount(&self, threshold: Threshold) -> Nanos {
         scale(self.monthly, threshold.percent, 100)
     }
@@ -107,20 +105,17 @@ pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nano
 }
 
 /// The net charges of one month that is not invoiced.
-#[must_use]
 pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
     statement::net(&Ledger::live(state, project).items(month))
 }
 
 /// The net charges of all months that are not invoiced.
-#[must_use]
 pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
     let months = books::first_uninvoiced(state, project).through(UtcMonth::of(state.time));
     months.map(|month| spent(state, project, month)).sum()
 }
 
 /// The net usage that the credit still pays for. Negative if it is overdrawn.
-#[must_use]
 pub fn credit_left(state: &State, account: &Account) -> Nanos {
     let currency = &state.prices.currency;
     let covered = account.credit.covers(account.vat(state), currency);
@@ -128,7 +123,6 @@ pub fn credit_left(state: &State, account: &Account) -> Nanos {
 }
 
 /// The strongest action that applies now.
-#[must_use]
 pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
     let month = account.months.get(&UtcMonth::of(state.time));
@@ -189,7 +183,6 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
 }
 
 /// The commands that the leader must propose.
-#[must_use]
 pub fn plan(state: &State) -> Vec<Command> {
     let accounts = state.accounts.iter();
     let due = accounts.filter(|account| !newly_reached(state, account).is_empty());

@@ -14,7 +14,6 @@ use crate::{books, version};
 pub const GAP_MS_MAX: u64 = 24 * 3_600_000;
 
 /// The time before the earliest gap that is not confirmed.
-#[must_use]
 pub fn unconfirmed_since(state: &State) -> Option<TimestampMs> {
     books::of(state).unconfirmed_since
 }

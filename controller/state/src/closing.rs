@@ -58,7 +58,6 @@ fn unproven(state: &State, since: TimestampMs) -> impl Iterator<Item = &Node> {
 }
 
 /// The bill's lines before this instant are final.
-#[must_use]
 pub fn settled_until(state: &State) -> TimestampMs {
     let seen = unproven(state, state.time).map(|node| node.last_seen).min();
     let settled = TimestampMs(seen.unwrap_or(state.time).0.saturating_sub(GRACE_MS));
@@ -67,7 +66,6 @@ pub fn settled_until(state: &State) -> TimestampMs {
 
 /// Why the oldest open month does not close although its time has come. `leading_ms` is how long
 /// the leader has been in office.
-#[must_use]
 pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
     if invoice::numbering::is_awaited(state) {
         return Some(invoice::numbering::AWAITED.to_owned());
@@ -104,7 +102,6 @@ pub(crate) fn hold_past_months(state: &mut State) {
 }
 
 /// The next commands, to be proposed in order. Invoicing reads the whole ledger.
-#[must_use]
 pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
     if invoice::numbering::is_awaited(state) {
         return Vec::new();
@@ -127,7 +124,6 @@ pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
 }
 
 /// Every project's charges, from one pass over the ledger.
-#[must_use]
 pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Item>> {
     let new = |project| Meter::new(&state.prices, project, month, state.time);
     let mut meters = BTreeMap::new();

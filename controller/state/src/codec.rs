@@ -99,7 +99,6 @@ fn whole<'b, T: Decode<'b, ()>>(bytes: &'b [u8], what: &'static str) -> Result<T
     Ok(value)
 }
 
-#[must_use]
 pub fn encode_envelope(envelope: &Envelope) -> Vec<u8> {
     versioned(envelope)
 }
@@ -142,7 +141,6 @@ fn newer_command(body: &[u8]) -> Option<u64> {
 }
 
 /// Encodes an outcome for the controller that forwarded the command.
-#[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     versioned(outcome)
 }
@@ -151,7 +149,6 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, CodecError> {
     whole(unversioned(bytes)?, "outcome")
 }
 
-#[must_use]
 pub fn encode_archive(contents: &Contents) -> Vec<u8> {
     versioned(contents)
 }
@@ -213,7 +210,6 @@ impl Meta {
 
 /// Encodes the singletons. They are stored under [`META_KEY`], in the same batch as the
 /// changes that they belong to.
-#[must_use]
 pub fn encode_meta(state: &State) -> Vec<u8> {
     versioned(&Meta::of(state))
 }
@@ -221,7 +217,6 @@ pub fn encode_meta(state: &State) -> Vec<u8> {
 /// Encodes the whole state: first the singletons, then each table that has records,
 /// with its number. A table that only newer versions know is not in the snapshot as
 /// long as it is not used.
-#[must_use]
 pub fn encode_snapshot(state: &State) -> Vec<u8> {
     const WHY: &str = "encoding into memory has no way to fail";
     let mut bytes = vec![FORMAT];

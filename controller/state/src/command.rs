@@ -153,7 +153,6 @@ macro_rules! commands {
         pub const COMMAND_MAX: u64 = [$($number),*].len() as u64 - 1;
 
         impl Command {
-            #[must_use]
             pub fn number(&self) -> u64 {
                 match self {$(Self::$name { .. } => $number,)*}
             }

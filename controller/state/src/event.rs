@@ -59,7 +59,6 @@ pub struct Event {
 pub type Ring = (Option<ProjectId>, bool);
 
 impl Event {
-    #[must_use]
     pub fn ring(&self) -> Ring {
         let is_about_permissions = matches!(self.kind, Kind::AccessKey | Kind::Principal)
             || self.action.starts_with("join_token.");
@@ -69,7 +68,6 @@ impl Event {
 
 /// The log index from which the events of a project (`None`: of all owners) are complete; 0 if none
 /// was dropped.
-#[must_use]
 pub fn oldest(state: &State, of: Option<ProjectId>) -> u64 {
     let forgotten = state.events_forgotten.iter();
     let mine = forgotten.filter(|(owner, _)| of.is_none() || **owner == of);

@@ -62,7 +62,6 @@ fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = Gateway> 
 }
 
 /// The gateway that is attached to a network.
-#[must_use]
 pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
     let own = Gateway {
         id: GatewayId(network.id.0),
@@ -75,7 +74,6 @@ pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
 }
 
 /// In id order.
-#[must_use]
 pub fn of_project(state: &State, project: ProjectId) -> Vec<Gateway> {
     let attached = network::of_project(state, project).filter_map(|it| of_network(state, it));
     let detached = recorded(state, project).filter(|it| it.network.is_none());

@@ -30,7 +30,6 @@ pub struct Boot {
 
 impl Boot {
     /// `None` for the defaults, which need no cluster version.
-    #[must_use]
     pub fn unless_default(self) -> Option<Self> {
         (self != Self::default()).then_some(self)
     }
@@ -47,7 +46,6 @@ pub struct Change {
 }
 
 /// The oldest hardware that has these devices.
-#[must_use]
 pub fn oldest(devices: Devices) -> Hardware {
     let version = match devices.is_default() {
         true => VERSION_FIRST,
@@ -57,13 +55,11 @@ pub fn oldest(devices: Devices) -> Hardware {
 }
 
 /// Whether the host's agent is of 0.3.0 or later.
-#[must_use]
 pub fn has_current_agent(node: &Node) -> bool {
     node.facts.drivers.iter().any(|it| it == DRIVER)
 }
 
 /// Why a host cannot run this hardware; `None` if it can.
-#[must_use]
 pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
     let has = |driver| node.facts.drivers.iter().any(|it| it == driver);
     if hardware.version >= VERSION_DEVICES && !has(DRIVER) {
@@ -184,7 +180,6 @@ pub(crate) fn is_off(instance: &Instance) -> bool {
 
 /// What the root disk of an instance boots with, as far as the state knows. The host has newer
 /// variables if the VM has run on it.
-#[must_use]
 pub fn boot_of(state: &State, instance: &Instance) -> Boot {
     let root = volume::root_of(state, instance.id).and_then(|it| it.boot.as_ref());
     let known = root.or_else(|| state.images.get(&instance.image)?.spec.boot.as_ref());
@@ -197,7 +192,6 @@ pub fn boot_of(state: &State, instance: &Instance) -> Boot {
 }
 
 /// What a volume boots with, if its instance's image is `image`.
-#[must_use]
 pub fn boot_of_volume(volume: &volume::Volume, image: &Image) -> Boot {
     let known = volume.boot.as_ref().or(image.spec.boot.as_ref());
     known.cloned().unwrap_or_default()

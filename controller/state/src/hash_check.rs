@@ -91,7 +91,6 @@ pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Result<Outco
 
 /// The command that a leader proposes: its newest mark, once. The command's own entry
 /// causes no new mark until a thousand others have followed.
-#[must_use]
 pub fn due(state: &State) -> Option<Command> {
     let (index, hash) = state.marks.hashes.get_max()?;
     let (index, hash) = (*index, *hash);

@@ -185,7 +185,6 @@ impl crate::Resource for Image {
 }
 
 impl Image {
-    #[must_use]
     pub fn name(&self) -> &Name {
         &self.spec.name
     }
@@ -196,7 +195,6 @@ impl Image {
         disks.chain(boot)
     }
 
-    #[must_use]
     pub fn is_for_containers(&self) -> bool {
         matches!(
             self.spec.disk_format,
@@ -204,7 +202,6 @@ impl Image {
         )
     }
 
-    #[must_use]
     pub fn devices(&self) -> nube_types::hardware::Devices {
         self.spec
             .boot
@@ -219,20 +216,17 @@ impl Image {
     }
 
     /// An image for clones or a snapshot is not billed as an image.
-    #[must_use]
     pub fn is_billed(&self) -> bool {
         self.spec.clones_of.is_none() && !self.deleted
     }
 
     /// The billed size of its files.
-    #[must_use]
     pub fn stored(&self) -> Mib {
         let sizes = self.own_blobs().map(|blob| blob.size_bytes);
         Mib(sizes.fold(0, u64::saturating_add).div_ceil(1024 * 1024))
     }
 
     /// The smallest root disk that an instance of it can have.
-    #[must_use]
     pub fn disk_min(&self) -> Mib {
         let virtual_mib = self.spec.virtual_size_bytes.div_ceil(1024 * 1024);
         Mib(virtual_mib.max(self.spec.disk_min.0))

@@ -86,7 +86,6 @@ pub enum InstanceState {
 
 impl InstanceState {
     /// Whether the state waits for the agent, and so has a deadline.
-    #[must_use]
     pub fn is_transitional(self) -> bool {
         matches!(
             self,
@@ -94,7 +93,6 @@ impl InstanceState {
         )
     }
 
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -306,7 +304,6 @@ fn takes(instance: &Instance) -> Option<ProjectUse> {
 }
 
 impl Instance {
-    #[must_use]
     pub fn hardware(&self) -> Hardware {
         self.hardware.unwrap_or_default()
     }
@@ -317,13 +314,11 @@ impl Instance {
     }
 
     /// Whether its capacity and address are still reserved.
-    #[must_use]
     pub fn holds_place(&self) -> bool {
         self.state != InstanceState::Deleted || self.host_owes_cleanup
     }
 
     /// Whether its last billed run is open.
-    #[must_use]
     pub fn is_metered(&self, state: &State) -> bool {
         state
             .usage
@@ -331,13 +326,11 @@ impl Instance {
             .is_some_and(nube_billing::UsageInterval::is_open)
     }
 
-    #[must_use]
     pub fn is_paused(&self) -> bool {
         self.state == InstanceState::Running && self.stage == InstanceStage::Paused
     }
 }
 
-#[must_use]
 pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Instance> {
     let id = state.derived.names.get(&(project, Name::new(name).ok()?))?;
     state.instances.get(id)

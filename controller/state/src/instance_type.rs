@@ -51,7 +51,6 @@ impl Record for InstanceType {
 }
 
 /// What a new cluster offers.
-#[must_use]
 pub fn default_types() -> Vec<InstanceType> {
     let sizes = [
         ("micro", 1, 128, 1024),
@@ -72,7 +71,6 @@ pub fn default_types() -> Vec<InstanceType> {
     [family("n1", false), family("c1", true)].concat()
 }
 
-#[must_use]
 pub fn is_retired(state: &State, name: &str) -> bool {
     books::of(state).retired_types.contains(name)
 }
@@ -86,7 +84,6 @@ pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'
 }
 
 /// The smallest type of the right kind that meets the image's minimums and hints.
-#[must_use]
 pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceType> {
     let hints = image.spec.hints.unwrap_or_default();
     let order = |size: &&InstanceType| {
@@ -195,7 +192,6 @@ pub(crate) fn set_retired(
 }
 
 /// The name of the type that a name or an alias stands for.
-#[must_use]
 pub fn unalias(state: &State, name: String) -> String {
     books::of(state)
         .type_aliases

@@ -19,7 +19,6 @@ use crate::state::{Derived, State};
 use crate::{budget, codec, invoice, label, ledger, overlay, reference, session};
 
 /// Every broken invariant as a sentence that starts with its number.
-#[must_use]
 pub fn broken(state: &State) -> Vec<String> {
     let mut found = broken_in_place(state);
     reads_back(state, &mut found);
@@ -28,7 +27,6 @@ pub fn broken(state: &State) -> Vec<String> {
 
 /// Like [`broken`], but without the snapshot round trip, which takes most of the time. A simulator
 /// can run that less often, because it would find the same problems later.
-#[must_use]
 pub fn broken_in_place(state: &State) -> Vec<String> {
     let mut found = Vec::new();
     capacity(state, &mut found);

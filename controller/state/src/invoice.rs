@@ -46,7 +46,6 @@ impl Record for Invoice {
 }
 
 /// BLAKE3 of the document's CBOR encoding, which includes the previous hash.
-#[must_use]
 pub fn hash(document: &Document) -> [u8; 32] {
     let bytes = minicbor::to_vec(document).expect("encoding into memory has no way to fail");
     blake3::hash(&bytes).into()
@@ -122,7 +121,6 @@ fn without(credit: Credit, used: Credit) -> Credit {
 }
 
 /// The invoice of an open month as it stands; `None` for other months.
-#[must_use]
 pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Document> {
     if month > UtcMonth::of(state.time) {
         return None;

@@ -18,7 +18,6 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::None => "none",

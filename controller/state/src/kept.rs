@@ -129,7 +129,6 @@ pub(crate) fn index_image(state: &mut State, image: &Image, is_present: bool) {
 }
 
 /// The project's kept files and their sizes.
-#[must_use]
 pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let index = &state.derived.files;
     let is_snapshot = |it: &&Image| snapshot::of_image(state, it.id).is_some();
@@ -160,7 +159,6 @@ pub(crate) fn mib(state: &State, project: ProjectId) -> u64 {
 }
 
 /// The same as of the last entry.
-#[must_use]
 pub fn metered_mib(state: &State, project: ProjectId) -> u64 {
     let open = usage::newest(state, Subject::Kept(project)).filter(|it| it.is_open());
     open.map_or(0, |run| run.size)

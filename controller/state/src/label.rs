@@ -157,7 +157,6 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
 }
 
 /// Empty if there is no such resource.
-#[must_use]
 pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
     static NONE: Labels = Labels::new();
     let labels = match kind {
@@ -168,7 +167,6 @@ pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
 }
 
 /// Whether the resource has every label of `selector`.
-#[must_use]
 pub fn selects(state: &State, kind: Kind, id: u64, selector: &Labels) -> bool {
     selector.is_empty() || label::matches(of(state, kind, id), selector)
 }

@@ -204,7 +204,6 @@ pub struct Ledger<'a> {
 
 impl<'a> Ledger<'a> {
     /// Complete for the months that are not invoiced.
-    #[must_use]
     pub fn live(state: &'a State, project: ProjectId) -> Self {
         Self {
             state,
@@ -214,7 +213,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// Ordered by subject and run.
-    #[must_use]
     pub fn intervals(self) -> Vec<&'a UsageInterval> {
         let live = subjects(self.state, self.project).flat_map(|it| runs(self.state, it));
         let archived = self.archived.iter().flat_map(|rows| &rows.intervals);
@@ -245,7 +243,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The subject's name and labels, if they are known.
-    #[must_use]
     pub fn describe(self, subject: Subject) -> Option<(&'a Name, &'a Labels)> {
         let key = described_as(subject);
         let archived = |rows: &&'a Rows| {
@@ -262,7 +259,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The bill's lines, in no particular order.
-    #[must_use]
     pub fn lines(
         self,
         is_wanted: impl Fn(Subject) -> bool,
@@ -279,7 +275,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The month's charges so far.
-    #[must_use]
     pub fn items(self, month: UtcMonth) -> Vec<Item> {
         let (state, project) = (self.state, self.project);
         if month < books::first_uninvoiced(state, project) {
@@ -294,7 +289,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The same from every row, without the running totals.
-    #[must_use]
     pub fn recount(self, month: UtcMonth) -> Vec<Item> {
         let meter = self.meter(&self.state.prices, month, self.state.time, None);
         if month >= books::first_uninvoiced(self.state, self.project) {
@@ -313,7 +307,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The current month's charges if today's resources stay and traffic keeps its average.
-    #[must_use]
     pub fn forecast(self) -> Nanos {
         let (state, month) = (self.state, UtcMonth::of(self.state.time));
         let mut meter = totals::meter(state, self.project, month, month.end());
@@ -324,7 +317,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// The bytes to expect in this time, at the average of the current month.
-    #[must_use]
     pub fn expected_traffic(self, ms: u64) -> u64 {
         const DAY_MS: u64 = 86_400_000;
         let month = UtcMonth::of(self.state.time);
@@ -336,7 +328,6 @@ impl<'a> Ledger<'a> {
     }
 
     /// What the whole current month would cost under the newest version of `book` alone.
-    #[must_use]
     pub fn repriced(self, book: &PriceBook) -> Nanos {
         let month = UtcMonth::of(self.state.time);
         let Some(mut version) = book.versions.last().cloned() else {

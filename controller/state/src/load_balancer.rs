@@ -164,7 +164,6 @@ fn target_instances<'a>(
 }
 
 /// Its targets in address order.
-#[must_use]
 pub fn targets(state: &State, balancer: &LoadBalancer) -> Vec<TargetView> {
     target_instances(state, balancer)
         .map(|instance| target(state, balancer, instance))
@@ -200,7 +199,6 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
 
 /// The host that announces the elastic address: the reachable host with the lowest id among those
 /// with a healthy target, or else among those with any target.
-#[must_use]
 pub fn announcer(state: &State, balancer: &LoadBalancer) -> Option<NodeId> {
     let (mut healthy, mut any) = (None::<NodeId>, None::<NodeId>);
     let lower = |best: Option<NodeId>, node| Some(best.map_or(node, |best| best.min(node)));

@@ -44,7 +44,6 @@ impl Record for Member {
 }
 
 impl Member {
-    #[must_use]
     pub fn for_agents(&self) -> &str {
         self.agent_address.as_deref().unwrap_or(&self.address)
     }
@@ -89,7 +88,6 @@ pub fn present(state: &State) -> impl Iterator<Item = &Member> {
 
 /// Whether the member was removed. False for an id that this replica does not know yet, because it
 /// may be lagging.
-#[must_use]
 pub fn is_removed(state: &State, id: u64) -> bool {
     match state.members.get(&id) {
         Some(member) => member.removed_at.is_some(),

@@ -103,17 +103,14 @@ impl crate::Resource for Network {
 }
 
 impl Network {
-    #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_ref().map_or(DEFAULT, Name::as_str)
     }
 
-    #[must_use]
     pub fn range(&self) -> Ipv4Prefix {
         Ipv4Prefix::around(Ipv4Addr::from(self.base), self.prefix_length)
     }
 
-    #[must_use]
     pub fn is_default(&self) -> bool {
         self.name.is_none()
     }
@@ -169,12 +166,10 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Ne
 }
 
 /// The network for launches that specify none.
-#[must_use]
 pub fn default_of(state: &State, project: ProjectId) -> Option<&Network> {
     of_project(state, project).find(|network| network.is_default())
 }
 
-#[must_use]
 pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Network> {
     of_project(state, project).find(|network| network.name() == name)
 }
@@ -209,7 +204,6 @@ pub(crate) fn load_balancers(
     ids.map(|(_, id)| *id)
 }
 
-#[must_use]
 pub fn port_count(state: &State, id: NetworkId) -> u32 {
     let ports = state.derived.network.ports.get(&id);
     ports.copied().unwrap_or_default()
@@ -344,7 +338,6 @@ pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
 }
 
 /// A locally administered MAC from a number that is never used twice.
-#[must_use]
 pub fn mac(number: u64) -> [u8; 6] {
     let bytes = number.to_be_bytes();
     [0x02, bytes[3], bytes[4], bytes[5], bytes[6], bytes[7]]

@@ -231,7 +231,6 @@ impl Node {
     }
 
     /// The agent's labels, overridden by the operators'.
-    #[must_use]
     pub fn labels(&self) -> Labels {
         let mut labels = self.facts.labels.clone();
         labels.extend(self.operator_labels.clone().unwrap_or_default());
@@ -239,7 +238,6 @@ impl Node {
     }
 
     /// More is reserved than the host offers.
-    #[must_use]
     pub fn exceeded_by(&self, used: &NodeUse) -> bool {
         u64::from(used.vcpus) > self.vcpus_promised_max()
             || used.memory > self.facts.memory
@@ -267,7 +265,6 @@ impl Node {
     }
 
     /// Why these sizes do not fit on top of what is used; `None` when they do.
-    #[must_use]
     pub fn misfit(&self, used: &NodeUse, vcpus: u32, memory: Mib, disk: Mib) -> Option<String> {
         let lack = |what: &str, want: u64, used: u64, total: u64| {
             let free = total.saturating_sub(used);

@@ -124,12 +124,10 @@ impl Operation {
         }
     }
 
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.status == Status::Running
     }
 
-    #[must_use]
     pub fn instance(&self) -> Option<InstanceId> {
         match self.subject {
             Origin::Instance(id) => Some(id),
@@ -137,7 +135,6 @@ impl Operation {
         }
     }
 
-    #[must_use]
     pub fn as_move(&self) -> Option<&Move> {
         match &self.work {
             Work::Move(it) => Some(it),
@@ -145,7 +142,6 @@ impl Operation {
         }
     }
 
-    #[must_use]
     pub fn as_backup(&self) -> Option<&BackupJob> {
         match &self.work {
             Work::Backup(it) => Some(it),

@@ -29,20 +29,17 @@ pub struct RevokeOperatorCertificates {
 }
 
 /// The number of a certificate issued at this second.
-#[must_use]
 pub fn number(unix_seconds: u64, random: u32) -> u64 {
     unix_seconds.saturating_mul(SECOND) | u64::from(random)
 }
 
 /// The number of a certificate issued on this state. It is valid there, and any later
 /// revocation covers it, so renewing cannot outrun one.
-#[must_use]
 pub fn next_number(state: &State, random: u32) -> u64 {
     let below = revoked(state).map_or(0, |revoked| revoked.below);
     number(state.time.seconds().max(below / SECOND), random)
 }
 
-#[must_use]
 pub fn is_valid(state: &State, number: u64) -> bool {
     revoked(state).is_none_or(|revoked| number >= revoked.below || revoked.except == Some(number))
 }

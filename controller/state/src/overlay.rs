@@ -28,7 +28,6 @@ pub(crate) fn claims(facts: &NodeFacts) -> impl Iterator<Item = Claim> {
 }
 
 /// Another host that already has some of what this one claims.
-#[must_use]
 pub fn holder<'a>(state: &'a State, facts: &NodeFacts) -> Option<&'a Node> {
     let held = claims(facts).filter_map(|claim| state.derived.overlay.get(&claim));
     let mut others = held.filter(|holder| **holder != facts.id);

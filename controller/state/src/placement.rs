@@ -31,7 +31,6 @@ pub struct HostNeeds {
 }
 
 impl HostNeeds {
-    #[must_use]
     pub fn requires_kvm(&self) -> bool {
         self.accelerator == Some(Accelerator::Kvm) || self.isolation > Some(Isolation::None)
     }

@@ -49,7 +49,6 @@ pub fn billable(state: &State) -> impl Iterator<Item = &str> {
 }
 
 /// The version in force, followed by the scheduled ones.
-#[must_use]
 pub fn current_and_scheduled(state: &State) -> &[PriceVersion] {
     &state.prices.versions[started(state).saturating_sub(1)..]
 }

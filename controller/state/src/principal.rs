@@ -39,7 +39,6 @@ pub enum AccessRole {
 }
 
 impl AccessRole {
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -50,7 +49,6 @@ impl AccessRole {
     }
 
     /// Whether the role exists in this scope (`None`: the cluster).
-    #[must_use]
     pub fn is_legal(self, project: Option<ProjectId>) -> bool {
         match self {
             Self::Viewer | Self::Member => project.is_some(),
@@ -111,14 +109,12 @@ impl crate::Resource for Principal {
 
 impl Principal {
     /// The role bound to exactly this scope.
-    #[must_use]
     pub fn role_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
         let bound = self.roles.iter().find(|b| b.project == project);
         bound.map(|binding| binding.role)
     }
 
     /// The effective role in a scope: a cluster admin is an admin everywhere.
-    #[must_use]
     pub fn permissions_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
         match self.role_at(None) {
             Some(AccessRole::Admin) => Some(AccessRole::Admin),
@@ -127,7 +123,6 @@ impl Principal {
     }
 }
 
-#[must_use]
 pub fn by_name<'a>(state: &'a State, name: &str) -> Option<&'a Principal> {
     state.principals.iter().find(|p| p.name.as_str() == name)
 }

@@ -70,7 +70,6 @@ impl Quota {
     };
 
     /// Defaults to five, as in EC2, or to no limit if instances are unlimited.
-    #[must_use]
     pub fn addresses_max(&self) -> u64 {
         let unlimited = self.instances == u64::MAX;
         self.addresses
@@ -78,7 +77,6 @@ impl Quota {
     }
 
     /// Defaults to 20 GiB, or to no limit if instances are unlimited.
-    #[must_use]
     pub fn image_mib_max(&self) -> u64 {
         let unlimited = self.instances == u64::MAX;
         let default = if unlimited { u64::MAX } else { 20 * 1024 };
@@ -113,7 +111,6 @@ pub struct Project {
 
 impl Project {
     /// The stricter of both minimums.
-    #[must_use]
     pub fn isolation(&self) -> Isolation {
         let stricter = self.isolation_min.max(self.isolation_min_binding);
         stricter.unwrap_or(Isolation::None)
@@ -201,14 +198,12 @@ pub struct QuotaRow {
 }
 
 impl QuotaRow {
-    #[must_use]
     pub fn fits(&self) -> bool {
         self.used.saturating_add(self.asked) <= self.limit
     }
 }
 
 /// The quota rows for `count` more instances of a size.
-#[must_use]
 pub fn quota_rows(
     state: &State,
     project: ProjectId,
@@ -246,7 +241,6 @@ pub(crate) fn check(rows: &[QuotaRow]) -> Result<(), Refusal> {
     }
 }
 
-#[must_use]
 pub fn exceeded(row: &QuotaRow) -> Refusal {
     Refusal::QuotaExceeded {
         resource: row.resource.to_owned(),
@@ -288,7 +282,6 @@ pub(crate) fn find(state: &State, project: ProjectId) -> Result<&Project, Refusa
     resource::get(state, &project)
 }
 
-#[must_use]
 pub fn by_name<'a>(state: &'a State, name: &Name) -> Option<&'a Project> {
     state.projects.get(state.derived.project_names.get(name)?)
 }

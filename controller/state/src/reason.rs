@@ -26,7 +26,6 @@ macro_rules! reasons {
 
         impl<'a> Reason<'a> {
             /// The first template that matches.
-            #[must_use]
             pub fn parse(text: &'a str) -> Self {
                 $(if let Some(&[$($($field),+)?]) = fields($template, text).as_deref() {
                     return Self::$name $({ $($field),+ })?;
@@ -68,7 +67,6 @@ reasons! {
 
 impl Reason<'_> {
     /// The text of an event for a caller who may not see the names of hosts.
-    #[must_use]
     pub fn without_hosts(self) -> String {
         match self {
             Self::Placed { .. } => Self::Placed { host: "a host" },

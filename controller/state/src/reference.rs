@@ -32,7 +32,6 @@ pub enum OnDelete {
 
 impl OnDelete {
     /// A reference to this resource.
-    #[must_use]
     pub fn of(self, kind: Kind, digits: u64) -> Reference {
         Reference {
             target: (kind, digits),

@@ -32,7 +32,6 @@ impl Record for RememberedRequest {
 }
 
 /// The first outcome of a repeated request, or the refusal of a reused id.
-#[must_use]
 pub fn recall(state: &State, request: &Request) -> Option<Outcome> {
     let known = state.requests.get(&(request.project, request.id))?;
     Some(if known.request.parameters == request.parameters {

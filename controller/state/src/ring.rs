@@ -45,7 +45,6 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
     }
 
     /// The oldest entry of the owner with the greatest weight.
-    #[must_use]
     pub fn next_out(&self) -> Option<(&O, &K, &V)> {
         let (_, owner) = self.by_weight.get_max()?;
         let (key, (value, _)) = self.rings.get(owner)?.items.get_min()?;
@@ -72,7 +71,6 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
     }
 
     /// The total weight of all owners.
-    #[must_use]
     pub fn weight(&self) -> usize {
         self.weight
     }

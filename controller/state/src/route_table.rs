@@ -83,13 +83,11 @@ impl Watchable for RouteTable {
 }
 
 impl RouteTable {
-    #[must_use]
     pub fn is_main(&self) -> bool {
         self.id.0 == self.network.0
     }
 
     /// The default route's gateway, and whether it is attached to the network.
-    #[must_use]
     pub fn target(&self, state: &State) -> Option<(GatewayId, bool)> {
         let network = state.networks.get(&self.network)?;
         let attached = gateway::of_network(state, network).map(|it| it.id);
@@ -100,7 +98,6 @@ impl RouteTable {
         }
     }
 
-    #[must_use]
     pub fn has_internet(&self, state: &State) -> bool {
         self.target(state).is_some_and(|(_, attached)| attached)
     }
@@ -137,7 +134,6 @@ pub(crate) fn further<'a>(
 }
 
 /// In id order.
-#[must_use]
 pub fn of_project(state: &State, project: ProjectId) -> Vec<RouteTable> {
     let mains = network::of_project(state, project).map(|it| main(state, it));
     let others = recorded(state, project).filter(|it| !it.is_main()).cloned();
@@ -147,7 +143,6 @@ pub fn of_project(state: &State, project: ProjectId) -> Vec<RouteTable> {
 }
 
 /// The table that applies to a subnet.
-#[must_use]
 pub fn of_subnet(state: &State, network: &Network, subnet: SubnetId) -> RouteTable {
     let own = further(state, network).find(|it| it.subnets.contains(&subnet));
     own.cloned().unwrap_or_else(|| main(state, network))

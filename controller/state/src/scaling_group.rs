@@ -58,7 +58,6 @@ pub struct Template {
 impl Template {
     /// Of the parts whose change replaces members. After a rollback, members that were not replaced
     /// are current again.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.image.0.to_be_bytes());
@@ -221,7 +220,6 @@ fn references(it: &ScalingGroup) -> Vec<Reference> {
 
 impl ScalingGroup {
     /// It has the desired number of members, all healthy and current.
-    #[must_use]
     pub fn is_steady(&self) -> bool {
         let healthy = self.desired;
         self.counts
@@ -289,7 +287,6 @@ pub fn members(state: &State, group: ScalingGroupId) -> impl Iterator<Item = &Gr
     all.take_while(move |member| member.group == group)
 }
 
-#[must_use]
 pub fn count(state: &State, group: &ScalingGroup) -> Counts {
     let (mut counts, current) = (Counts::default(), group.template.digest());
     for member in members(state, group.id) {

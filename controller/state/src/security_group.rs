@@ -114,7 +114,6 @@ impl SecurityRule {
     }
 
     /// For example `tcp`, `50` or `icmp/3/4`.
-    #[must_use]
     pub fn protocol_text(&self) -> String {
         match (self.only, self.protocol) {
             (Some(Only::Number(number)), _) => number.to_string(),
@@ -168,7 +167,6 @@ fn references(it: &SecurityGroup) -> Vec<Reference> {
 }
 
 impl SecurityGroup {
-    #[must_use]
     pub fn is_network_default(&self) -> bool {
         self.network == Some(NetworkId(self.id.0))
     }
@@ -179,7 +177,6 @@ fn takes(group: &SecurityGroup) -> Option<ProjectUse> {
     (group.id != default_id(group.project)).then(ProjectUse::default)
 }
 
-#[must_use]
 pub fn default_id(project: ProjectId) -> SecurityGroupId {
     SecurityGroupId(project.0)
 }
@@ -239,7 +236,6 @@ fn built_in(project: ProjectId, id: SecurityGroupId, created_at: TimestampMs) ->
 }
 
 /// Another project's group is not found.
-#[must_use]
 pub fn find(state: &State, project: ProjectId, id: SecurityGroupId) -> Option<SecurityGroup> {
     if let Some(group) = state.security_groups.get(&id) {
         return (group.project == project).then(|| group.clone());
@@ -249,7 +245,6 @@ pub fn find(state: &State, project: ProjectId, id: SecurityGroupId) -> Option<Se
 }
 
 /// A project's groups: the default one, then the others in id order.
-#[must_use]
 pub fn of_project(state: &State, project: ProjectId) -> Vec<SecurityGroup> {
     let default = default_id(project);
     let all = (project, SecurityGroupId(0))..=(project, SecurityGroupId(u64::MAX));
@@ -278,7 +273,6 @@ pub(crate) fn with_rule(
 }
 
 /// The groups of an instance's port.
-#[must_use]
 pub fn of_instance(state: &State, instance: &Instance) -> Vec<SecurityGroup> {
     ids_of(instance)
         .filter_map(|id| find(state, instance.project, id))
@@ -286,7 +280,6 @@ pub fn of_instance(state: &State, instance: &Instance) -> Vec<SecurityGroup> {
 }
 
 /// The number of instance ports that have this group.
-#[must_use]
 pub fn instance_count(state: &State, id: SecurityGroupId) -> u64 {
     let all = (id, NetworkId(0))..=(id, NetworkId(u64::MAX));
     let ports = state.derived.network.group_ports.range(all);

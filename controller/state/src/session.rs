@@ -50,7 +50,6 @@ impl Record for EndedSessions {
 
 impl Session {
     /// A session of `key` that starts now.
-    #[must_use]
     pub fn new(state: &State, key: &AccessKey, id: u64) -> Self {
         let end = TimestampMs(state.time.0.saturating_add(TTL_MS));
         Self {
@@ -61,7 +60,6 @@ impl Session {
     }
 
     /// Whether it has neither expired nor been ended. The key itself is checked separately.
-    #[must_use]
     pub fn is_open(&self, state: &State, key: AccessKeyId) -> bool {
         let covers = |ended: &EndedSessions| {
             ended.sessions.contains(self) || ended.up_to.is_some_and(|it| self.issued <= it.issued)

@@ -49,7 +49,6 @@ fn references(it: &Snapshot) -> Vec<Reference> {
 
 impl Snapshot {
     /// The image that holds its file.
-    #[must_use]
     pub fn image(&self) -> ImageId {
         ImageId(self.id.0)
     }
@@ -74,7 +73,6 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Sn
 }
 
 /// The snapshot whose file an image holds.
-#[must_use]
 pub fn of_image(state: &State, image: ImageId) -> Option<&Snapshot> {
     state.snapshots.get(&SnapshotId(image.0))
 }

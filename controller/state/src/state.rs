@@ -180,7 +180,6 @@ impl Derived {
     }
 
     /// From the tables alone, as after a restart.
-    #[must_use]
     pub fn rebuild(state: &State) -> Self {
         let mut derived = Self::default();
         for instance in state.instances.iter() {
@@ -234,7 +233,6 @@ impl Derived {
 }
 
 impl State {
-    #[must_use]
     pub fn node_use(&self, node: NodeId) -> NodeUse {
         self.derived
             .node_use
@@ -244,7 +242,6 @@ impl State {
     }
 
     /// A project's quota usage.
-    #[must_use]
     pub fn project_use(&self, project: ProjectId) -> ProjectUse {
         let taken = self.tables().map(|(_, table)| table.taken(project).used);
         taken.fold(ProjectUse::default(), ProjectUse::plus)

@@ -82,13 +82,11 @@ pub struct SubnetView {
     pub public_addresses: bool,
 }
 
-#[must_use]
 pub fn first_id(network: NetworkId) -> SubnetId {
     SubnetId(network.0)
 }
 
 /// A network's subnets in order of creation.
-#[must_use]
 pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
     let Some(network) = state.networks.get(&network) else {
         return Vec::new();
@@ -100,7 +98,6 @@ pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
 }
 
 impl Subnet {
-    #[must_use]
     pub fn view(&self, state: &State) -> SubnetView {
         let held = holders(state, self.network, self.range).count();
         let held = u32::try_from(held).unwrap_or(u32::MAX);
@@ -119,7 +116,6 @@ impl Subnet {
 }
 
 /// Every host responds on this address of a range.
-#[must_use]
 pub fn gateway(range: Ipv4Prefix) -> Ipv4Addr {
     Ipv4Addr::from_bits(range.address().to_bits().saturating_add(1))
 }
@@ -141,7 +137,6 @@ fn first(network: &Network) -> Option<Subnet> {
 }
 
 /// The subnet that an address of a network lies in.
-#[must_use]
 pub fn around(state: &State, network: &Network, address: u32) -> Option<Subnet> {
     let has = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
     let later = || further(state, network.id).find(|it| has(it)).cloned();

@@ -88,7 +88,6 @@ impl<R: Record> Default for Table<R> {
 }
 
 impl<R: Record> Table<R> {
-    #[must_use]
     pub fn get(&self, key: &R::Key) -> Option<&R> {
         self.records.get(key).map(Arc::as_ref)
     }
@@ -157,7 +156,6 @@ impl<R: Record> Table<R> {
     }
 
     /// The last record whose key is at most `key`.
-    #[must_use]
     pub fn last_up_to(&self, key: R::Key) -> Option<&R> {
         let last = self.records.get_prev(&key);
         last.map(|(_, record)| record.as_ref())
@@ -170,22 +168,18 @@ impl<R: Record> Table<R> {
             .map(|(key, record)| (store_key::<R>(key), encode(record.as_ref())))
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    #[must_use]
     pub fn digest(&self) -> [u64; 4] {
         self.digest
     }
 
-    #[must_use]
     pub fn taken(&self, project: ProjectId) -> Taken {
         self.taken.get(&project).copied().unwrap_or_default()
     }

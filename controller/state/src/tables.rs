@@ -66,7 +66,6 @@ macro_rules! kinds {
 
         impl Kind {
             /// As it is stored.
-            #[must_use]
             pub fn number(self) -> u32 {
                 match self {
                     $(Self::$kind => $number,)*
@@ -74,7 +73,6 @@ macro_rules! kinds {
             }
 
             /// Its name in the API.
-            #[must_use]
             pub fn word(self) -> &'static str {
                 match self {
                     $(Self::$kind => $word,)*

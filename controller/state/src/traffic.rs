@@ -85,13 +85,11 @@ impl Record for TrafficUsage {
 }
 
 impl TrafficUsage {
-    #[must_use]
     pub fn month(&self) -> UtcMonth {
         UtcMonth::of(UtcDay(self.day.into()).start())
     }
 
     /// The form that rating reads.
-    #[must_use]
     pub fn row(&self) -> TrafficRow {
         TrafficRow {
             instance: self.instance,

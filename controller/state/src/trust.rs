@@ -101,14 +101,12 @@ pub struct RemoveNode {
 
 /// The number of an installation, from the hash of the key that it joined with. It is in the
 /// installation's certificate and in all renewals.
-#[must_use]
 pub fn installation(public_key_hash: &[u8; 32]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *public_key_hash;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
 /// Whether this installation currently represents the host.
-#[must_use]
 pub fn is_current(state: &State, node: NodeId, installation: u64) -> bool {
     let Some(node) = state.nodes.get(&node) else {
         // The id belongs to one new host, which has not registered yet.
@@ -119,7 +117,6 @@ pub fn is_current(state: &State, node: NodeId, installation: u64) -> bool {
 }
 
 /// The facts of a handshake, without conflicting overlay claims and limited by the ceiling.
-#[must_use]
 pub fn believed(state: &State, node: Option<&Node>, facts: NodeFacts) -> NodeFacts {
     let facts = match overlay::holder(state, &facts) {
         Some(_) => overlay::without(facts),

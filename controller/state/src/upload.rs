@@ -47,7 +47,6 @@ fn waiting(project: &Project, now: TimestampMs) -> impl Iterator<Item = &Upload>
 }
 
 /// Total bytes of a project's image files, kept files and pending uploads, each file counted once.
-#[must_use]
 pub fn bytes(state: &State, project: &Project) -> u64 {
     let images = image::of_project(state, project.id).flat_map(image::Image::blobs);
     let files = images.chain(waiting(project, state.time).map(|upload| &upload.file));
@@ -61,7 +60,6 @@ pub fn bytes(state: &State, project: &Project) -> u64 {
 }
 
 /// The file, if this project uploaded it. Knowing a digest alone gives no access.
-#[must_use]
 pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blob> {
     let known = state.projects.get(&project)?;
     let uploads = waiting(known, state.time).filter(|upload| upload.stored);
@@ -77,7 +75,6 @@ fn of_disks(state: &State) -> impl Iterator<Item = &Blob> {
 }
 
 /// Digests of all referenced or announced files. All other files may be deleted.
-#[must_use]
 pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let images = state.images.iter().flat_map(image::Image::blobs);
     let projects = state.projects.iter();
@@ -92,7 +89,6 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
 }
 
 /// The files of images, backups, finished uploads and archives. Every controller keeps each.
-#[must_use]
 pub fn stored(state: &State) -> Vec<Blob> {
     let images = state.images.iter().flat_map(image::Image::blobs);
     let projects = state.projects.iter();

@@ -61,7 +61,6 @@ pub fn put(state: &mut State, run: UsageInterval) {
 }
 
 /// The last run of a subject, open or not.
-#[must_use]
 pub fn newest(state: &State, subject: Subject) -> Option<&UsageInterval> {
     let last = state.usage.last_up_to((subject, u32::MAX));
     last.filter(|run| run.subject == subject)

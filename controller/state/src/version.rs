@@ -44,7 +44,6 @@ pub struct RaiseClusterVersion {
     pub version: u32,
 }
 
-#[must_use]
 pub fn of(state: &State) -> u32 {
     state
         .cluster
@@ -53,7 +52,6 @@ pub fn of(state: &State) -> u32 {
 }
 
 /// The lowest version in which a command may enter the log.
-#[must_use]
 pub fn needed(command: &Command) -> u32 {
     match command {
         Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => 2,

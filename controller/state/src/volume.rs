@@ -42,7 +42,6 @@ pub enum Backend {
 
 impl Backend {
     /// The driver that a host must report.
-    #[must_use]
     pub fn driver(self) -> &'static str {
         match self {
             Self::Local => "volume-local",
@@ -50,7 +49,6 @@ impl Backend {
         }
     }
 
-    #[must_use]
     pub fn is_on(self, node: &Node) -> bool {
         node.facts.drivers.iter().any(|it| it == self.driver())
     }
@@ -202,7 +200,6 @@ fn takes(volume: &Volume) -> Option<ProjectUse> {
 
 impl Volume {
     /// The space that it takes on its host.
-    #[must_use]
     pub fn local_size(&self) -> Mib {
         match self.backend {
             Backend::Local => self.size,
@@ -210,7 +207,6 @@ impl Volume {
         }
     }
 
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_moving = self.phase().is_some_and(|it| it != Phase::Attached);
         !is_moving && (self.node.is_none() || self.applied_generation == self.generation)
@@ -229,18 +225,15 @@ impl Volume {
         }
     }
 
-    #[must_use]
     pub fn phase(&self) -> Option<Phase> {
         self.attachment.as_ref().map(|it| it.phase)
     }
 
-    #[must_use]
     pub fn is_root(&self) -> bool {
         self.attachment.as_ref().is_some_and(|it| it.slot.is_none())
     }
 
     /// The attachment that its host must make. A volume on its way to the instance has none yet.
-    #[must_use]
     pub fn user(&self, state: &State) -> Option<&Attachment> {
         let attachment = self.attachment.as_ref()?;
         let instance = state.instances.get(&attachment.instance)?;
@@ -371,7 +364,6 @@ pub fn remnants_on(state: &State, node: NodeId) -> impl Iterator<Item = &Remnant
     all.take_while(move |it| it.node == node)
 }
 
-#[must_use]
 pub fn root_of(state: &State, instance: InstanceId) -> Option<&Volume> {
     of_instance(state, instance).find(|it| it.is_root())
 }

@@ -98,14 +98,12 @@ pub(crate) use watched;
 pub use crate::tables::Watched;
 
 /// The project whose watch history the change belongs to. `None` when an old event is dropped.
-#[must_use]
 pub fn owner(change: &Change) -> Option<ProjectId> {
     let makes_room = change.value.is_none() && change.key.first() == Some(&Event::TABLE);
     change.owner.filter(|_| !makes_room)
 }
 
 /// The new or removed record of a watchable change, and whether it was removed.
-#[must_use]
 pub fn read(change: &Change) -> Option<(Watched, bool)> {
     let removed = change.value.is_none();
     let bytes = change.value.as_ref().or(change.removed.as_ref())?;

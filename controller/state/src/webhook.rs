@@ -117,7 +117,6 @@ pub fn pending(state: &State, webhook: WebhookKey) -> impl Iterator<Item = &Deli
 }
 
 /// One message that is due for each webhook that has any, the longest overdue first.
-#[must_use]
 pub fn due(state: &State) -> Vec<&Delivery> {
     let next_webhook = |delivery: &&Delivery| {
         let last = (ProjectId(u64::MAX), (u64::MAX, u32::MAX));

@@ -55,7 +55,6 @@ pub struct Changes<'a> {
 impl<'a> Changes<'a> {
     /// Starts after the revision in the request. With revision 0 it starts with a
     /// listing.
-    #[must_use]
     pub fn new(client: &'a Client, request: WatchRequest) -> Self {
         Self {
             client,
@@ -70,7 +69,6 @@ impl<'a> Changes<'a> {
     }
 
     /// The last revision that was received completely.
-    #[must_use]
     pub fn revision(&self) -> u64 {
         self.request.after_revision
     }

@@ -28,7 +28,6 @@ pub enum Exit {
 }
 
 impl Exit {
-    #[must_use]
     pub fn code(self) -> u8 {
         self as u8
     }
@@ -98,21 +97,18 @@ impl Error {
     }
 
     /// Adds the next step.
-    #[must_use]
     pub fn hint(mut self, hint: impl Display) -> Self {
         self.hint = Some(hint.to_string());
         self
     }
 
     /// Adds one indented line below the message.
-    #[must_use]
     pub fn detail(mut self, line: impl Display) -> Self {
         self.details.push(line.to_string());
         self
     }
 
     /// Converts a controller's error. `what` names the action, such as `launch`.
-    #[must_use]
     pub fn from_status(what: &str, status: &Status) -> Self {
         let exit = exit_of(status.code());
         let message = match status.message() {
@@ -163,33 +159,28 @@ impl Error {
         }
     }
 
-    #[must_use]
     pub fn exit(&self) -> Exit {
         self.exit
     }
 
     /// The controller's reason code, such as `COMPACTED`; empty if there is none.
-    #[must_use]
     pub fn reason(&self) -> &str {
         self.refusal.as_ref().map_or("", |refusal| &refusal.reason)
     }
 
     /// Whether the controller does not accept the credentials at all.
-    #[must_use]
     pub fn is_unauthenticated(&self) -> bool {
         let refusal = self.refusal.as_ref();
         refusal.is_some_and(|it| it.code == Code::Unauthenticated)
     }
 
     /// Whether the controller is older than the call.
-    #[must_use]
     pub fn is_unimplemented(&self) -> bool {
         let refusal = self.refusal.as_ref();
         refusal.is_some_and(|it| it.code == Code::Unimplemented)
     }
 
     /// The request's invalid field; empty if there is none.
-    #[must_use]
     pub fn field(&self) -> &str {
         self.refusal.as_ref().map_or("", |refusal| &refusal.field)
     }
@@ -200,20 +191,17 @@ impl Error {
         self.message.trim_end().lines().chain(details)
     }
 
-    #[must_use]
     pub fn next_step(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
     /// The resource that was not found, if the controller reported it.
-    #[must_use]
     pub fn subject(&self) -> Option<&Subject> {
         self.refusal.as_ref()?.subject.as_ref()
     }
 
     /// The text for standard error. Control characters are escaped, because names, reasons and
     /// messages are untrusted.
-    #[must_use]
     pub fn render(&self) -> String {
         // Keep the server's line breaks: an error may have one line per host.
         let mut lines = self.message.trim_end().lines().map(escape);
@@ -250,7 +238,6 @@ impl<T, E: Display> Context<T> for std::result::Result<T, E> {
 }
 
 /// The reason code of a controller's error (`google.rpc.ErrorInfo`).
-#[must_use]
 pub fn reason_of(status: &Status) -> String {
     let info = status.get_details_error_info();
     info.map(|info| info.reason).unwrap_or_default()

@@ -130,7 +130,6 @@ impl Client {
     }
 
     /// For a slow call that the client's own deadline would cut short.
-    #[must_use]
     pub fn without_deadline(&self) -> Self {
         Self {
             deadline: None,
@@ -166,7 +165,6 @@ impl Client {
 
     /// The id of one mutation: the value of `--request-id`, or a random one. Get it
     /// once, before the first attempt, so that all attempts have the same.
-    #[must_use]
     pub fn request_id(&self) -> String {
         match &self.request_id {
             Some(id) => id.clone(),
@@ -175,7 +173,6 @@ impl Client {
     }
 
     /// The time limit that the user has set for each call.
-    #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         self.deadline
     }

@@ -26,7 +26,6 @@ pub struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    #[must_use]
     pub fn new(client: &'a Client, instance: &str) -> Self {
         Self {
             client,

@@ -7,7 +7,6 @@ pub const ELF_BYTES: usize = 20;
 const X86: &str = "x86_64";
 
 /// Whether an x86_64 host runs it, under any tool's name for it.
-#[must_use]
 pub fn is_supported(name: &str) -> bool {
     let names = [
         "x86_64", "amd64", "x64", "x86", "i386", "i686", "unknown", "",
@@ -15,7 +14,6 @@ pub fn is_supported(name: &str) -> bool {
     names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-#[must_use]
 pub fn of_elf(head: &[u8]) -> Option<&'static str> {
     let field = slice(head, 18, 2).filter(|_| head.starts_with(b"\x7fELF"))?;
     let machine = match head[5] {
@@ -37,7 +35,6 @@ pub fn of_elf(head: &[u8]) -> Option<&'static str> {
 
 /// Detects by the root partition types of the Discoverable Partitions Specification. Their first 32
 /// bits are unique.
-#[must_use]
 pub fn of_partition(type_guid: &[u8; 16]) -> Option<&'static str> {
     match crate::bytes::u32_le(type_guid, 0)? {
         0x4f68_bce3 | 0x4447_9540 => Some(X86),
@@ -53,7 +50,6 @@ pub fn of_partition(type_guid: &[u8; 16]) -> Option<&'static str> {
 }
 
 /// Detects by the default boot loader's FAT directory entry in an EFI system partition.
-#[must_use]
 pub fn of_esp(start: &[u8]) -> Option<&'static str> {
     let loaders: [(&[u8], &str); 3] = [
         (b"BOOTX64 EFI", X86),
@@ -66,7 +62,6 @@ pub fn of_esp(start: &[u8]) -> Option<&'static str> {
 }
 
 /// Detects by a keyword in a volume label or a hypervisor's name for an operating system.
-#[must_use]
 pub fn in_text(text: &str) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());

@@ -36,7 +36,6 @@ pub struct Partition {
 }
 
 impl Partition {
-    #[must_use]
     pub fn is_esp(&self) -> bool {
         self.kind == Kind::Esp
     }
@@ -52,7 +51,6 @@ enum Kind {
 /// The firmwares that can start a disk with these first [`BYTES`], the preferred one first. A
 /// BIOS boots faster, but beside an EFI partition only a BIOS boot partition proves that its
 /// boot code works.
-#[must_use]
 pub fn firmwares(start: &[u8]) -> Vec<Firmware> {
     let partitions = partitions(start);
     let has = |kind| partitions.iter().any(|partition| partition.kind == kind);
@@ -67,7 +65,6 @@ pub fn firmwares(start: &[u8]) -> Vec<Firmware> {
     }
 }
 
-#[must_use]
 pub fn partitions(start: &[u8]) -> Vec<Partition> {
     match slice(start, SECTOR, 8) == Some(b"EFI PART") {
         true => gpt(start),

@@ -30,7 +30,6 @@ pub fn read(text: &[u8]) -> Result<Vec<Checksum>, Refused> {
 
 /// The checksum of one file in a vendor's list: a line as BSD or GNU tools write it, or a digest
 /// alone. Other lines, such as those of a signature, are skipped.
-#[must_use]
 pub fn find(text: &[u8], file: &str) -> Option<Checksum> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim_start_matches('\u{feff}').trim();

@@ -32,7 +32,6 @@ impl fmt::Display for Format {
 
 impl Format {
     /// The name of the format in QEMU's tools.
-    #[must_use]
     pub fn qemu_driver(self) -> &'static str {
         match self {
             Self::Raw => "raw",
@@ -67,7 +66,6 @@ pub enum Descriptor {
     Vmx,
 }
 
-#[must_use]
 pub fn wrapper(head: &[u8]) -> Option<Wrapper> {
     // Xen writes tar headers without the `ustar` mark.
     if head.starts_with(b"ova.xml\0") {
@@ -196,7 +194,6 @@ const CD_AT: u64 = 32_769;
 const CD: &[u8] = b"CD001";
 
 /// Whether the file is an ISO 9660 image.
-#[must_use]
 pub fn is_cd(head: &[u8]) -> bool {
     slice(head, CD_AT, CD.len() as u64) == Some(CD)
 }
@@ -221,7 +218,6 @@ pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
 }
 
 /// Whether the file is a tar archive.
-#[must_use]
 pub fn is_archive(head: &[u8]) -> bool {
     slice(head, 257, 5) == Some(b"ustar")
 }

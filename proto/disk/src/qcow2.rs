@@ -19,7 +19,6 @@ const EXTENSION_DATA_FILE: u32 = 0x4441_5441;
 const EXTENSION_ENCRYPTION: u32 = 0x0537_be77;
 
 /// Whether a file begins like a qcow2.
-#[must_use]
 pub fn is_qcow2(head: &[u8]) -> bool {
     head.starts_with(MAGIC)
 }
@@ -42,7 +41,6 @@ pub fn inspect(head: &[u8]) -> Result<u64, Refused> {
 }
 
 /// An import uses the current state of such a file; a host rejects it.
-#[must_use]
 pub fn has_snapshots(head: &[u8]) -> bool {
     u32_be(head, 60).is_some_and(|count| count > 0)
 }

@@ -151,14 +151,12 @@ impl Records {
     }
 
     /// How far the archive has been read.
-    #[must_use]
     pub fn position(&self) -> u64 {
         self.0.borrow().at
     }
 
     /// The PAX records of the current entry as stored. The library gets them without the line
     /// breaks that binary values, such as some file capabilities, contain.
-    #[must_use]
     pub fn pax(&self) -> Vec<Record> {
         pax(&self.0.borrow().records)
     }

@@ -68,7 +68,6 @@ pub enum Refused {
 
 impl Refused {
     /// A hint for the user.
-    #[must_use]
     pub fn next(&self) -> Option<&'static str> {
         match self {
             Self::Foreign { next, .. } => Some(next),

@@ -56,7 +56,6 @@ fn push(all: &mut Vec<u8>, record: &[u8]) {
 
 /// The records in effect of at most `record_bytes_max` each, ordered by vendor and name. `None` if
 /// the flash has no store.
-#[must_use]
 pub fn read(flash: &[u8], record_bytes_max: usize) -> Option<Vec<u8>> {
     let mut found = std::collections::BTreeMap::new();
     for (record, key) in records(flash.get(area(flash)?)?) {
@@ -74,7 +73,6 @@ pub fn read(flash: &[u8], record_bytes_max: usize) -> Option<Vec<u8>> {
 }
 
 /// Replaces the records of a flash image. `None` if it has no store, or they do not fit.
-#[must_use]
 pub fn write(mut flash: Vec<u8>, variables: &[u8]) -> Option<Vec<u8>> {
     let mut all = Vec::new();
     records(variables).for_each(|(record, _)| push(&mut all, record));
@@ -103,7 +101,6 @@ fn push_global(all: &mut Vec<u8>, name: &str, data: &[u8]) {
 
 /// Boot entries that start these files, such as `\EFI\debian\grubx64.efi`, in this order. They name
 /// no device, so the firmware searches all partitions on any bus.
-#[must_use]
 pub fn boot_entries(paths: &[String]) -> Vec<u8> {
     const ACTIVE: u32 = 1;
     const FILE_PATH: [u8; 2] = [4, 4];

@@ -80,7 +80,6 @@ impl Firewall {
     }
 
     /// Whether guests behind links whose name begins with `links` reach the outside.
-    #[must_use]
     pub fn forwarding(&self, links: &str) -> Option<Problem> {
         let outbound = self.commands(Traffic::From(links));
         let (effect, cause) = match outbound.is_empty() {
@@ -96,7 +95,6 @@ impl Firewall {
 
     /// Whether a local port is open. A rule that allows it by its source alone is not
     /// recognized, so this is never more than a warning.
-    #[must_use]
     pub fn port(&self, protocol: &str, port: u16) -> Option<Problem> {
         let commands = self.commands(Traffic::Port(protocol, port));
         let cause = format!("the host's firewall has no rule for {port}/{protocol}");

@@ -75,7 +75,6 @@ fn parse(line: &'static str) -> Option<Need> {
 }
 
 /// The programs and files that this machine lacks for the given uses.
-#[must_use]
 pub fn missing(uses: &[Use]) -> Vec<Missing> {
     let needed = all().filter(|need| uses.contains(&need.needed_for));
     let lacks = needed.flat_map(|need| {
@@ -91,7 +90,6 @@ pub fn missing(uses: &[Use]) -> Vec<Missing> {
 
 /// The command that installs what is missing for these uses. A plain `apt-get install` may remove
 /// packages, and follows recommendations as far as a kernel.
-#[must_use]
 pub fn install_command(uses: &[Use]) -> String {
     let words = uses.iter().map(|it| format!("{it:?}").to_lowercase());
     format!(
@@ -109,7 +107,6 @@ fn is_here(proof: &str) -> bool {
 
 /// Finds a program in `PATH` or in the system directories, which are not in the `PATH`
 /// of ordinary users.
-#[must_use]
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)

@@ -28,7 +28,6 @@ pub enum Effect {
 }
 
 impl Problem {
-    #[must_use]
     pub fn new(check: &str, effect: Effect, cause: impl ToString) -> Self {
         Self {
             check: check.to_owned(),
@@ -39,7 +38,6 @@ impl Problem {
         }
     }
 
-    #[must_use]
     pub fn advise(mut self, advice: &str, commands: impl IntoIterator<Item = String>) -> Self {
         self.advice = advice.to_owned();
         self.commands = commands.into_iter().collect();

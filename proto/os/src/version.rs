@@ -10,7 +10,6 @@ const HEAD_BYTES: u64 = 4096;
 
 /// As `0.2.0+3fa94c1e`: the release, and the start of this program's ELF build ID, which
 /// tells two builds of one release apart.
-#[must_use]
 pub fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let build = build_id()
@@ -22,7 +21,6 @@ pub fn text() -> &'static str {
 }
 
 /// The release in a version's text.
-#[must_use]
 pub fn release(text: &str) -> &str {
     text.split_once('+').map_or(text, |(release, _)| release)
 }

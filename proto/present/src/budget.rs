@@ -6,7 +6,6 @@ use nube_types::Nanos;
 use crate::text::{amount, enum_word, escape, plural};
 
 /// One sentence, without a full stop.
-#[must_use]
 pub fn runway(runway: &Runway) -> String {
     let (left, currency) = (amount(runway.left_nanos), escape(&runway.currency));
     let of = if runway.is_credit { "credit" } else { "budget" };
@@ -37,7 +36,6 @@ fn roughly(seconds: u64) -> String {
 }
 
 /// As `stop at 100%, reached`.
-#[must_use]
 pub fn threshold(threshold: &BudgetThreshold) -> String {
     let action = enum_word(threshold.action().as_str_name(), "BUDGET_ACTION");
     let reached = if threshold.reached { ", reached" } else { "" };
@@ -45,7 +43,6 @@ pub fn threshold(threshold: &BudgetThreshold) -> String {
 }
 
 /// What a spending limit prevents now; empty if nothing.
-#[must_use]
 pub fn in_force(budget: &Budget) -> &'static str {
     match budget.in_force() {
         BudgetAction::Stop => "instances were stopped; starts and new resources are refused",
@@ -74,7 +71,6 @@ pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
 }
 
 /// How an amount was read, if its point could be meant to separate thousands.
-#[must_use]
 pub fn doubt_about_amount(text: &str) -> Option<String> {
     let (whole, rest) = text.trim().split_once('.')?;
     let is_grouped = matches!(whole.parse(), Ok(1..=999_u32)) && rest.len() == 3;
@@ -85,7 +81,6 @@ pub fn doubt_about_amount(text: &str) -> Option<String> {
 }
 
 /// How a VAT rate was read, if it could be meant as a fraction.
-#[must_use]
 pub fn doubt_about_rate(text: &str) -> Option<String> {
     let points = nube_types::amount::parse_basis_points(text).ok()?;
     let (text, read) = (text.trim(), crate::text::percent(points));

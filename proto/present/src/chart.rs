@@ -90,7 +90,6 @@ fn eighths(value: i64, max: i64, length: usize) -> usize {
 }
 
 /// A horizontal bar of at most `width` characters, without padding.
-#[must_use]
 pub fn bar(value: i64, max: i64, width: usize) -> String {
     let length = eighths(value, max, width.min(usize::from(u16::MAX)));
     "█".repeat(length / 8) + GROWING[length % 8]
@@ -109,7 +108,6 @@ fn block(column: &Column, max: i64, row: usize) -> char {
 }
 
 /// Lines of at most `width` characters, each with a line break. Empty if nothing has a cost.
-#[must_use]
 pub fn terminal(report: &Report, width: usize) -> String {
     let days = days(report);
     let (Some(first), Some(last)) = (days.first(), days.last()) else {

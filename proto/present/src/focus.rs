@@ -55,7 +55,6 @@ type Row = BTreeMap<&'static str, String>;
 
 /// Returns the header and the rows; an empty string is null. For each `InvoiceId`, the sum of
 /// `BilledCost` is the document's gross total, negated for a credit note.
-#[must_use]
 pub fn rows(
     lines: &[BillLine],
     invoices: &[Invoice],

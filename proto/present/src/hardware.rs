@@ -3,7 +3,6 @@
 use nube_proto::v1::{BootState, Hardware, Instance};
 
 /// Empty for a container, and from a controller that is older than the field.
-#[must_use]
 pub fn line(hardware: Option<Hardware>) -> String {
     let Some(hardware) = hardware else {
         return String::new();
@@ -17,7 +16,6 @@ pub fn line(hardware: Option<Hardware>) -> String {
 }
 
 /// Why a VM has not come up: the lines that say what is known, and the next step.
-#[must_use]
 pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
     let name = &instance.name;
     let hardware = instance.hardware.unwrap_or_default();

@@ -18,7 +18,6 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -62,7 +61,6 @@ impl Check {
     }
 
     /// The area for people. Programs read `cell` from the JSON.
-    #[must_use]
     pub fn area_word(&self) -> String {
         self.area.replace("cell", "cluster")
     }

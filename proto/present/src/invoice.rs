@@ -20,7 +20,6 @@ pub use self::ubl::ubl;
 use crate::text::{escape, percent};
 
 /// `Invoice`, `Credit note` or `Draft invoice`.
-#[must_use]
 pub fn title(invoice: &Invoice) -> &'static str {
     match invoice.kind() {
         InvoiceKind::Invoice | InvoiceKind::Unspecified => "Invoice",
@@ -30,13 +29,11 @@ pub fn title(invoice: &Invoice) -> &'static str {
 }
 
 /// Prints an amount with exactly the decimals of the invoice's currency.
-#[must_use]
 pub fn rounded(invoice: &Invoice, nanos: i64) -> String {
     decimal(nanos.into(), Nanos::PER_UNIT, invoice.decimals.min(9))
 }
 
 /// Like [`rounded`], but negative for a credit note, as lists show it.
-#[must_use]
 pub fn signed(invoice: &Invoice, nanos: i64) -> String {
     match invoice.kind() {
         InvoiceKind::CreditNote => rounded(invoice, nanos.saturating_neg()),
@@ -45,7 +42,6 @@ pub fn signed(invoice: &Invoice, nanos: i64) -> String {
 }
 
 /// The status, and whether it is paid; `None` if there is nothing to pay.
-#[must_use]
 pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
     let is_credited = invoice.credited_nanos > 0;
     match invoice.kind() {
@@ -75,7 +71,6 @@ fn payment(invoice: &Invoice) -> [&str; 3] {
 }
 
 /// Without an extension. The server's text must not choose a directory.
-#[must_use]
 pub fn file_name(invoice: &Invoice) -> String {
     let name = match invoice.kind() {
         InvoiceKind::Draft => format!("draft-{}", invoice.month),
@@ -85,7 +80,6 @@ pub fn file_name(invoice: &Invoice) -> String {
 }
 
 /// What a line charges or deducts. The result is escaped.
-#[must_use]
 pub fn describe(line: &InvoiceLine) -> String {
     let resource = escape(match line.resource.as_str() {
         "address" => "Elastic address",

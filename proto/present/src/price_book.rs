@@ -33,7 +33,6 @@ const DISCOUNTS_HELP: &str = r#"
 "#;
 
 /// Prints the version in effect. `effective` is a comment, so that an edited copy applies now.
-#[must_use]
 pub fn render(book: &PriceBook) -> String {
     let version = book.versions.first().cloned().unwrap_or_default();
     let mut out = format!("# Price version {}, without VAT.\n", version.version);

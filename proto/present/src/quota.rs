@@ -16,7 +16,6 @@ pub struct Usage {
     pub text: fn(u64) -> String,
 }
 
-#[must_use]
 pub fn usage(project: &Project) -> [Usage; 7] {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();

@@ -6,13 +6,11 @@ use nube_types::{Mib, Nanos};
 
 /// Prints money with at least `decimals_min` decimals, and with more only if they are
 /// not zero.
-#[must_use]
 pub fn money(nanos: i64, decimals_min: usize) -> String {
     Nanos(nanos).text(decimals_min)
 }
 
 /// Rounds money for reading: to two decimals, or to two significant digits if it is below 0.10.
-#[must_use]
 pub fn amount(nanos: i64) -> String {
     let digits = nanos.unsigned_abs().checked_ilog10().unwrap_or(0);
     let step = 10_i64.pow(digits.saturating_sub(1).min(7));
@@ -21,21 +19,18 @@ pub fn amount(nanos: i64) -> String {
 }
 
 /// Basis points as `19%` or `5.5%`.
-#[must_use]
 pub fn percent(basis_points: u32) -> String {
     let number = money(i64::from(basis_points) * 10_000_000, 0);
     format!("{}%", number.trim_end_matches('.'))
 }
 
 /// Memory or disk, as `512 MiB` or `2 GiB`.
-#[must_use]
 pub fn mib(amount: u64) -> String {
     Mib(amount).to_string()
 }
 
 /// Prints a computed amount, which may be uneven: in MiB, or in GiB with one decimal if
 /// needed, as `15.5 GiB`.
-#[must_use]
 pub fn amount_mib(amount: u64) -> String {
     let tenths = (u128::from(amount) * 10 + 512) / 1024;
     match (amount, tenths % 10) {
@@ -46,7 +41,6 @@ pub fn amount_mib(amount: u64) -> String {
 }
 
 /// Prints used and total GiB with one decimal, as `1.5/16.0`. The column's title has the unit.
-#[must_use]
 pub fn gib_of(used_mib: u64, total_mib: u64) -> String {
     let gib = |mib: u64| {
         let tenths = (u128::from(mib) * 10 + 512) / 1024;
@@ -56,7 +50,6 @@ pub fn gib_of(used_mib: u64, total_mib: u64) -> String {
 }
 
 /// Prints the duration on a bill as `h:mm:ss`, exact to the second.
-#[must_use]
 pub fn hms(seconds: u64) -> String {
     format!(
         "{}:{:02}:{:02}",
@@ -67,7 +60,6 @@ pub fn hms(seconds: u64) -> String {
 }
 
 /// Formats a time in UTC, as `2026-11-22 23:28:01Z`; `-` if it is zero or out of range.
-#[must_use]
 pub fn time(ms: u64) -> String {
     let timestamp = i64::try_from(ms)
         .ok()
@@ -80,7 +72,6 @@ pub fn time(ms: u64) -> String {
 }
 
 /// Prints how long ago something happened in its largest unit: `5s`, `3m`, `2h`, `4d`.
-#[must_use]
 pub fn age(since_ms: u64, now_ms: u64) -> String {
     let seconds = now_ms.saturating_sub(since_ms) / 1000;
     match seconds {
@@ -92,7 +83,6 @@ pub fn age(since_ms: u64, now_ms: u64) -> String {
 }
 
 /// `machine`, `container` or `application`; empty if unspecified.
-#[must_use]
 pub fn kind_word(kind: nube_proto::v1::InstanceKind) -> String {
     match kind {
         nube_proto::v1::InstanceKind::Unspecified => String::new(),
@@ -101,7 +91,6 @@ pub fn kind_word(kind: nube_proto::v1::InstanceKind) -> String {
 }
 
 /// The role as a word; `-` if there is none.
-#[must_use]
 pub fn role(role: nube_proto::v1::AccessRole) -> String {
     match role {
         nube_proto::v1::AccessRole::Unspecified => "-".to_owned(),
@@ -110,7 +99,6 @@ pub fn role(role: nube_proto::v1::AccessRole) -> String {
 }
 
 /// Prints `-` for an empty text, so that every column has a value.
-#[must_use]
 pub fn or_dash(text: &str) -> String {
     if text.is_empty() {
         "-".to_owned()
@@ -120,7 +108,6 @@ pub fn or_dash(text: &str) -> String {
 }
 
 /// `1 node`, `2 nodes`.
-#[must_use]
 pub fn plural(count: usize, resource: &str) -> String {
     let s = if count == 1 { "" } else { "s" };
     format!("{count} {resource}{s}")
@@ -128,14 +115,12 @@ pub fn plural(count: usize, resource: &str) -> String {
 
 /// The name of an enum value in lower case and without its prefix:
 /// `INSTANCE_STATE_RUNNING` becomes `running`.
-#[must_use]
 pub fn enum_word(full: &str, prefix: &str) -> String {
     let word = full.strip_prefix(prefix).unwrap_or(full);
     word.trim_start_matches('_').to_lowercase()
 }
 
 /// Quotes and escapes text as one shell argument that is safe to print.
-#[must_use]
 pub fn shell_word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-:".contains(c);
     match text.chars().all(plain) {
@@ -145,7 +130,6 @@ pub fn shell_word(text: &str) -> String {
 }
 
 /// As `512 B` or `1.50 GiB`.
-#[must_use]
 pub fn bytes(count: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"]
         .into_iter()
@@ -157,7 +141,6 @@ pub fn bytes(count: u64) -> String {
 }
 
 /// The project of an access key, or `cluster`.
-#[must_use]
 pub fn scope(key: &nube_proto::v1::AccessKey) -> &str {
     match (key.project_id.as_str(), key.project_name.as_str()) {
         ("", _) => "cluster",
@@ -167,7 +150,6 @@ pub fn scope(key: &nube_proto::v1::AccessKey) -> &str {
 }
 
 /// The CLI's lower-case wording as a label or the start of a sentence.
-#[must_use]
 pub fn capitalized(text: &str) -> String {
     match text {
         "id" => "ID".to_owned(),

@@ -57,7 +57,6 @@ impl Source {
     }
 
     /// All metrics as they are now. This takes as long as computing them.
-    #[must_use]
     pub fn page(&self) -> Option<String> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry).ok()?;

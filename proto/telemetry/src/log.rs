@@ -40,7 +40,6 @@ impl Filter {
 
 /// Starts logging, and tracing if there is an exporter. Call it once per process, and
 /// keep the returned exporter until the end: dropping it sends the last spans.
-#[must_use]
 pub fn start(format: Format, filter: Filter, exporter: Option<Exporter>) -> Option<Exporter> {
     let chosen = filter.targets(std::env::var(filter.variable).ok());
     let lines = tracing_subscriber::fmt::layer()

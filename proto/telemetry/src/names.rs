@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 const OURS: [&str; 2] = ["nube_", "process_"];
 
 /// Every name of one of our metrics in a text.
-#[must_use]
 pub fn used(text: &str) -> BTreeSet<String> {
     let is_separator = |c: char| !(c.is_ascii_alphanumeric() || c == '_');
     let words = text.split(is_separator);
@@ -17,7 +16,6 @@ pub fn used(text: &str) -> BTreeSet<String> {
 
 /// Every name that can be queried according to a `/metrics` page, including those of
 /// metrics that have no values yet.
-#[must_use]
 pub fn exported(page: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for line in page.lines() {

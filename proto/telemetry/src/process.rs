@@ -58,14 +58,12 @@ fn own(writer: &mut MetricsWriter<'_>) {
 }
 
 /// The number after a key in `/proc/self/status` or `/proc/meminfo`.
-#[must_use]
 pub fn field(text: &str, key: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 /// The soft limit for open files (`RLIMIT_NOFILE`).
-#[must_use]
 pub fn descriptors_max() -> u64 {
     rustix::process::getrlimit(rustix::process::Resource::Nofile)
         .current

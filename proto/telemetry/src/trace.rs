@@ -80,14 +80,12 @@ impl Drop for Exporter {
     }
 }
 
-#[must_use]
 pub fn is_on() -> bool {
     ON.load(Ordering::Relaxed)
 }
 
 /// The value of the `traceparent` header for a call made in this span; `None` if
 /// tracing is off.
-#[must_use]
 pub fn parent_of(span: &Span) -> Option<String> {
     if !is_on() {
         return None;

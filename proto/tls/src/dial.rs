@@ -50,7 +50,6 @@ impl Dialer {
     }
 
     /// A channel that connects when it is first used, and again after it broke.
-    #[must_use]
     pub fn lazy(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(service(self.connector.clone()))
     }

@@ -75,12 +75,10 @@ impl Identity {
         Ok(())
     }
 
-    #[must_use]
     pub fn life(&self) -> Life {
         self.current.load().life
     }
 
-    #[must_use]
     pub fn ca(&self) -> &CertificateDer<'static> {
         &self.ca
     }

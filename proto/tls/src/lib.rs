@@ -61,7 +61,6 @@ pub enum Error {
 
 /// The crypto library for all connections. It is named here, so that nothing depends on
 /// the default of the process.
-#[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -31,18 +31,15 @@ impl Life {
         })
     }
 
-    #[must_use]
     pub fn seconds(&self) -> u64 {
         self.expires_s.saturating_sub(self.issued_s)
     }
 
-    #[must_use]
     pub fn left(&self, now_s: u64) -> Duration {
         Duration::from_secs(self.expires_s.saturating_sub(now_s))
     }
 
     /// False before its start too, as for one that was issued while the clock was ahead.
-    #[must_use]
     pub fn is_valid(&self, now_s: u64) -> bool {
         (self.issued_s.saturating_sub(SLACK_S)..self.expires_s).contains(&now_s)
     }
@@ -50,7 +47,6 @@ impl Life {
     /// Whether to renew now: if it is not valid yet, or after about two thirds of the validity period, which leaves a third
     /// for retries. `jitter`, from 0 to 1 and chosen once per holder, spreads the renewals of
     /// certificates that were issued together over a tenth of the period.
-    #[must_use]
     pub fn is_due(&self, now_s: u64, jitter: f64) -> bool {
         let early = (self.seconds() as f64 / 10.0 * jitter.clamp(0.0, 1.0)) as u64;
         !self.is_valid(now_s)
@@ -58,14 +54,12 @@ impl Life {
     }
 
     /// The time until the next check of the clock.
-    #[must_use]
     pub fn look_again_after(&self) -> Duration {
         Duration::from_secs((self.seconds() / LOOKS_PER_LIFE).clamp(1, 60))
     }
 
     /// The pause after this many failed renewals. It doubles each time, but stays short enough for
     /// several attempts in the last third of the validity period.
-    #[must_use]
     pub fn retry_after(&self, failures: u32) -> Duration {
         let full = self.look_again_after();
         full.min(Duration::from_secs(1) * 2_u32.saturating_pow(failures.min(10)))

@@ -98,7 +98,6 @@ impl Nanos {
     }
 
     /// With at least `decimals_min` decimals, and with more only if they are not zero.
-    #[must_use]
     pub fn text(self, decimals_min: usize) -> String {
         let mut text = self.to_string();
         let shortest = text.len() - 9 + decimals_min.min(9);
@@ -107,13 +106,11 @@ impl Nanos {
     }
 
     /// The difference, or the nearest amount if it would overflow.
-    #[must_use]
     pub fn saturating_sub(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))
     }
 
     /// The sum, or the largest amount if the sum would overflow.
-    #[must_use]
     pub fn saturating_add(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }

@@ -48,7 +48,6 @@ macro_rules! choice {
             pub const ALL: &[Self] = &[Self::$first, $(Self::$value,)*];
             pub const WORDS: &[&str] = &[$word, $($other,)*];
 
-            #[must_use]
             pub fn from_number(number: i32) -> Option<Self> {
                 Self::ALL.iter().copied().find(|it| *it as i32 == number)
             }
@@ -160,19 +159,16 @@ impl Default for Hardware {
 
 impl DiskBus {
     /// Whether a running guest notices a disk that is added or removed.
-    #[must_use]
     pub fn can_hot_plug(self) -> bool {
         matches!(self, Self::Virtio | Self::Pvscsi)
     }
 
     /// Debian builds its UEFI firmware without drivers for the SCSI controllers.
-    #[must_use]
     pub fn can_boot_uefi(self) -> bool {
         !matches!(self, Self::Pvscsi | Self::LsiSas)
     }
 
     /// IDE has four ports, of which the root disk, the seed and an installer disc take one each.
-    #[must_use]
     pub fn volumes_max(self, has_disc: bool) -> u8 {
         match self {
             Self::Ide => 2 - u8::from(has_disc),
@@ -182,20 +178,17 @@ impl DiskBus {
 }
 
 impl Devices {
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
     /// Whether QEMU imitates physical devices that an operator may forbid.
-    #[must_use]
     pub fn are_emulated(self) -> bool {
         let clock = Clock::default();
         !Self { clock, ..self }.is_default()
     }
 
     /// IDE brings its machine, unless one is chosen too.
-    #[must_use]
     pub fn with(self, choice: Choice) -> Self {
         let implied = (choice.disk_bus == Some(DiskBus::Ide)).then_some(MachineType::I440fx);
         Self {

@@ -41,7 +41,6 @@ macro_rules! typed_id {
 
             /// The sixteen digits alone, which are safe in names of devices, files and
             /// cgroups.
-            #[must_use]
             pub fn hex(self) -> String {
                 format!("{:016x}", self.0)
             }
@@ -177,7 +176,6 @@ typed_id!(
 
 impl ProjectId {
     /// The project's twelve-digit number as an AWS account.
-    #[must_use]
     pub fn account(self) -> String {
         format!("{:012}", self.0 % 1_000_000_000_000)
     }

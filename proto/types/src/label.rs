@@ -45,7 +45,6 @@ pub fn check(labels: &Labels) -> Result<(), String> {
 }
 
 /// The length of all keys and values.
-#[must_use]
 pub fn bytes(labels: &Labels) -> usize {
     labels
         .iter()
@@ -54,7 +53,6 @@ pub fn bytes(labels: &Labels) -> usize {
 }
 
 /// Whether `labels` has every label of `selector`.
-#[must_use]
 pub fn matches(labels: &Labels, selector: &Labels) -> bool {
     selector
         .iter()

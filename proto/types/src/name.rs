@@ -49,7 +49,6 @@ impl Name {
         Err(InvalidName { value, rule })
     }
 
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -73,7 +73,6 @@ pub struct Ipv4Prefix {
 
 impl Ipv4Prefix {
     /// A range for constants.
-    #[must_use]
     pub const fn fixed(octets: [u8; 4], length: u8) -> Self {
         Self {
             base: u32::from_be_bytes(octets),
@@ -83,7 +82,6 @@ impl Ipv4Prefix {
 
     /// The range of this length that contains the address. A length above 32 counts as
     /// 32.
-    #[must_use]
     pub fn around(address: Ipv4Addr, length: u8) -> Self {
         let length = length.min(32);
         let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
@@ -96,48 +94,40 @@ impl Ipv4Prefix {
     /// The range that begins with the address. `None` if the address is not the first
     /// one of a range of this length, or the length is above 32. For values from
     /// records and messages.
-    #[must_use]
     pub fn exact(address: Ipv4Addr, length: u8) -> Option<Self> {
         let around = Self::around(address, length);
         (length <= 32 && around.base == address.to_bits()).then_some(around)
     }
 
-    #[must_use]
     pub fn address(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.base)
     }
 
     /// Number of leading bits that all addresses of the range share.
-    #[must_use]
     pub const fn length(self) -> u8 {
         self.length
     }
 
-    #[must_use]
     pub fn last(self) -> Ipv4Addr {
         let host = u32::MAX.checked_shr(self.length.into()).unwrap_or(0);
         Ipv4Addr::from_bits(self.base | host)
     }
 
-    #[must_use]
     pub fn size(self) -> u64 {
         1 << (32 - u32::from(self.length.min(32)))
     }
 
     /// Whether all of `other` is inside this range.
-    #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.length <= other.length && Self::around(other.address(), self.length) == self
     }
 
     /// Whether the address is inside this range.
-    #[must_use]
     pub fn has(self, address: Ipv4Addr) -> bool {
         self.contains(Self::around(address, 32))
     }
 
     /// Whether the two ranges share an address.
-    #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other) || other.contains(self)
     }
@@ -170,20 +160,17 @@ impl FromStr for Ipv4Prefix {
 pub struct IpPrefix(IpNet);
 
 impl IpPrefix {
-    #[must_use]
     pub fn address(self) -> IpAddr {
         self.0.addr()
     }
 
     /// Number of leading bits that all addresses of the range share.
-    #[must_use]
     pub fn length(self) -> u8 {
         self.0.prefix_len()
     }
 
     /// Whether the address is inside this range. False for an address of the other
     /// family.
-    #[must_use]
     pub fn has(self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }
@@ -254,7 +241,6 @@ impl<'b, C> Decode<'b, C> for IpPrefix {
 
 /// The IPv6 range of a network: a unique local one (RFC 4193) derived from its id. It needs no
 /// allocation, and two networks overlap only with the small probability that RFC 4193 accepts.
-#[must_use]
 pub fn network_prefix_v6(network: crate::NetworkId) -> Ipv6Addr {
     // The global ID has 40 bits. The multiplication mixes the id, so that ids that differ in a few
     // bits give different ranges.
@@ -267,28 +253,24 @@ pub fn network_prefix_v6(network: crate::NetworkId) -> Ipv6Addr {
 
 /// The IPv6 address that belongs to an IPv4 address in a network. It is unique there
 /// because the IPv4 address is. All subnets share the first /64 of the network.
-#[must_use]
 pub fn address_v6(network: crate::NetworkId, address: Ipv4Addr) -> Ipv6Addr {
     let prefix = network_prefix_v6(network).to_bits();
     Ipv6Addr::from_bits(prefix | u128::from(address.to_bits()))
 }
 
 /// The address of a host inside guest networks, computed from its overlay address.
-#[must_use]
 pub fn transit_address(overlay: Ipv4Addr) -> Ipv4Addr {
     let host = overlay.to_bits() & (u32::MAX >> TRANSIT.length());
     Ipv4Addr::from_bits(TRANSIT.address().to_bits() | host)
 }
 
 /// The MAC address of a host inside guest networks, computed from its overlay address.
-#[must_use]
 pub fn transit_mac(overlay: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = overlay.octets();
     [0x06, 0x4e, a, b, c, d]
 }
 
 /// Whether the address lies outside this host and its internal networks.
-#[must_use]
 pub fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
@@ -317,7 +299,6 @@ pub fn is_public(address: IpAddr) -> bool {
 }
 
 /// What limits per address count: an IPv6 client has at least a /64.
-#[must_use]
 pub fn subscriber(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -27,7 +27,6 @@ impl<K> Default for Rotation<K> {
 
 impl<K: Ord + Clone> Rotation<K> {
     /// The lowest rank is next. `held` is the number of slots that the caller has.
-    #[must_use]
     pub fn rank(&self, caller: &K, held: usize) -> (usize, u64) {
         (held, self.served.get(caller).copied().unwrap_or_default())
     }
@@ -68,7 +67,6 @@ pub struct Turn<K: Ord + Clone> {
 impl<K: Ord + Clone> Queue<K> {
     /// The `spare` slots are only for callers without any, so that these need not wait for work
     /// that takes long.
-    #[must_use]
     pub fn new(slots: usize, spare: usize) -> Self {
         Self(Arc::new(Mutex::new(State {
             slots,

@@ -27,7 +27,6 @@ pub struct Share<K: Ord> {
 
 impl<K: Ord + Clone> Shares<K> {
     /// `places` is the size of the pool; `usize::MAX` if something else bounds it.
-    #[must_use]
     pub fn new(places: usize, each_max: usize) -> Self {
         Self(Arc::new(State {
             places,
@@ -37,7 +36,6 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     /// `None` if the pool is exhausted or the holder is at its limit.
-    #[must_use]
     pub fn take(&self, holder: K) -> Option<Share<K>> {
         let state = Arc::clone(&self.0);
         let mut held = state.held.lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,7 +52,6 @@ impl<K: Ord + Clone> Shares<K> {
 
 impl<K> Shares<K> {
     /// The number of slots in use.
-    #[must_use]
     pub fn taken(&self) -> usize {
         let held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.values().sum()

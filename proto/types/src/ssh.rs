@@ -5,7 +5,6 @@
 const MARKER_CHARS: usize = 128;
 
 /// The start of the base64 text of an OpenSSH line. Never empty for a valid key.
-#[must_use]
 pub fn marker(line: &str) -> &str {
     let text = line.split(' ').nth(1).unwrap_or(line);
     text.get(..MARKER_CHARS).unwrap_or(text)

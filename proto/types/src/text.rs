@@ -52,7 +52,6 @@ pub fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The content of a file that holds one token. `None` if it has no line or several.
-#[must_use]
 pub fn only_line(text: &str) -> Option<&str> {
     let mut lines = content_lines(text);
     let (_, line) = lines.next()?;
@@ -60,7 +59,6 @@ pub fn only_line(text: &str) -> Option<&str> {
 }
 
 /// Escapes control characters, and characters that change the reading direction.
-#[must_use]
 pub fn escape(text: &str) -> String {
     let hostile = |c: char| {
         c.is_control()

@@ -10,19 +10,16 @@ pub struct TimestampMs(#[n(0)] pub u64);
 impl TimestampMs {
     /// Whole seconds since the epoch, rounded down. Usage is billed in these seconds,
     /// so that intervals that touch have no gap and no overlap.
-    #[must_use]
     pub fn seconds(self) -> u64 {
         self.0 / 1000
     }
 
     /// Number of the UTC day that contains this instant, counted from the epoch.
-    #[must_use]
     pub fn day(self) -> u64 {
         self.0 / 86_400_000
     }
 
     /// Milliseconds since an earlier instant; zero if that one is not earlier.
-    #[must_use]
     pub fn since_ms(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

@@ -61,25 +61,21 @@ impl Api {
         Ok(self.with_certificate(read("pem")?, read("key")?))
     }
 
-    #[must_use]
     pub fn with_certificate(mut self, certificate: Vec<u8>, key: Vec<u8>) -> Self {
         self.identity = Some((certificate, key));
         self
     }
 
-    #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.to_owned());
         self
     }
 
-    #[must_use]
     pub fn in_project(mut self, project: &str) -> Self {
         self.project = Some(project.to_owned());
         self
     }
 
-    #[must_use]
     pub fn count(&self) -> usize {
         self.endpoints.len()
     }

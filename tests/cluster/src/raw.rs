@@ -25,7 +25,6 @@ pub fn methods(pool: &DescriptorPool) -> Vec<MethodDescriptor> {
 }
 
 /// The request path, such as `/nube.v1.ImageService/GetImage`.
-#[must_use]
 pub fn path(method: &MethodDescriptor) -> String {
     let service = method.parent_service().full_name();
     format!("/{service}/{}", method.name())

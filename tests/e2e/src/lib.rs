@@ -69,7 +69,6 @@ impl Probe {
         run(rustc.arg(source).arg("-o").arg(path))?.ok().map(drop)
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -40,7 +40,6 @@ impl Outsider {
     }
 
     /// The probe in the namespace, without arguments.
-    #[must_use]
     pub fn probe(&self, probe: &Probe) -> Command {
         let mut command = Command::new("ip");
         command

@@ -71,13 +71,11 @@ impl Registry {
         program.env("REGISTRY_AUTH_FILE", self.directory.join("login.json"))
     }
 
-    #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// The certificate of the private CA.
-    #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.directory.join(tokens::CA_FILE)
     }
@@ -89,7 +87,6 @@ impl Registry {
     }
 
     /// The `docker://` reference of an image.
-    #[must_use]
     pub fn name(&self, image: &str) -> String {
         format!("docker://{}/{image}", self.host)
     }

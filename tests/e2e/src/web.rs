@@ -85,7 +85,6 @@ impl Drop for Loopback {
 }
 
 /// The origin of a controller's listener. Controllers count from 1.
-#[must_use]
 pub fn listener(cloud: &Cloud, controller: u16) -> String {
     format!("https://{}", cloud.console_address(controller))
 }
@@ -98,7 +97,6 @@ pub struct Reply {
 
 impl Reply {
     /// Empty if absent.
-    #[must_use]
     pub fn header(&self, name: &str) -> &str {
         let value = self.headers.get(name).and_then(|it| it.to_str().ok());
         value.unwrap_or_default()
@@ -138,14 +136,12 @@ impl Form {
         })
     }
 
-    #[must_use]
     pub fn with(&self, name: &str, value: &str) -> Self {
         let mut form = self.clone();
         form.fields.insert(name.to_owned(), value.to_owned());
         form
     }
 
-    #[must_use]
     pub fn encoded(&self) -> String {
         let pair = |(name, value): (&String, &String)| {
             format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
@@ -199,7 +195,6 @@ impl Visitor {
     }
 
     /// The same cookie at another address.
-    #[must_use]
     pub fn at(&self, origin: String) -> Self {
         Self {
             origin,

@@ -79,7 +79,6 @@ fn checker(bytes: &[u8]) {
 }
 
 /// One small valid file of each kind.
-#[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let qcow2: [(usize, &[u8]); 9] = [
         (0, b"QFI\xfb\0\0\0\x03"),

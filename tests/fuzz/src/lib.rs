@@ -42,7 +42,6 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("disk", disk::disk),
 ];
 
-#[must_use]
 pub fn target(name: &str) -> Option<Target> {
     let found = TARGETS.iter().find(|(known, _)| *known == name);
     found.map(|(_, target)| *target)

@@ -5,7 +5,6 @@
 pub struct Luck(u64);
 
 impl Luck {
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -40,7 +39,6 @@ const WORDS: [&[u8]; 12] = [
 ];
 
 /// Applies one to four mutations. `other` is a second input to splice with.
-#[must_use]
 pub fn mutated(bytes: &[u8], other: &[u8], luck: &mut Luck) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..=luck.below(4) {

@@ -24,7 +24,6 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// The golden log's entries with their indexes.
-#[must_use]
 pub fn history() -> Vec<(u64, Vec<u8>)> {
     let entries = HISTORY
         .lines()
@@ -254,7 +253,6 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
 }
 
 /// The seed inputs of a target.
-#[must_use]
 pub fn of(target: &str) -> Vec<Vec<u8>> {
     let (records, snapshot_file, said) = nube_consensus::probe::samples();
     match target {

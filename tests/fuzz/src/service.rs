@@ -79,7 +79,6 @@ pub mod seed {
     use super::{GUEST, fuzzing};
 
     /// HTTP requests, with a token that is valid for this guest.
-    #[must_use]
     pub fn metadata() -> Vec<Vec<u8>> {
         let ask = |line: &str, headers: &str| {
             format!("{line} HTTP/1.1\r\nHost: 169.254.169.254\r\n{headers}\r\n").into_bytes()
@@ -109,7 +108,6 @@ pub mod seed {
     }
 
     /// DHCP and DHCPv6 requests.
-    #[must_use]
     pub fn addresses() -> Vec<Vec<u8>> {
         let port = &GUEST.port;
         let v4 = |options: &[&[u8]]| {
@@ -139,7 +137,6 @@ pub mod seed {
     }
 
     /// DNS queries.
-    #[must_use]
     pub fn names() -> Vec<Vec<u8>> {
         const A: u8 = 1;
         const PTR: u8 = 12;

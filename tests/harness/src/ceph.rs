@@ -53,14 +53,12 @@ impl Ceph {
     }
 
     /// The line for `agent.toml`.
-    #[must_use]
     pub fn setting(&self) -> String {
         let dir = self.dir.display();
         format!("ceph = {{ pool = \"rbd\", user = \"nube\", conf = \"{dir}/nube.conf\" }}")
     }
 
     /// The configuration file of `client.nube`.
-    #[must_use]
     pub fn client_conf(&self) -> PathBuf {
         self.dir.join("nube.conf")
     }

@@ -244,24 +244,20 @@ impl Cloud {
         run(up.env("NUBE_FAILPOINT", point))?.ok().map(drop)
     }
 
-    #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.dir.clone()
     }
 
     /// A directory for the test's own files, removed with the cluster.
-    #[must_use]
     pub fn scratch(&self) -> &Path {
         self.home.path()
     }
 
-    #[must_use]
     pub fn base_port(&self) -> u16 {
         self.base_port
     }
 
     /// Where `controller-NUMBER` serves the web console. The first controller is number 1.
-    #[must_use]
     pub fn console_address(&self, number: u16) -> SocketAddr {
         ([127, 0, 0, 1], self.base_port + 999 + number).into()
     }
@@ -343,7 +339,6 @@ impl Cloud {
     }
 
     /// The names of all controllers and nodes.
-    #[must_use]
     pub fn members(&self) -> Vec<String> {
         let controllers = (1..=self.size.controllers).map(|n| format!("controller-{n}"));
         controllers

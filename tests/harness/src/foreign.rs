@@ -39,7 +39,6 @@ pub fn debian_mirror() -> anyhow::Result<PathBuf> {
 }
 
 /// A catalog file for `image pull`, if [`debian_mirror`] is served on this loopback port.
-#[must_use]
 pub fn catalog(port: u16) -> String {
     format!("[mirrors]\ndebian = \"http://127.0.0.1:{port}/images/cloud\"\n")
 }

@@ -28,7 +28,6 @@ impl Process {
 
     /// A zombie counts as alive until its last thread exits: the main thread of a killed process
     /// becomes a zombie while other threads still hold its sockets.
-    #[must_use]
     pub fn is_alive(&self) -> bool {
         let dead = fs::read_to_string(format!("/proc/{}/stat", self.pid)).is_ok_and(|stat| {
             stat.rsplit_once(')')
@@ -40,7 +39,6 @@ impl Process {
     }
 
     /// Whether a signal has stopped the process.
-    #[must_use]
     pub fn is_paused(&self) -> bool {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid));
         status.is_ok_and(|status| status.contains("\nState:\tT"))
@@ -127,7 +125,6 @@ pub fn shim_of(instance_id: &str) -> anyhow::Result<Process> {
 }
 
 /// Lists the QEMU processes on this host, each with its instance id.
-#[must_use]
 pub fn machines() -> Vec<(String, Process)> {
     let named = processes().filter_map(|(pid, line)| {
         let (_, rest) = line.split_once(" guest=")?;
@@ -144,7 +141,6 @@ pub struct Leftovers(pub Vec<String>);
 
 impl Leftovers {
     /// Searches for `text`, such as an instance's hex id, on the host and under `dirs`.
-    #[must_use]
     pub fn of(text: &str, dirs: &[&Path]) -> Self {
         let mut found = Vec::new();
         let own = std::process::id();

@@ -251,24 +251,20 @@ impl Lab {
 
 impl Lab {
     /// The directory with the CA and the operator certificate.
-    #[must_use]
     pub fn cluster(&self) -> PathBuf {
         self.home.path().join("cell")
     }
 
-    #[must_use]
     pub fn dir(&self, member: &str) -> PathBuf {
         self.home.path().join(member)
     }
 
     /// A directory for the test's own files.
-    #[must_use]
     pub fn scratch(&self) -> &Path {
         self.home.path()
     }
 
     /// The address at which the members reach a server that the test starts.
-    #[must_use]
     pub fn hub_address() -> String {
         format!("{}.1", network::SUBNET)
     }
@@ -287,21 +283,18 @@ impl Lab {
     }
 
     /// `controller-1`, `controller-2`, …: member N is `controller-N`.
-    #[must_use]
     pub fn controllers(&self) -> Vec<String> {
         let numbers = 1..=self.plan.controllers;
         numbers.map(|n| format!("controller-{n}")).collect()
     }
 
     /// `host-1`, `host-2`, …: real ones first.
-    #[must_use]
     pub fn hosts(&self) -> Vec<String> {
         let numbers = 1..=self.plan.hosts + self.plan.simulated;
         numbers.map(|n| format!("host-{n}")).collect()
     }
 
     /// Hosts with real guests.
-    #[must_use]
     pub fn real_hosts(&self) -> Vec<String> {
         (1..=self.plan.hosts).map(|n| format!("host-{n}")).collect()
     }

@@ -29,7 +29,6 @@ impl Scratch {
         Ok(scratch)
     }
 
-    #[must_use]
     pub fn path(&self) -> PathBuf {
         self.home.path().join("room")
     }

@@ -35,7 +35,6 @@ pub fn host_of(cloud: &impl Cloudctl, instance: &str) -> anyhow::Result<String> 
 }
 
 /// The other host of a cluster with two.
-#[must_use]
 pub fn other_host(host: &str) -> String {
     match host.strip_suffix('1') {
         Some(stem) => format!("{stem}2"),

@@ -101,18 +101,15 @@ impl Cluster {
     }
 
     /// `HOME` and working directory of every command.
-    #[must_use]
     pub fn home(&self) -> &Path {
         &self.home
     }
 
-    #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.home.join("cluster")
     }
 
     /// One of `programs`, with the words of `line` as its arguments.
-    #[must_use]
     pub fn command(&self, programs: &Programs, name: &str, line: &str) -> Command {
         let mut command = programs.command(name);
         command.args(line.split_whitespace());
@@ -150,7 +147,6 @@ impl Cluster {
     }
 
     /// `controller-1`, `controller-2` and so on.
-    #[must_use]
     pub fn controllers(&self) -> Vec<String> {
         let names = (1..).map(|number| format!("controller-{number}"));
         names
@@ -159,7 +155,6 @@ impl Cluster {
     }
 
     /// The command that runs a controller as its service does.
-    #[must_use]
     pub fn controller(&self, name: &str) -> Command {
         let mut command = self.command(&self.programs, "cloud-controller", "run --config");
         command.arg(self.dir().join(name).join("controller.toml"));
@@ -224,7 +219,6 @@ impl Cluster {
     }
 
     /// The end of each process's log, for a failure message.
-    #[must_use]
     pub fn logs(&self) -> String {
         let mut text = String::new();
         let nodes = ["node-1", "node-2"].map(String::from);

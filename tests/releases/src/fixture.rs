@@ -30,7 +30,6 @@ const GUEST_FILE_BYTES_MAX: u64 = 512 * 1024;
 /// Caches of the agent, and files that describe a running process.
 const LEFT_OUT: [&str; 5] = ["moments", "blank-disks", "roots", "log", "pid"];
 
-#[must_use]
 pub fn dir(commit: &str) -> PathBuf {
     workspace().join("tests/releases").join(commit)
 }

@@ -172,7 +172,6 @@ fn rows(table: &str) -> Value {
 }
 
 /// Each recorded value that is missing from `current` or differs there.
-#[must_use]
 pub fn differences(recorded: &Value, current: &Value) -> Vec<String> {
     let mut found = Vec::new();
     walk("", recorded, current, &mut found);
@@ -264,7 +263,6 @@ fn is_billed_name(path: &str) -> bool {
 }
 
 /// Whether an interval or a bill line still accrues.
-#[must_use]
 pub fn is_open(item: &Value) -> bool {
     item["open"] == true || item["open"] == "true" || item["ended_at_ms"] == "0"
 }

@@ -17,7 +17,6 @@ pub struct Programs {
     images: PathBuf,
 }
 
-#[must_use]
 pub fn workspace() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_owned()
@@ -61,7 +60,6 @@ impl Programs {
         Ok(programs)
     }
 
-    #[must_use]
     pub fn command(&self, name: &str) -> Command {
         Command::new(self.binaries.join(name))
     }

@@ -57,7 +57,6 @@ pub struct Process {
 }
 
 impl Agent {
-    #[must_use]
     pub fn new(number: u64) -> Self {
         Self {
             node: NodeId(number),
@@ -73,7 +72,6 @@ impl Agent {
 
     /// Whether the lease of a leased guest has expired since the agent decided to start it. The
     /// real agent makes the same check before it spawns a guest.
-    #[must_use]
     pub fn comes_too_late(&self, instance: InstanceId, now_ms: u64) -> bool {
         let guest = self.host.guests.get(&instance);
         let leased = guest.is_some_and(|guest| guest.spec.leased);
@@ -82,7 +80,6 @@ impl Agent {
 
     /// Time on the host's own clock, which keeps running while the host is paused, like
     /// CLOCK_BOOTTIME.
-    #[must_use]
     pub fn boottime_ms(&self, now_ms: u64) -> u64 {
         self.clock.monotonic_ms(now_ms)
     }

@@ -79,7 +79,6 @@ pub struct Reply {
 
 impl Call {
     /// Project, id and parameters of the request, as the log records them.
-    #[must_use]
     pub fn request(&self) -> Request {
         Request {
             project: self.op.project(),
@@ -91,7 +90,6 @@ impl Call {
 
 impl Client {
     /// A client that knows only the first project.
-    #[must_use]
     pub fn new(id: usize) -> Self {
         let known = Known {
             projects: vec![crate::controller::leader::PROJECT],
@@ -258,7 +256,6 @@ impl World {
     }
 
     /// Number of calls without an answer.
-    #[must_use]
     pub fn open_calls(&self) -> usize {
         self.clients.iter().filter(|c| c.call.is_some()).count()
     }

@@ -20,7 +20,6 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    #[must_use]
     pub fn log_time(self, clock: TimestampMs) -> TimestampMs {
         match self.has_skipped(clock) {
             None => clock,
@@ -30,7 +29,6 @@ impl Calendar {
     }
 
     /// The inverse of [`Self::log_time`].
-    #[must_use]
     pub fn clock_time(self, log: TimestampMs) -> TimestampMs {
         match self.has_skipped(log) {
             None => log,
@@ -58,20 +56,17 @@ pub struct Clock {
 
 impl Clock {
     /// Whether the wall clock has jumped, so that it disagrees with all others.
-    #[must_use]
     pub fn is_wrong(&self) -> bool {
         self.wall_offset_ms.abs() > 500
     }
 
     /// Milliseconds since the start of the run, with drift.
-    #[must_use]
     pub fn monotonic_ms(&self, now_ms: u64) -> u64 {
         let now = i128::from(now_ms);
         let drifted = now + now * i128::from(self.drift_ppm) / 1_000_000;
         u64::try_from(drifted).unwrap_or(0)
     }
 
-    #[must_use]
     pub fn wall(&self, now_ms: u64) -> TimestampMs {
         let mono = i64::try_from(self.monotonic_ms(now_ms)).unwrap_or(i64::MAX);
         let wall = BEGIN_MS
@@ -81,7 +76,6 @@ impl Clock {
     }
 
     /// True time, as an exact wall clock would show it.
-    #[must_use]
     pub fn truth(now_ms: u64) -> TimestampMs {
         Self::default().wall(now_ms)
     }

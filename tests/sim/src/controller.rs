@@ -104,7 +104,6 @@ pub struct Controller {
 
 impl Controller {
     /// A controller with an empty disk. `voters` is empty for one that joins later.
-    #[must_use]
     pub fn new(id: u64, voters: &[u64]) -> Self {
         let (recorder, history) = nube_controller::replica::watch::channel(&State::default());
         Self {
@@ -143,12 +142,10 @@ impl Controller {
         }
     }
 
-    #[must_use]
     pub fn status(&self) -> Option<Status> {
         self.core.as_ref().map(Core::status)
     }
 
-    #[must_use]
     pub fn wall(&self, now_ms: u64) -> TimestampMs {
         self.clock.wall(now_ms)
     }

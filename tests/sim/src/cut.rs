@@ -51,7 +51,6 @@ pub struct Cut {
 
 impl Cut {
     /// The command line options that reproduce these overrides.
-    #[must_use]
     pub fn options(&self) -> Vec<String> {
         let mut options = Vec::new();
         if let Some(mode) = self.mode {
@@ -94,7 +93,6 @@ impl fmt::Display for Cut {
 
 /// Searches for the shortest run that violates the same invariant. Returns the original failure if
 /// nothing can be removed.
-#[must_use]
 pub fn cut_down(seed: u64, cut: &Cut, broken: Broken) -> (Cut, Broken) {
     let simulate = |scenario| run(scenario, false).err();
     let mut search = Search {

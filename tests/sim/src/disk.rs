@@ -70,7 +70,6 @@ impl MemberDisk {
     }
 
     /// The snapshots; `None` while the process is down.
-    #[must_use]
     pub fn snapshots(&self) -> Option<&SnapshotStore> {
         self.open.as_ref().map(|(_, snapshots)| snapshots)
     }
@@ -84,7 +83,6 @@ impl MemberDisk {
     }
 
     /// Reads the file of a trusted snapshot, to be sent to another member.
-    #[must_use]
     pub fn file(&self, meta: &SnapshotMeta) -> Option<Bytes> {
         let store = self.snapshots()?;
         store

@@ -11,7 +11,6 @@ impl Marks {
         *self.0.entry(name).or_default() += 1;
     }
 
-    #[must_use]
     pub fn count(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or_default()
     }

@@ -16,7 +16,6 @@ pub struct Network {
 }
 
 impl Network {
-    #[must_use]
     pub fn is_cut(&self, from: u64, to: u64) -> bool {
         let side = |id| self.sides.get(&id).copied().unwrap_or_default();
         side(from) != side(to)
@@ -26,7 +25,6 @@ impl Network {
     }
 
     /// Whether `a` and `b` reach each other in both directions.
-    #[must_use]
     pub fn is_open(&self, a: u64, b: u64) -> bool {
         !self.is_cut(a, b) && !self.is_cut(b, a)
     }

@@ -48,14 +48,12 @@ pub struct Numbers {
 
 impl Numbers {
     /// `roll` selects one of several runs of the same seed.
-    #[must_use]
     pub fn new(seed: u64, roll: u64) -> Self {
         let begun = BTreeMap::new();
         Self { seed, roll, begun }
     }
 
     /// The owner's stream from its start.
-    #[must_use]
     pub fn first(&self, owner: Owner) -> StdRng {
         let whose = format!("{} {} {owner:?}", self.seed, self.roll);
         StdRng::from_seed(*blake3::hash(whose.as_bytes()).as_bytes())

@@ -101,7 +101,6 @@ fn commit() -> String {
     git(&["describe", "--always", "--dirty"]).unwrap_or_else(|| "unknown".to_owned())
 }
 
-#[must_use]
 pub fn head() -> Option<String> {
     git(&["rev-parse", "HEAD"])
 }

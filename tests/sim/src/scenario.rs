@@ -144,7 +144,6 @@ pub struct Scenario {
 
 impl Scenario {
     /// Generates the scenario of a seed and applies the overrides in `cut`.
-    #[must_use]
     pub fn draw(seed: u64, cut: &Cut) -> Self {
         // The scenario has random numbers of its own, so that a new kind of fault changes only the
         // runs in which it happens.

@@ -43,7 +43,6 @@ fn read(line: &'static str) -> Option<Archived> {
 }
 
 /// The seeds of a commit. They are always the same for one commit, and differ between commits.
-#[must_use]
 pub fn of_commit(hash: &str, count: u64) -> Range<u64> {
     let mut first = [0; 8];
     first.copy_from_slice(&blake3::hash(hash.trim().as_bytes()).as_bytes()[..8]);
@@ -52,7 +51,6 @@ pub fn of_commit(hash: &str, count: u64) -> Range<u64> {
 }
 
 /// The first seed for a wall clock time.
-#[must_use]
 pub fn of_instant(since_epoch: Duration) -> u64 {
     since_epoch.as_secs().max(CLOCK_BEGINS / PER_SECOND) * PER_SECOND
 }

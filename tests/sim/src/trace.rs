@@ -15,7 +15,6 @@ pub struct Trace {
 
 impl Trace {
     /// With `tell`, every event is printed.
-    #[must_use]
     pub fn new(tell: bool) -> Self {
         Self {
             hasher: blake3::Hasher::new(),
@@ -56,12 +55,10 @@ impl Trace {
         }
     }
 
-    #[must_use]
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    #[must_use]
     pub fn hash(&self) -> String {
         self.hasher.finalize().to_hex().to_string()
     }

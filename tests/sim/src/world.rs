@@ -228,7 +228,6 @@ pub struct World {
 }
 
 impl World {
-    #[must_use]
     pub fn new(scenario: Scenario, tell: bool) -> Self {
         let numbers = Numbers::new(scenario.seed, scenario.roll);
         let mut world = Self {
@@ -450,7 +449,6 @@ impl World {
     }
 
     /// The controller that leads in the highest term and is ready to serve.
-    #[must_use]
     pub fn leader(&self) -> Option<usize> {
         let ready = |(at, c): (usize, &Controller)| {
             let core = c.core.as_ref()?;

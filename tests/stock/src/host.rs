@@ -49,7 +49,6 @@ impl Lan {
         Ok([end(1, a, b), end(2, b, a)])
     }
 
-    #[must_use]
     pub fn address(self) -> String {
         format!("198.51.100.{}", self.number)
     }
@@ -278,7 +277,6 @@ impl Host {
     }
 
     /// A path on the build machine that lasts until the next run.
-    #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -289,7 +287,6 @@ impl Host {
     }
 
     /// A command that logs in to the host, for a person who debugs a failure.
-    #[must_use]
     pub fn login_command(&self) -> String {
         format!("ssh -S {} root@127.0.0.1", self.scratch("ssh").display())
     }

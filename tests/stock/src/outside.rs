@@ -34,7 +34,6 @@ pub fn start(host: &mut Host) -> Result<()> {
 }
 
 /// A command for the host that succeeds if the container reaches the server.
-#[must_use]
 pub fn probe() -> String {
     format!("cloudctl ssh {CONTAINER} -- nc -w 10 {NAME} {PORT} -e true")
 }

@@ -5,7 +5,6 @@ use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 
-#[must_use]
 pub fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -22,7 +21,6 @@ pub fn cache() -> Result<PathBuf> {
 }
 
 /// The output of `cargo xtask image`.
-#[must_use]
 pub fn images() -> PathBuf {
     workspace().join("target/images")
 }

@@ -43,7 +43,6 @@ impl Output {
         Ok(self.text())
     }
 
-    #[must_use]
     pub fn text(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }

@@ -19,7 +19,6 @@ pub struct Finding {
 
 impl Finding {
     /// A finding in a line (0 = the whole file).
-    #[must_use]
     pub fn new(
         file: &str,
         line: usize,

@@ -77,7 +77,6 @@ const EXEMPT_FILES: &[&str] = &[
     "deploy/xtask/src/bench/report.rs",
 ];
 
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let is_checked = [".rs", ".proto", ".md"]
         .iter()

@@ -54,7 +54,6 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["config", "metrics", "time", "turns"],
 ];
 
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let path = file.path.as_str();
     let mut findings = Vec::new();

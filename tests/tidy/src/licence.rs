@@ -27,7 +27,6 @@ pub const ALLOWED: &[&str] = &[
 ];
 
 /// Checks every package of the graph, members included.
-#[must_use]
 pub fn check(packages: &Packages) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages.values() {
@@ -56,7 +55,6 @@ pub fn check(packages: &Packages) -> Vec<Finding> {
 
 /// Evaluates an SPDX expression. The old `MIT/Apache-2.0` means OR; `MPL-2.0+`
 /// may be taken as `MPL-2.0`. What does not parse is not allowed.
-#[must_use]
 pub fn is_allowed(expression: &str) -> bool {
     let spaced = expression
         .replace('/', " OR ")

@@ -3,7 +3,6 @@
 use crate::finding::Finding;
 use crate::tree::TextFile;
 
-#[must_use]
 pub fn check(files: &[TextFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {

@@ -137,7 +137,6 @@ pub fn load() -> Result<Vec<Locked>> {
 }
 
 /// Names and versions of a lock file. Cargo writes one key per line.
-#[must_use]
 pub fn parse(text: &str) -> Vec<Locked> {
     let mut locked: Vec<Locked> = Vec::new();
     let value = |line: &str, key: &str| {
@@ -156,7 +155,6 @@ pub fn parse(text: &str) -> Vec<Locked> {
 }
 
 /// Checks locked crates against the deny-list, its exceptions and the floors.
-#[must_use]
 pub fn check(locked: &[Locked]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in locked {
@@ -197,7 +195,6 @@ pub fn check(locked: &[Locked]) -> Vec<Finding> {
 }
 
 /// Checks what members of the workspace name themselves.
-#[must_use]
 pub fn check_direct(packages: &Packages) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in packages.values().filter(|package| package.own) {

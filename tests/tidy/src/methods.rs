@@ -21,7 +21,6 @@ fn mutations(protos: &str) -> BTreeSet<&str> {
     methods.collect()
 }
 
-#[must_use]
 pub fn check(files: &[TextFile]) -> Vec<Finding> {
     let protos = files
         .iter()

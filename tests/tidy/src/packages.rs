@@ -154,7 +154,6 @@ fn text(value: &Value) -> String {
 
 /// Everything a package needs to build and run, with the shortest way there:
 /// names from the package itself to the needed one.
-#[must_use]
 pub fn reachable<'a>(packages: &'a Packages, from: &str) -> Vec<(&'a Package, Vec<&'a str>)> {
     let mut seen = BTreeSet::from([from.to_owned()]);
     let mut queue: VecDeque<(&Package, Vec<&str>)> = packages

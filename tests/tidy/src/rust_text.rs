@@ -25,7 +25,6 @@ enum Kind {
 impl RustText {
     /// Takes a file apart. Text that does not end properly (an open comment or
     /// literal) is taken to its end.
-    #[must_use]
     pub fn of(text: &str) -> Self {
         let mut parts = Self::default();
         let mut line = 1;
@@ -160,7 +159,6 @@ fn char_literal(rest: &str) -> (Kind, usize) {
 /// Lines of `text` before its test module: `#[cfg(test)]` at the start of a
 /// line, followed by `mod name {`. A test module in a file of its own
 /// (`mod name;`) ends nothing.
-#[must_use]
 pub fn production_lines(text: &str) -> usize {
     let lines: Vec<&str> = text.lines().collect();
     let is_start = |at: &usize| {
@@ -172,7 +170,6 @@ pub fn production_lines(text: &str) -> usize {
 
 /// Whether a file is tests as a whole: an integration test, a bench, a fuzz
 /// target, or a test module in a file of its own.
-#[must_use]
 pub fn is_test_file(path: &str) -> bool {
     let own_module = path.ends_with("/test.rs") || path.ends_with("/tests.rs");
     let folders: Vec<&str> = path.split('/').collect();

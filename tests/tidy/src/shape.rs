@@ -22,7 +22,6 @@ const FILE_NAMES_BANNED: &[&str] = &[
 ];
 
 /// Checks one Rust file against every rule of this file.
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(header(file));

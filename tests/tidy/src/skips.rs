@@ -23,7 +23,6 @@ const PROGRAMS: &[&str] = &[
 const SUITES: &str = "tests/suites.sh";
 
 /// Checks one Rust file for printed skips and for `#[ignore]` without a known reason.
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     if file.path.starts_with(OWN_FOLDER) {
         return Vec::new();
@@ -53,7 +52,6 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
 }
 
 /// Finds the tests that name a suite which does not run them.
-#[must_use]
 pub fn without_suite(files: &[TextFile]) -> Vec<Finding> {
     let script = files.iter().find(|file| file.path == SUITES);
     let script = script.map_or("", |file| &file.text);
@@ -84,7 +82,6 @@ pub fn without_suite(files: &[TextFile]) -> Vec<Finding> {
 }
 
 /// Finds the files of a test program that its `main.rs` does not declare.
-#[must_use]
 pub fn undeclared(files: &[TextFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for folder in PROGRAMS {

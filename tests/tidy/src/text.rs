@@ -80,7 +80,6 @@ const MACHINE_PATHS_MEANT: &[(&str, &str, &str)] = &[
 const SHELL_CALL_LINES: usize = 6;
 
 /// Checks one text file, Rust or not, against every rule of this file.
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     if file.path.starts_with(OWN_FOLDER) {
         return Vec::new();

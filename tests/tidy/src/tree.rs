@@ -17,7 +17,6 @@ pub struct TextFile {
 const FILE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The root of the workspace.
-#[must_use]
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_owned()

@@ -69,7 +69,6 @@ const SEEDED_BANNED: &[(&str, &str)] = &[
 ];
 
 /// Checks one Rust file against the list of its crate.
-#[must_use]
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let within = |crates: &[&str]| crates.iter().any(|krate| file.path.starts_with(krate));
     let banned = match (

@@ -49,7 +49,6 @@ pub struct Memory {
 
 impl Cgroups {
     /// `None` without cgroups.
-    #[must_use]
     pub fn gauges(&self, instance: &str) -> Option<Gauges> {
         let trees = self.trees();
         let find = |wanted: &str| {

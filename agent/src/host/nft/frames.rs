@@ -47,24 +47,20 @@ enum Subject {
 }
 
 /// Matches the EtherType.
-#[must_use]
 pub fn protocol(number: u16) -> Question {
     ask(Subject::Meta(1), &number.to_be_bytes())
 }
 
 /// Matches the IP protocol number.
-#[must_use]
 pub fn carries(number: u8) -> Question {
     ask(Subject::Meta(16), &[number])
 }
 
 /// Matches up to 16 bytes at an offset.
-#[must_use]
 pub fn holds(header: Header, offset: u32, bytes: &[u8]) -> Question {
     ask(Subject::Bytes(header, offset), bytes)
 }
 
-#[must_use]
 pub fn not(question: Question) -> Question {
     Question {
         is_negated: !question.is_negated,

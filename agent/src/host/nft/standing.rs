@@ -107,7 +107,6 @@ impl Standing {
     }
 
     /// Whether such a table exists, whatever is in it.
-    #[must_use]
     pub fn has(&self, family: &str, name: &str) -> bool {
         self.0.contains_key(&(family.to_owned(), name.to_owned()))
     }

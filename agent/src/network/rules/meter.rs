@@ -25,7 +25,6 @@ pub struct Reading {
 }
 
 /// Creates the table. `life` is an id that no earlier instance of the table had.
-#[must_use]
 pub fn create(life: u64) -> Value {
     let mut rules = Rules::replacing("inet", TABLE);
     for name in SETS {
@@ -47,13 +46,11 @@ pub fn create(life: u64) -> Value {
 }
 
 /// The query whose result [`read`] parses.
-#[must_use]
 pub fn question() -> Value {
     json!({ "nftables": [{ "list": { "table": { "family": "inet", "name": TABLE } } }] })
 }
 
 /// Parses the counters out of nft's JSON output.
-#[must_use]
 pub fn read(answer: &[Value]) -> Reading {
     let mut reading = Reading::default();
     for entry in answer {
@@ -82,7 +79,6 @@ pub fn read(answer: &[Value]) -> Reading {
 }
 
 /// Makes the table count for these guests as well.
-#[must_use]
 pub fn addition<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
     let commands: Vec<Value> = guests.flat_map(|guest| change("add", guest)).collect();
     json!({ "nftables": commands })
@@ -98,7 +94,6 @@ fn change(verb: &str, address: &Ipv4Addr) -> [Value; 2] {
 }
 
 /// Commands that make the table count exactly these guests; `None` if it already does.
-#[must_use]
 pub fn members(counted: &Reading, wanted: &BTreeSet<Ipv4Addr>) -> Option<Value> {
     let gone = counted.bytes.keys().filter(|a| !wanted.contains(a));
     let new = wanted.iter().filter(|a| !counted.bytes.contains_key(a));

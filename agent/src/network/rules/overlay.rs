@@ -15,7 +15,6 @@ use crate::host::nft::{Rules, Table};
 pub const TABLE: &str = "nube_overlay";
 
 /// `None` if this host has no overlay address.
-#[must_use]
 pub fn table(policy: &Policy<'_>) -> Option<Table> {
     let own = policy.overlay?;
     let mut hosts = BTreeSet::new();

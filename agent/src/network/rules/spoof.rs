@@ -44,7 +44,6 @@ pub struct GuardedPort {
     pub address_v6: Option<Ipv6Addr>,
 }
 
-#[must_use]
 pub fn frames(port: &GuardedPort) -> Frames {
     let mut frames = Frames::default();
     // The kernel strips the VLAN tag before it reports the protocol, so match the raw bytes.

@@ -29,7 +29,6 @@ pub struct Reply {
 }
 
 /// The reply to one datagram from `guest`; `None` to ignore it.
-#[must_use]
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Reply> {
     // Check the hardware address length first, because `chaddr()` trusts it.
     if datagram.get(2) != Some(&6) {

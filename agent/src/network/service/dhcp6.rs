@@ -30,7 +30,6 @@ fn identifier() -> Vec<u8> {
 }
 
 /// The reply to one datagram from `guest`; `None` to ignore it.
-#[must_use]
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Vec<u8>> {
     use MessageType as Kind;
     let address = guest.port.address_v6?;

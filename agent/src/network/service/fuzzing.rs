@@ -12,7 +12,6 @@ use crate::guest::GuestSpec;
 use crate::network::spec::{NetworkPortSpec, NetworkSpec, SubnetSpec};
 
 /// The network that this guest is alone in.
-#[must_use]
 pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
     let port = &guest.port;
     let of_port = NetworkPortSpec {
@@ -47,7 +46,6 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
 }
 
 /// Sends `bytes` over one connection to the metadata service, and returns the response.
-#[must_use]
 pub fn metadata(bytes: &[u8], guest: &GuestSpec) -> Vec<u8> {
     let network = network(guest, false);
     let about = About {
@@ -74,7 +72,6 @@ pub fn metadata(bytes: &[u8], guest: &GuestSpec) -> Vec<u8> {
 }
 
 /// Sends one datagram to both DHCP servers.
-#[must_use]
 pub fn addresses(bytes: &[u8], guest: &GuestSpec) -> [Option<Vec<u8>>; 2] {
     [
         dhcp::reply(bytes, guest, "net").map(|reply| reply.bytes),
@@ -83,7 +80,6 @@ pub fn addresses(bytes: &[u8], guest: &GuestSpec) -> [Option<Vec<u8>>; 2] {
 }
 
 /// Sends one DNS query. A query that would be forwarded gets SERVFAIL.
-#[must_use]
 pub fn names(bytes: &[u8], guest: &GuestSpec, internet_gateway: bool) -> Option<Vec<u8>> {
     let zone = dns::Zone::of(&network(guest, internet_gateway));
     match dns::answer(bytes, &zone) {

@@ -27,7 +27,6 @@ const EVERY: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Body of the message; the kernel fills in the checksum.
-#[must_use]
 pub fn advertisement(mtu: u16) -> Vec<u8> {
     let mut bytes = vec![ADVERTISEMENT, 0, 0, 0, HOP_LIMIT, MANAGED_AND_OTHER];
     bytes.extend(LIFETIME_SECONDS.to_be_bytes());
@@ -41,7 +40,6 @@ pub fn advertisement(mtu: u16) -> Vec<u8> {
 }
 
 /// Whether the message asks for a router.
-#[must_use]
 pub fn is_solicitation(message: &[u8], from: Ipv6Addr) -> bool {
     let of_link = from.is_unspecified() || from.is_unicast_link_local();
     message.len() >= 8 && message[..2] == [SOLICITATION, 0] && of_link

@@ -122,7 +122,6 @@ fn icmp6(device: &str) -> io::Result<Socket> {
 pub const ANY_V4: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// A link-local address on a device.
-#[must_use]
 pub fn on_link(address: Ipv6Addr, port: u16, index: u32) -> SocketAddr {
     SocketAddr::V6(SocketAddrV6::new(address, port, 0, index))
 }

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 pub type PublicKey = [u8; 32];
 
 /// Base64, as `wg` reads and writes keys.
-#[must_use]
 pub fn text(key: &PublicKey) -> String {
     BASE64_STANDARD.encode(key)
 }
@@ -36,13 +35,11 @@ impl PrivateKey {
         Ok(Self(clamp_integer(random.expose())))
     }
 
-    #[must_use]
     pub fn public(&self) -> PublicKey {
         MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
     }
 
     /// For `wg`. Pass it through a pipe, never as an argument.
-    #[must_use]
     pub fn text(&self) -> String {
         BASE64_STANDARD.encode(self.0)
     }

@@ -73,7 +73,6 @@ impl Found {
 
     /// Arguments that give the device its own key and port. The key itself is read from
     /// the standard input.
-    #[must_use]
     pub fn own(&self, key: &PrivateKey) -> Vec<String> {
         let port = PORT.to_string();
         let mut arguments = Vec::new();
@@ -89,7 +88,6 @@ impl Found {
 
     /// Arguments that make these hosts, and no others, its peers; one list for each peer
     /// that changes.
-    #[must_use]
     pub fn others(&self, hosts: &BTreeMap<Ipv4Addr, PublicKeys>, now_s: u64) -> Vec<Vec<String>> {
         let mut wanted = BTreeMap::new();
         for (address, keys) in hosts {

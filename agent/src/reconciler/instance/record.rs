@@ -26,7 +26,6 @@ pub struct Record {
 
 impl Record {
     /// The record as if no generation or reboot of its placement had been seen yet.
-    #[must_use]
     pub fn unnumbered(mut self) -> Self {
         let first = Version {
             epoch: self.epoch,
@@ -95,7 +94,6 @@ pub enum Found {
 }
 
 impl Found {
-    #[must_use]
     pub fn of(recovered: Recovered) -> (Box<GuestSpec>, Self) {
         match recovered {
             Recovered::Prepared(spec) => {
@@ -113,7 +111,6 @@ impl Found {
 impl LocalInstance {
     /// The record for the current state. `None` if nothing was done on the host or promised, so
     /// that a crash loses nothing.
-    #[must_use]
     pub fn record(&self) -> Option<Record> {
         let step = match &self.phase {
             Phase::Absent | Phase::Removed => return None,
@@ -153,7 +150,6 @@ impl LocalInstance {
     }
 
     /// Rebuilds the state after an agent start.
-    #[must_use]
     pub fn recovered(id: InstanceId, record: Option<Record>, found: Found) -> Self {
         let Some(record) = record else {
             return Self::without_record(id, found);

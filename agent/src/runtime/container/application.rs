@@ -95,7 +95,6 @@ impl Program {
     }
 
     /// The signal that asks the application to exit.
-    #[must_use]
     pub fn stop_signal(&self) -> i32 {
         application::signal(&self.image.stop_signal).unwrap_or(libc::SIGTERM)
     }

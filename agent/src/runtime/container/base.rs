@@ -134,7 +134,6 @@ pub(super) async fn run_apart(mut command: Command) -> io::Result<()> {
 }
 
 /// Runs the hidden subcommand.
-#[must_use]
 pub fn run() -> ExitCode {
     exit_code(unpack_here())
 }

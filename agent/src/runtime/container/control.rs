@@ -14,7 +14,6 @@ pub enum Order {
 }
 
 /// Returns the reply to one line, and the action that it requires.
-#[must_use]
 pub fn answer(line: &[u8]) -> (String, Option<Order>) {
     let question: Value = serde_json::from_slice(line).unwrap_or_default();
     let (value, order) = match question["execute"].as_str() {
@@ -34,14 +33,12 @@ pub fn answer(line: &[u8]) -> (String, Option<Order>) {
 }
 
 /// The event for a container that has shut itself down.
-#[must_use]
 pub fn switched_off() -> String {
     let data = json!({ "guest": true, "reason": "guest-shutdown" });
     format!("{}\n", json!({ "event": "SHUTDOWN", "data": data }))
 }
 
 /// The event for a container that restarts.
-#[must_use]
 pub fn restarted() -> String {
     format!(
         "{}\n",

@@ -67,7 +67,6 @@ pub struct Order {
 }
 
 /// Supervises one command, and exits with its exit code.
-#[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     match spawn_helper(order) {
         Ok(code) => ExitCode::from(code),

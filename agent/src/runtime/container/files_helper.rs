@@ -39,7 +39,6 @@ pub struct Order {
 }
 
 /// Runs the hidden subcommand. Errors go to standard error.
-#[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     base::exit_code(copy(order))
 }

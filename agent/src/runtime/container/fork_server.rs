@@ -99,7 +99,6 @@ impl Drop for ForkServer {
 }
 
 /// Runs the hidden subcommand until the agent exits.
-#[must_use]
 pub fn run() -> ExitCode {
     while let Ok((request, files)) = receive() {
         // SAFETY: this process has one thread, so the child may do whatever it wants.

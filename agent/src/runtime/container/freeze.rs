@@ -113,7 +113,6 @@ fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
 }
 
 /// Runs the hidden subcommand: thaws when the agent has died, is done, or takes too long.
-#[must_use]
 pub fn run() -> ExitCode {
     let (line, disk) = (io::stdin(), io::stdout());
     let time = Timespec {

@@ -18,7 +18,6 @@ const RANGES: u32 = 1 << 15;
 const STACK_BYTES: usize = 64 << 10;
 
 /// First host uid of the range of the instance with this uid.
-#[must_use]
 pub const fn first_uid(guest_uid: u32) -> u32 {
     FIRST + (guest_uid % RANGES) * UIDS
 }

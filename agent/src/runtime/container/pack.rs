@@ -37,7 +37,6 @@ pub async fn pack(image: &Path, first_uid: u32, disk: File, archive: &File) -> i
 }
 
 /// Runs the hidden subcommand.
-#[must_use]
 pub fn run(image: &Path, first_uid: u32) -> ExitCode {
     base::exit_code(pack_here(image, first_uid))
 }

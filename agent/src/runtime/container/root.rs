@@ -228,7 +228,6 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
 
 /// The target of the link `/sbin/init`. The container controls it, so it is resolved inside the
 /// root and never followed.
-#[must_use]
 pub fn init_program() -> Option<String> {
     let top = rustix::fs::open(ROOT, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
     let link = rustix::fs::openat2(
@@ -243,7 +242,6 @@ pub fn init_program() -> Option<String> {
 }
 
 /// Whether the system in the root starts with systemd.
-#[must_use]
 pub fn has_systemd() -> bool {
     init_program().is_some_and(|path| path.rsplit('/').next() == Some(SYSTEMD))
 }

@@ -87,7 +87,6 @@ const FAMILIES: [i32; 5] = [
 const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
 
 /// `linux.seccomp` of the runtime's bundle.
-#[must_use]
 pub fn filter() -> Value {
     let allow = |names: &[&str]| json!({ "names": names, "action": "SCMP_ACT_ALLOW" });
     let when = |name: &str, argument: Value| {

@@ -44,7 +44,6 @@ const USUAL: &str = "0";
 const FIRST_TO_END: &str = "200";
 
 /// Runs a container until it exits. Errors go to standard error, where the agent reads them.
-#[must_use]
 pub fn run(order: RawFd) -> ExitCode {
     match keep(order) {
         Ok(()) => ExitCode::SUCCESS,

@@ -104,7 +104,6 @@ pub enum Error {
 
 /// Size of the buffer for translated code of an emulated guest: a quarter of its
 /// memory, within limits.
-#[must_use]
 pub fn translation_mib(memory_mib: u64) -> u64 {
     (memory_mib / 4).clamp(TRANSLATION_MIB_MIN, TRANSLATION_MIB_MAX)
 }

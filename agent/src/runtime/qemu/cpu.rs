@@ -56,7 +56,6 @@ impl Cpu {
         })
     }
 
-    #[must_use]
     pub fn features(&self) -> BTreeSet<&str> {
         let on = self.properties.iter().filter(|(_, value)| **value == true);
         on.map(|(name, _)| name.as_str()).collect()

@@ -12,13 +12,11 @@ pub fn qmp_line(line: &[u8]) {
 }
 
 /// The text files of a seed for direct boot, by name.
-#[must_use]
 pub fn seed_files(spec: &GuestSpec) -> Vec<(&'static str, Vec<u8>)> {
     seed::files(spec)
 }
 
 /// The text files of a seed for cloud-init: meta data, network, vendor data.
-#[must_use]
 pub fn cloud_texts(spec: &GuestSpec) -> [String; 3] {
     seed::cloud_texts(spec)
 }

@@ -49,7 +49,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Port {
-    #[must_use]
     pub fn of(directory: &Path) -> Self {
         let log = SerialLog::of(directory);
         // A ring that cannot be read now fails again, loudly, when it is used.

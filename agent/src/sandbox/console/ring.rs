@@ -17,7 +17,6 @@ pub struct SerialLog {
 }
 
 impl SerialLog {
-    #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self {
             newer: directory.join("serial.log"),

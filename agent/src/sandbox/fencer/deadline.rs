@@ -44,13 +44,11 @@ impl Deadline {
         Ok(Self { path, file })
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The last written deadline, or 0 if there is none.
-    #[must_use]
     pub fn read(&self) -> u64 {
         read(&self.file).unwrap_or(0)
     }

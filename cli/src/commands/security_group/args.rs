@@ -131,7 +131,6 @@ pub enum RuleProtocol {
 
 impl RuleProtocol {
     /// The protocol's name in the API.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -178,7 +177,6 @@ pub enum Protocol {
 
 impl Protocol {
     /// The protocol's name in the API.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",

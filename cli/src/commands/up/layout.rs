@@ -62,20 +62,17 @@ impl LocalCluster {
     }
 
     /// The address at which agents reach the controllers: the first of the nodes' network.
-    #[must_use]
     pub fn underlay(&self) -> String {
         format!("10.213.{}.1", self.subnet_index)
     }
 
     /// The nodes' network, without its prefix length of 24.
-    #[must_use]
     pub fn subnet(&self) -> String {
         format!("10.213.{}.0", self.subnet_index)
     }
 
     /// Checks this host's firewall. Agents reach the controllers, and guests the internet, through
     /// a bridge that `cloud-agent testbed` names `nub…`.
-    #[must_use]
     pub fn firewall_problems(&self) -> Vec<nube_os::problem::Problem> {
         let ports: Vec<_> = (1..=self.controllers)
             .map(|number| ("tcp", self.port(number)))
@@ -84,20 +81,17 @@ impl LocalCluster {
     }
 
     /// Elastic addresses. `cloud-agent testbed` routes them to the nodes' network.
-    #[must_use]
     pub fn address_pool(&self) -> String {
         format!("198.18.{}.0/24", self.subnet_index)
     }
 
     /// First user id of this cluster's guests. Each cluster has 4096 ids for each of 64 nodes, so
     /// that clusters on one host never share a user.
-    #[must_use]
     pub fn uid_base(&self) -> u32 {
         1_000_000 + u32::from(self.subnet_index) * 64 * 4096
     }
 
     /// `node-1`, `node-2`, …
-    #[must_use]
     pub fn node_names(&self) -> Vec<String> {
         (1..=self.nodes)
             .map(|number| format!("node-{number}"))
@@ -106,7 +100,6 @@ impl LocalCluster {
 
     /// `controller-1`, `controller-2`, … and those that have joined since with their data
     /// in this directory, but none that was removed from the cluster.
-    #[must_use]
     pub fn controller_names(&self, dir: &Path) -> Vec<String> {
         let first = (1..=self.controllers).map(|number| format!("controller-{number}"));
         let mut names: Vec<String> = first.collect();
@@ -125,7 +118,6 @@ impl LocalCluster {
     }
 
     /// Port of a controller, counted from 1.
-    #[must_use]
     pub fn port(&self, number: u32) -> u16 {
         self.base_port
             .saturating_add(u16::try_from(number - 1).unwrap_or(u16::MAX))

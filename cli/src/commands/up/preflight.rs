@@ -109,13 +109,11 @@ fn try_host(report: &mut Report) {
 }
 
 /// Required programs that are not installed.
-#[must_use]
 pub fn programs_missing() -> Vec<Missing> {
     needs::missing(&[Use::Host])
 }
 
 /// `MemAvailable` of /proc/meminfo.
-#[must_use]
 pub fn memory_free_mib() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text
@@ -126,7 +124,6 @@ pub fn memory_free_mib() -> u64 {
 }
 
 /// Free space of the file system that will hold the directory.
-#[must_use]
 pub fn disk_free_mib(dir: &Path) -> u64 {
     let existing = dir
         .ancestors()

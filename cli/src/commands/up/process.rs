@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::error::{Context, Error, Result};
 use nube_client::wait::Waiter;
@@ -49,7 +49,6 @@ fn parse(text: &str) -> Option<Identity> {
 }
 
 impl Process {
-    #[must_use]
     pub fn of(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
@@ -61,7 +60,6 @@ impl Process {
         (start_ticks(identity.pid) == Some(identity.start_ticks)).then_some(identity)
     }
 
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.identity().is_some()
     }
@@ -124,7 +122,6 @@ impl Process {
     }
 
     /// The last lines of its log, for an error.
-    #[must_use]
     pub fn log_tail(&self) -> Vec<String> {
         const LINES: usize = 5;
         let bytes = fs::read(self.dir.join("log")).unwrap_or_default();

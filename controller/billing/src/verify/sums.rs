@@ -100,7 +100,6 @@ fn windows(book: &PriceBook, resource: &str) -> Vec<Window> {
 
 /// Computes the amount of [`price_of`](crate::round::price_of) another way: round half up, then
 /// correct odd ties.
-#[must_use]
 pub fn amount_again(quantity: u64, price: u64, unit: Unit) -> Nanos {
     let per = match unit {
         Unit::Second => 60 * 60,

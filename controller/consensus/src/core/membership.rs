@@ -151,7 +151,6 @@ impl Core {
     }
 
     /// The responsive voter with the longest log.
-    #[must_use]
     pub fn best_successor(&self) -> Option<u64> {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map_or(0, |p| p.matched);
         let others = self.membership.voters.iter().copied();

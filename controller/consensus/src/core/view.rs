@@ -8,36 +8,30 @@ use crate::entry::{Membership, SnapshotMeta};
 use crate::status::{Member, Status};
 
 impl Core {
-    #[must_use]
     pub fn leader(&self) -> Option<u64> {
         known(self.raw.raft.leader_id)
     }
 
     /// Whether this member leads and has committed an entry of its own term.
-    #[must_use]
     pub fn leader_ready(&self) -> bool {
         self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
     }
 
-    #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
     }
 
-    #[must_use]
     pub fn applied(&self) -> u64 {
         self.raw.raft.raft_log.applied
     }
 
     /// The membership after all changes applied here.
-    #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
     /// Position and membership for a snapshot of the state at `applied`. Valid only right after
     /// applying everything that the core handed out.
-    #[must_use]
     pub fn snapshot_meta_at(&self, applied: u64) -> Option<SnapshotMeta> {
         let term = self.raw.store().term(applied).ok()?;
         Some(SnapshotMeta {
@@ -47,14 +41,12 @@ impl Core {
         })
     }
 
-    #[must_use]
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         (raft.state == StateRole::Leader).then_some(raft.term)
     }
 
     /// The status of this member. Fields that the core cannot know keep their defaults.
-    #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;

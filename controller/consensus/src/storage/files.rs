@@ -76,7 +76,6 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    #[must_use]
     #[expect(
         clippy::new_without_default,
         reason = "a default would hide that it reads the clock"

@@ -93,7 +93,6 @@ struct Inner {
 }
 
 impl SimulatedDisk {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -108,7 +107,6 @@ impl SimulatedDisk {
     }
 
     /// A new disk with the files that are on the platter of this one.
-    #[must_use]
     pub fn copy(&self) -> Self {
         let (copy, inner) = (Self::new(), self.inner());
         for (path, id) in inner.names.files() {
@@ -188,19 +186,16 @@ impl SimulatedDisk {
         self.inner().budget_bytes = budget_bytes;
     }
 
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.inner().used_bytes()
     }
 
     /// Every fault that was ever injected into this disk.
-    #[must_use]
     pub fn atlas(&self) -> Vec<Fault> {
         self.inner().atlas.clone()
     }
 
     /// The ranges in which the platter differs from what was synced.
-    #[must_use]
     pub fn damage(&self) -> Vec<(PathBuf, Range<u64>)> {
         let inner = self.inner();
         let mut damage = Vec::new();
@@ -212,7 +207,6 @@ impl SimulatedDisk {
     }
 
     /// Names of all files, sorted.
-    #[must_use]
     pub fn paths(&self) -> Vec<PathBuf> {
         let files = self.inner().names.files();
         files.into_iter().map(|(path, _)| path).collect()

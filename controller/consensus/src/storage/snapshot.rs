@@ -134,14 +134,12 @@ impl SnapshotStore {
     }
 
     /// The path of a trusted snapshot of this position.
-    #[must_use]
     pub fn believed_path(&self, meta: &SnapshotMeta) -> PathBuf {
         self.dir
             .join(format!("snap-{:020}-{:020}.snap", meta.index, meta.term))
     }
 
     /// The path of a received snapshot of this position until raft accepts it.
-    #[must_use]
     pub fn incoming_path(&self, meta: &SnapshotMeta) -> PathBuf {
         self.dir.join(format!(
             "incoming-{:020}-{:020}.snap",

@@ -35,7 +35,6 @@ pub enum PeerRefused {
 
 impl PeerHello {
     /// Encodes the handshake with a fixed length, for the first frame or a header of the stream.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(ENCODED_BYTES);
         out.put_u32_le(FORMAT);

@@ -36,18 +36,15 @@ impl OutgoingSnapshot {
         }
     }
 
-    #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.file.meta
     }
 
-    #[must_use]
     pub fn len_bytes(&self) -> u64 {
         self.file.len_bytes
     }
 
     /// What the receiver needs first, to pass it to [`crate::Handle::receive_snapshot`].
-    #[must_use]
     pub fn preamble(&self) -> Bytes {
         self.preamble.clone()
     }

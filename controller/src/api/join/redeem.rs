@@ -146,7 +146,6 @@ fn answer(
 }
 
 /// The controller addresses that a joining host or controller should use.
-#[must_use]
 pub fn addresses(state: &State, role: v1::JoinRole) -> Vec<String> {
     let address = |member: &nube_state::Member| match role {
         v1::JoinRole::Agent => member.for_agents().to_owned(),

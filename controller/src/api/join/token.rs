@@ -10,19 +10,16 @@ const PREFIX: &str = "nubejoin1";
 const BYTES_MAX: usize = 200;
 
 /// `nubejoin1.<CA fingerprint>.<secret>`.
-#[must_use]
 pub fn text(fingerprint: &str, secret: &[u8; 32]) -> String {
     format!("{PREFIX}.{fingerprint}.{}", URL_SAFE_NO_PAD.encode(secret))
 }
 
 /// The hash under which the state stores a token.
-#[must_use]
 pub fn hash(secret: &[u8]) -> [u8; 32] {
     Sha256::digest(secret).into()
 }
 
 /// The hash of the token's secret, or `None` if the token is malformed or for another CA.
-#[must_use]
 pub fn hash_of(text: &str, fingerprint: &str) -> Option<[u8; 32]> {
     let parts = || text.split('.');
     if text.len() > BYTES_MAX || parts().count() != 3 {

@@ -45,7 +45,6 @@ const FOLLOWER_AHEAD_MS_MAX: u64 = 5_000;
 /// A new member that no leader has contacted yet knows no voters, and uses the members from its
 /// join response. If it was removed in the meantime, their rejection is its only way to learn that
 /// and exit.
-#[must_use]
 pub fn whom_to_ask(voters: &[u64], told_of: &[u64]) -> Vec<u64> {
     let asked = if voters.is_empty() { told_of } else { voters };
     asked.to_vec()
@@ -64,7 +63,6 @@ pub struct Sample {
 
 impl Sample {
     /// `asked_ms` and `answered_ms` are the monotonic times of the request and the response.
-    #[must_use]
     pub fn new(wall: TimestampMs, asked_ms: u64, answered_ms: u64) -> Self {
         let round_trip_ms = answered_ms.saturating_sub(asked_ms);
         let middle_ms = asked_ms.saturating_add(round_trip_ms / 2);
@@ -126,7 +124,6 @@ pub struct ClusterClock {
 
 impl ClusterClock {
     /// Starts from the time of the newest known entry, which is zero in a new cluster.
-    #[must_use]
     pub fn new(mono_ms: u64, replicated: TimestampMs) -> Self {
         Self {
             samples: BTreeMap::new(),
@@ -142,7 +139,6 @@ impl ClusterClock {
 
     /// Time for the next entry. Never smaller than at an earlier instant while this
     /// member leads.
-    #[must_use]
     pub fn now(&self, mono_ms: u64) -> TimestampMs {
         let elapsed_ms = mono_ms.saturating_sub(self.anchor.0);
         let free = self.anchor.1.saturating_add(elapsed_ms);
@@ -157,7 +153,6 @@ impl ClusterClock {
 
     /// False in a new cluster until a quorum of clocks has agreed. The first entry must wait for
     /// it.
-    #[must_use]
     pub fn is_set(&self) -> bool {
         self.is_set
     }
@@ -215,13 +210,11 @@ impl ClusterClock {
     }
 
     /// The majority's time, if its samples are still valid.
-    #[must_use]
     pub fn agreement(&self, mono_ms: u64) -> Option<Agreement> {
         self.agreement.filter(|known| mono_ms < known.until_ms)
     }
 
     /// How far a member's wall clock is from the majority's; positive: ahead.
-    #[must_use]
     pub fn error_ms(&self, member: u64, mono_ms: u64) -> Option<i64> {
         let sample = self.samples.get(&member);
         let sample = sample.filter(|sample| mono_ms < sample.ends_ms(SAMPLE_LIFE_MS))?;

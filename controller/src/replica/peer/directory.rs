@@ -23,7 +23,6 @@ pub struct Directory {
 }
 
 impl Directory {
-    #[must_use]
     pub fn new(own: u64, seeds: Vec<config::Member>) -> Self {
         Self {
             own,
@@ -48,7 +47,6 @@ impl Directory {
 
     /// All peers. A removed member stays a peer until it has left the Raft configuration, because
     /// that change may need its vote.
-    #[must_use]
     pub fn peers(&self, state: &State, raft: &Status) -> BTreeMap<u64, String> {
         let mut peers = BTreeMap::new();
         for (id, address) in &self.introduced {
@@ -72,13 +70,11 @@ impl Directory {
 
 /// Whether the member is removed both in the state and from the Raft configuration. Until then its
 /// messages are accepted.
-#[must_use]
 pub fn is_out(state: &State, raft: &Status, id: u64) -> bool {
     member::is_removed(state, id) && !raft.is_member(id)
 }
 
 /// Whether this controller was removed and its vote is no longer needed.
-#[must_use]
 pub fn may_end(state: &State, raft: &Status) -> bool {
     member::is_removed(state, raft.id) && raft.let_go
 }

@@ -63,7 +63,6 @@ pub struct Peers {
 
 impl Peers {
     /// Opens no connection yet. Must be called within a Tokio runtime.
-    #[must_use]
     pub fn new(config: &Config, tls: Tls) -> Self {
         let own = config.members.iter().find(|member| member.id == config.id);
         Self {
@@ -168,21 +167,18 @@ impl Peers {
     }
 
     /// The shared connection to a member.
-    #[must_use]
     pub fn channel(&self, id: u64) -> Option<Channel> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.get(&id).map(|peer| peer.channel.clone())
     }
 
     /// A new connection to a member, so that large blobs do not delay commands.
-    #[must_use]
     pub fn dial(&self, id: u64) -> Option<Channel> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         self.tls.channel(&peers.get(&id)?.address).ok()
     }
 
     /// The members that this controller can call.
-    #[must_use]
     pub fn ids(&self) -> Vec<u64> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.keys().copied().collect()

@@ -25,7 +25,6 @@ const FIRST_RELEASES: &str = "0.1.0";
 pub struct Versions(Mutex<BTreeMap<u64, GetVersionResponse>>);
 
 /// The version of this binary.
-#[must_use]
 pub fn own() -> GetVersionResponse {
     GetVersionResponse {
         version: nube_os::version::text().to_owned(),
@@ -38,13 +37,11 @@ impl Versions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    #[must_use]
     pub fn of(&self, member: u64) -> GetVersionResponse {
         self.lock().get(&member).cloned().unwrap_or_default()
     }
 
     /// The highest cluster version that all controllers support, learners included.
-    #[must_use]
     pub fn common(&self, state: &State, raft: &nube_consensus::Status) -> u32 {
         let supported = members(state, raft).map(|id| self.of(id).cluster_version_max);
         supported.min().unwrap_or(0)

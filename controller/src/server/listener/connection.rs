@@ -49,7 +49,6 @@ struct Shared {
 }
 
 impl Connection {
-    #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.0.remote
     }
@@ -61,7 +60,6 @@ impl Connection {
 
     /// Marks the connection as proven by a request of `holder`. Returns false if `holder` is at its
     /// connection limit, and the connection then times out as unproven.
-    #[must_use]
     pub fn prove(&self, holder: &str) -> bool {
         if self.0.is_proven.load(Ordering::Relaxed) {
             return true;

@@ -127,7 +127,7 @@ fn a_mutation_is_one_line_with_its_fields_and_a_read_is_none() {
         .finish();
     let inner = tower::service_fn(|_: Request<()>| {
         caller("operator/eve\n\u{1b}[31m\"");
-        request(nube_types::RequestId([7; 16]));
+        crate::metrics::note_request(nube_types::RequestId([7; 16]));
         let mut response = Response::new(http_body_util::Empty::<Bytes>::new());
         response
             .headers_mut()

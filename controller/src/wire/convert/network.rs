@@ -70,7 +70,6 @@ pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
 }
 
 /// The subnet that an address of a network lies in.
-#[must_use]
 pub fn subnet_of(state: &State, network: &state::Network, address: u32) -> SubnetId {
     let found = state::subnet::around(state, network, address);
     found.map_or(first_id(network.id), |it| it.id)
@@ -125,7 +124,6 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
 }
 
 /// The protocol's name in the API.
-#[must_use]
 pub fn protocol_word(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Any => "any",
@@ -196,7 +194,6 @@ pub fn address(state: &State, address: &state::Address) -> v1::Address {
 }
 
 /// The elastic address that points at an instance.
-#[must_use]
 pub fn elastic_of(state: &State, instance: InstanceId) -> Option<Ipv4Addr> {
     let held = address::of_instance(state, instance)?;
     Some(Ipv4Addr::from_bits(held.address))

@@ -14,7 +14,6 @@ use crate::{network, resource};
 /// A shorter prefix cannot be a real allocation.
 const LENGTH_MIN: u8 = 8;
 
-#[must_use]
 pub fn pool_of(state: &State, address: Ipv4Addr) -> Option<&AddressPool> {
     state
         .address_pools
@@ -22,7 +21,6 @@ pub fn pool_of(state: &State, address: Ipv4Addr) -> Option<&AddressPool> {
         .find(|pool| pool.range.has(address))
 }
 
-#[must_use]
 pub fn held(state: &State, range: Ipv4Prefix) -> u32 {
     let all = range.address().to_bits()..=range.last().to_bits();
     let held = state.derived.network.numbers.range(all).count();

@@ -134,7 +134,6 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
 }
 
 /// The value of [`Files::boot`]. `variables` are those that the host has sent, if any.
-#[must_use]
 pub fn boot(state: &State, origin: Origin, variables: &[u8]) -> Option<Boot> {
     let (image, mut boot) = match origin {
         Origin::Instance(id) => {
@@ -301,7 +300,6 @@ fn plan(
 }
 
 /// The running operations whose disks are copied with this one's, the root disk's first.
-#[must_use]
 pub fn together<'a>(state: &'a State, operation: &Operation) -> Vec<&'a Operation> {
     let root = operation.as_backup().and_then(|it| it.part_of);
     let root = state.operations.get(&root.unwrap_or(operation.id));

@@ -16,7 +16,6 @@ const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 /// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
 /// version, what a restore sets, members and join tokens, so that a restored cluster has the hash of its
 /// backup.
-#[must_use]
 pub fn state_hash(state: &State) -> [u8; 32] {
     let mut meta = Meta::of(state);
     meta.index = 0;
@@ -44,7 +43,6 @@ pub fn state_hash(state: &State) -> [u8; 32] {
 
 /// The hash that replicas of one cluster compare: [`state_hash`] and everything that it omits,
 /// except the index.
-#[must_use]
 pub fn replica_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&state_hash(state));
@@ -68,7 +66,6 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
 }
 
 /// Hash of everything in the store, which detects an incomplete or damaged copy.
-#[must_use]
 pub fn copy_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&super::encode_meta(state));

@@ -29,7 +29,6 @@ pub struct Share {
 
 impl Image {
     /// Whether the project may launch from it.
-    #[must_use]
     pub fn is_for(&self, project: ProjectId) -> bool {
         let mut shares = self.shares.iter();
         self.spec.project == project && !self.deleted
@@ -43,7 +42,6 @@ impl Image {
 /// A plain name refers to the project's own image or, if there is none, to a public one. A shared
 /// image is `PROJECT/NAME`, so that no project can shadow a name that others use. The suffix
 /// `@VERSION` selects a version; the default is the newest.
-#[must_use]
 pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option<&'a Image> {
     candidates(state, project, reference)
         .into_iter()
@@ -52,7 +50,6 @@ pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option
 
 /// All images that a reference matches: the versions of the project's own image and of a public
 /// one.
-#[must_use]
 pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> Vec<&'a Image> {
     if let Ok(id) = reference.parse::<ImageId>() {
         let named = state.images.get(&id).filter(|image| image.is_for(project));

@@ -103,7 +103,6 @@ pub enum KeyState<'a> {
 }
 
 /// `None` for an instance without a login.
-#[must_use]
 pub fn state_of<'a>(state: &State, instance: &'a Instance) -> Option<KeyState<'a>> {
     if !has_login(state, instance) {
         return None;
@@ -241,7 +240,6 @@ pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-#[must_use]
 pub fn revoked(state: &State, project: ProjectId) -> &[String] {
     state
         .revoked_keys
@@ -259,7 +257,6 @@ pub(crate) fn reinstate(state: &mut State, project: ProjectId, public_key: &str)
 }
 
 /// Whether the result is about the current keys of an instance on this node, and is not known yet.
-#[must_use]
 pub fn is_news(state: &State, node: NodeId, result: &KeyResult) -> bool {
     let instance = state.instances.get(&result.instance);
     let instance = instance.filter(|it| (it.node, it.epoch) == (node, result.epoch));

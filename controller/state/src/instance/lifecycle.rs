@@ -14,7 +14,6 @@ use crate::state::State;
 const AT_ONCE: usize = 1_000;
 
 /// The deadline of a transitional state, in ms of replicated time.
-#[must_use]
 pub fn deadline_ms(state: InstanceState) -> Option<u64> {
     match state {
         InstanceState::Pending | InstanceState::Starting => Some(STARTING_DEADLINE_MS),

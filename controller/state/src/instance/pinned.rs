@@ -9,7 +9,6 @@ use crate::table::tally;
 use crate::version;
 
 /// The value of [`Instance::pinned`] for a new disk of this image.
-#[must_use]
 pub fn size(state: &State, image: ImageId) -> Option<Mib> {
     let image = state.images.get(&image);
     let image = image.filter(|_| version::of(state) >= version::ACCOUNTING)?;

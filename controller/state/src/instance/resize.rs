@@ -32,7 +32,6 @@ pub struct ResizeInstance {
 
 impl Instance {
     /// The sizes reserved for it on its host and in its project's quota.
-    #[must_use]
     pub fn reserved(&self) -> InstanceType {
         let own = InstanceType {
             name: self.instance_type.clone(),
@@ -67,13 +66,11 @@ impl Instance {
 
 /// The disk size for this type and image. It is at least the image's size, so that a copy of a
 /// grown disk can be launched like any other image.
-#[must_use]
 pub fn disk_of(size: &InstanceType, image: &Image) -> Mib {
     size.disk.max(image.disk_min())
 }
 
 /// How much larger a disk is than that of its type.
-#[must_use]
 pub fn disk_beyond(state: &State, instance_type: &str, disk: Mib) -> Mib {
     let own = state.instance_types.get(&instance_type.to_owned());
     Mib(disk.0.saturating_sub(own.map_or(disk.0, |own| own.disk.0)))

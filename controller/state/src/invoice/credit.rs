@@ -50,7 +50,6 @@ fn credited(state: &State, invoice: &Document) -> Credited {
 }
 
 /// What its credit notes take off an invoice's amount due.
-#[must_use]
 pub fn credited_due(state: &State, invoice: &Invoice) -> Nanos {
     match invoice.archived_credit {
         Some(amount) => amount,

@@ -15,7 +15,6 @@ pub const AWAITED: &str = "the cluster was restored, and invoices may have been 
 /// A larger gap is a typing error, which could not be undone.
 const GAP_MAX: u64 = 1_000_000;
 
-#[must_use]
 pub fn is_awaited(state: &State) -> bool {
     state.cluster.is_some_and(|it| it.awaits_invoice_number)
 }
@@ -25,7 +24,6 @@ pub(crate) fn last(state: &State) -> u64 {
     state.invoices.iter().next_back().map_or(0, Invoice::key)
 }
 
-#[must_use]
 pub fn next(state: &State) -> InvoiceNumber {
     let floor = books::of(state).next_invoice.map_or(0, |it| it.0);
     InvoiceNumber(floor.max(last(state) + 1))

@@ -17,21 +17,18 @@ const ADDRESS_WAIT_MS: u64 = 72 * 3_600_000;
 const RATE_MAX: Nanos = Nanos(1_000_000 * Nanos::PER_UNIT);
 
 /// The currency for which each month needs an exchange rate.
-#[must_use]
 pub fn tax_currency(state: &State) -> Option<&'static str> {
     let seller = books::of(state).seller.as_ref();
     let seller = seller.filter(|_| version::of(state) >= version::ACCOUNTING)?;
     seller.tax_currency(&state.prices.currency)
 }
 
-#[must_use]
 pub fn exchange_rate(state: &State, month: UtcMonth) -> Option<&ExchangeRate> {
     let rate = books::of(state).exchange_rates.get(&month)?;
     (Some(rate.currency.as_str()) == tax_currency(state)).then_some(rate)
 }
 
 /// Why no invoice of this seller would be right.
-#[must_use]
 pub fn seller_problem(seller: &Seller) -> Option<&'static str> {
     if seller.party.vat_id.is_empty() {
         None
@@ -45,7 +42,6 @@ pub fn seller_problem(seller: &Seller) -> Option<&'static str> {
 }
 
 /// Whether the project has given details without the address that its invoice must show.
-#[must_use]
 pub fn lacks_address(state: &State, project: ProjectId) -> bool {
     state.accounts.get(&project).is_some_and(|account| {
         let is_incomplete = |it: &Party| !it.has_address();

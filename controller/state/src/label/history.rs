@@ -45,7 +45,6 @@ impl Record for PastLabels {
 }
 
 impl PastLabels {
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         RECORD_BYTES + label::bytes(&self.labels) as u64
     }
@@ -96,7 +95,6 @@ pub struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    #[must_use]
     pub fn of(ledger: Ledger<'a>) -> Self {
         let archived = ledger.archived.iter().flat_map(|rows| &rows.past_labels);
         let mut changes: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -108,7 +106,6 @@ impl<'a> History<'a> {
 
     /// The line's amount, divided by the seconds that it had each set of labels, oldest first. The
     /// shares add up exactly. Traffic is counted per day, so it gets the labels of the day's end.
-    #[must_use]
     pub fn shares(&self, line: &RatedLine) -> Vec<(Option<&'a Labels>, Nanos)> {
         let changes = self.changes.get(&ledger::described_as(line.subject));
         let changes = changes.map_or(&[][..], Vec::as_slice);

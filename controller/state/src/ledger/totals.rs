@@ -143,7 +143,6 @@ impl Totals {
     }
 
     /// The memory that a project's past takes.
-    #[must_use]
     pub fn bytes(&self, project: ProjectId) -> u64 {
         get(&self.bytes, &project)
     }

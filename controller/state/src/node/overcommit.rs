@@ -21,25 +21,21 @@ pub struct Overcommit {
 }
 
 impl Node {
-    #[must_use]
     pub fn vcpu_overcommit_percent(&self) -> u32 {
         let set = self.overcommit.and_then(|it| it.vcpus);
         set.unwrap_or(self.facts.vcpu_overcommit_percent)
     }
 
-    #[must_use]
     pub fn disk_overcommit_percent(&self) -> u32 {
         self.overcommit.and_then(|it| it.disk).unwrap_or(100)
     }
 
     /// Virtual CPUs that may be reserved.
-    #[must_use]
     pub fn vcpus_promised_max(&self) -> u64 {
         u64::from(self.facts.vcpus) * u64::from(self.vcpu_overcommit_percent()) / 100
     }
 
     /// Disk space that may be reserved.
-    #[must_use]
     pub fn disk_promised_max(&self) -> Mib {
         let percent = u128::from(self.disk_overcommit_percent());
         let mib = u128::from(self.facts.disk.0) * percent / 100;

@@ -105,7 +105,6 @@ impl Move {
     }
 
     /// What this host has to do now.
-    #[must_use]
     pub fn task(&self, node: NodeId) -> Option<Task> {
         let (is_source, is_target) = (self.from == node, self.to == Some(node));
         match self.step {
@@ -128,7 +127,6 @@ pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = (&Operation,
 }
 
 /// The running move of an instance.
-#[must_use]
 pub fn of_instance(state: &State, id: InstanceId) -> Option<&Operation> {
     operation::running(state).find(|it| it.instance() == Some(id) && it.as_move().is_some())
 }
@@ -142,7 +140,6 @@ pub fn under_way(state: &State) -> impl Iterator<Item = (InstanceId, NodeId)> {
 }
 
 /// The running move that includes a volume.
-#[must_use]
 pub fn of_volume(state: &State, id: VolumeId) -> Option<&Operation> {
     operation::running(state).find(|it| it.as_move().is_some_and(|it| it.volumes.contains(&id)))
 }
@@ -302,7 +299,6 @@ pub struct MoveResult {
 
 impl MoveResult {
     /// Whether it would change the state. A host retries the tasks that follow the decision.
-    #[must_use]
     pub fn is_news(&self, state: &State, node: NodeId) -> bool {
         let operation = state.operations.get(&self.operation);
         let is_asked =

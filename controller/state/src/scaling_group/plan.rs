@@ -41,7 +41,6 @@ pub struct Plan {
 
 impl Plan {
     /// Whether a step would change anything.
-    #[must_use]
     pub fn is_due(&self, state: &State, group: &ScalingGroup) -> bool {
         self.launch > 0
             || !self.changed.is_empty()
@@ -52,7 +51,6 @@ impl Plan {
 }
 
 /// Why the instance cannot serve, or `None` if it can. The text is stored with a failure.
-#[must_use]
 pub fn defect<'a>(state: &'a State, group: &ScalingGroup, of: &'a Instance) -> Option<&'a str> {
     let is_reachable = state.nodes.get(&of.node).is_some_and(|it| it.reachable);
     match of.state {
@@ -195,7 +193,6 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
     sorted
 }
 
-#[must_use]
 pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let mut plan = Plan::default();
     let Sorted {

@@ -35,7 +35,6 @@ pub struct StepScalingGroup {
 }
 
 /// `None` for a group whose name is no host name, which the API refuses.
-#[must_use]
 pub fn member_name(group: &ScalingGroup, id: InstanceId) -> Option<Name> {
     Name::new(&format!("{}-{:08x}", group.name, id.0 >> 32)).ok()
 }

@@ -44,7 +44,6 @@ pub struct VolumeResult {
 
 impl VolumeResult {
     /// Whether it would change the state.
-    #[must_use]
     pub fn is_news(&self, state: &State, node: NodeId) -> bool {
         if let Some(remnant) = state.remnants.get(&(node, self.volume)) {
             return self.problem.is_empty() && self.generation == remnant.generation;

@@ -41,13 +41,11 @@ const GRID: Paint = paint("grid", "#e2e8f0");
 const MUTED: Paint = paint("muted", "#64748b");
 
 /// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
-#[must_use]
 pub fn svg(report: &Report) -> String {
     format!("{}\n", document(report, true))
 }
 
 /// For a page that shows the totals itself.
-#[must_use]
 pub fn svg_without_totals(report: &Report) -> String {
     document(report, false).set("class", "costs").to_string()
 }

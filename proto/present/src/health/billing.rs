@@ -9,7 +9,6 @@ use crate::text::{bytes, plural};
 /// A check names this many projects, and counts the rest.
 const NAMED_MAX: usize = 5;
 
-#[must_use]
 pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
     let priced = book.versions.first().map_or(0, |it| it.prices.len());
     let prices = match book.unpriced.as_slice() {
@@ -54,7 +53,6 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
 }
 
 /// Warnings about buyers' details; none if all are in order.
-#[must_use]
 pub fn buyers(accounts: &[Account]) -> Vec<Check> {
     let check = |name, found: &dyn Fn(&Account) -> Option<String>, todo: &str| {
         let existing = accounts.iter().filter(|it| !it.deleted);
@@ -77,7 +75,6 @@ pub fn buyers(accounts: &[Account]) -> Vec<Check> {
 }
 
 /// Each controller's address, and how its store compares with the account.
-#[must_use]
 pub fn stored_files(stores: &[(String, StorageCheck)]) -> Option<Check> {
     let warn = |found: String, todo| Some(Check::warn("bill", "stored files", found, todo));
     if let Some((address, it)) = stores.iter().find(|(_, it)| it.missing_files > 0) {

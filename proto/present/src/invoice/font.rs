@@ -15,7 +15,6 @@ const IDENTITY: SystemInfo<'static> = SystemInfo {
 };
 
 /// The characters of a text that a font file cannot draw: all of them if it has no outlines.
-#[must_use]
 pub fn lacking(font: &[u8], text: &str) -> String {
     let font = Font::new(font).ok();
     let font = font.filter(|it| it.face.tables().glyf.is_some() || it.face.tables().cff.is_some());
@@ -24,7 +23,6 @@ pub fn lacking(font: &[u8], text: &str) -> String {
 }
 
 /// The same for the built-in font.
-#[must_use]
 pub fn lacking_by_default(text: &str) -> String {
     let bold = lacking(dejavu::sans::bold(), text);
     let regular = lacking(dejavu::sans::regular(), text);

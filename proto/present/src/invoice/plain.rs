@@ -11,7 +11,6 @@ const LABEL_WIDTH: usize = 18;
 const DESCRIPTION_WIDTH_MIN: usize = 16;
 
 /// The complete document, in 80 columns unless its numbers need more.
-#[must_use]
 pub fn text(invoice: &Invoice) -> String {
     let document = Document::new(invoice);
     let mut sections = vec![vec![document.heading()]];

@@ -6,7 +6,6 @@ use crate::health::Verdict;
 use crate::text::{enum_word, gib_of, or_dash, plural, time};
 use crate::view::{Fields, Tone, Value, View};
 
-#[must_use]
 pub fn state(node: &Node) -> (String, Verdict) {
     let word = enum_word(node.state().as_str_name(), "NODE_STATE");
     match node.state() {
@@ -21,13 +20,11 @@ pub fn state(node: &Node) -> (String, Verdict) {
 }
 
 /// The capacity in virtual CPUs, with overcommit.
-#[must_use]
 pub fn vcpus_max(node: &Node) -> u64 {
     u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent.max(100)) / 100
 }
 
 /// Virtual CPUs in use, out of the capacity.
-#[must_use]
 pub fn vcpus(node: &Node) -> String {
     format!("{}/{}", node.vcpus_used, vcpus_max(node))
 }
@@ -39,7 +36,6 @@ fn times(count: u64) -> String {
     }
 }
 
-#[must_use]
 pub fn controller_role(cluster: &Cluster, member: &Member) -> String {
     match member.role() {
         _ if member.id == cluster.leader_id && cluster.leader_id != 0 => "leader".to_owned(),

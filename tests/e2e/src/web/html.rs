@@ -9,21 +9,18 @@ pub struct Tag<'a> {
 }
 
 impl Tag<'_> {
-    #[must_use]
     pub fn get(&self, attribute: &str) -> Option<String> {
         let (_, rest) = self.attributes.split_once(&format!(" {attribute}=\""))?;
         rest.split('"').next().map(unescape)
     }
 
     /// Whether it has this attribute without a value.
-    #[must_use]
     pub fn is(&self, attribute: &str) -> bool {
         let unquoted = self.attributes.split('"').step_by(2);
         let mut words = unquoted.flat_map(str::split_whitespace);
         words.any(|word| word == attribute)
     }
 
-    #[must_use]
     pub fn text(&self) -> String {
         unescape(self.text)
     }

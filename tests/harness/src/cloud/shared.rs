@@ -63,7 +63,6 @@ impl Cloud {
     }
 
     /// The project that the test's commands act in.
-    #[must_use]
     pub fn project(&self) -> &str {
         self.project.as_deref().unwrap_or("default")
     }

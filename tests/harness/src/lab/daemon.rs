@@ -34,7 +34,6 @@ impl Daemon {
         }
     }
 
-    #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }

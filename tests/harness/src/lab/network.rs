@@ -75,7 +75,6 @@ impl Network {
         })
     }
 
-    #[must_use]
     pub fn namespace(&self, member: &str) -> String {
         format!("nube-lab-{}-{member}", self.run)
     }

@@ -14,7 +14,6 @@ use crate::linear::Model;
 pub struct Cas<K, V>(PhantomData<(K, V)>);
 
 impl<K, V> Cas<K, V> {
-    #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
     }

@@ -15,7 +15,6 @@ pub struct Counter<K> {
 }
 
 impl<K> Counter<K> {
-    #[must_use]
     pub fn new(limit: u64) -> Self {
         Self {
             limit,

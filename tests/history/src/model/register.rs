@@ -13,7 +13,6 @@ use crate::linear::Model;
 pub struct Register<K, V>(PhantomData<(K, V)>);
 
 impl<K, V> Register<K, V> {
-    #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
     }

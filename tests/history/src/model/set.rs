@@ -13,7 +13,6 @@ use crate::linear::Model;
 pub struct Set<E>(PhantomData<E>);
 
 impl<E> Set<E> {
-    #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
     }

@@ -190,12 +190,10 @@ impl Point {
         point
     }
 
-    #[must_use]
     pub fn host_ms(&self, model: &Model) -> u64 {
         BEGIN_MS + u64::from(self.tick) * model.bounds.host_tick_ms
     }
 
-    #[must_use]
     pub fn leader_ms(&self, model: &Model) -> u64 {
         BEGIN_MS + u64::from(self.tick) * model.bounds.leader_tick_ms
     }

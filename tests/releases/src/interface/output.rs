@@ -9,7 +9,6 @@ const GROUPS: &str = "access-key address backup bill budget cluster context cred
     invoice load-balancer network node operation price principal project route-table \
     scaling-group security-group snapshot ssh-key subnet type volume webhook";
 
-#[must_use]
 pub fn json_facts(line: &str, output: &Value) -> Facts {
     let words: Vec<&str> = line.split(' ').collect();
     let length = match words.as_slice() {
@@ -49,7 +48,6 @@ fn walk(path: &str, value: &Value, facts: &mut Facts) {
 
 /// Whether a current header has the columns of the fact `csv COMMAND: COLUMNS`. If
 /// `in_order`, they must come first and in the same order.
-#[must_use]
 pub fn has_columns(current: &Facts, fact: &str, in_order: bool) -> bool {
     let (command, old) = fact.split_once(": ").unwrap_or_default();
     let old: Vec<&str> = old.split(',').collect();

@@ -55,7 +55,6 @@ pub struct Guest {
 }
 
 impl Guest {
-    #[must_use]
     pub fn new(spec: GuestSpec) -> Self {
         Self {
             spec,
@@ -67,7 +66,6 @@ impl Guest {
         }
     }
 
-    #[must_use]
     pub fn executes(&self) -> bool {
         self.run.is_some() && !self.is_frozen
     }
@@ -111,7 +109,6 @@ impl Effect {
 
 impl Host {
     /// What the driver finds after a start of the agent.
-    #[must_use]
     pub fn found(&self) -> Vec<Recovered> {
         let own = self.guests.values().filter(|guest| !guest.is_incoming);
         own.map(Guest::recovered).collect()

@@ -23,7 +23,6 @@ pub enum Fate {
 }
 
 impl Agent {
-    #[must_use]
     pub fn is_removed(&self) -> bool {
         self.fate != Fate::Stays
     }

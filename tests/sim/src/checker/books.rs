@@ -92,7 +92,6 @@ impl Books {
     }
 
     /// Whether [`Self::check_entry`] applies. Keeping the earlier state makes an entry slower.
-    #[must_use]
     pub fn compares(before: &State, command: &Command) -> bool {
         match command {
             Command::EnforceBudget(_) | Command::ArchiveRows(_) => true,

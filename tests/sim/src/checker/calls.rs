@@ -59,12 +59,10 @@ impl Calls {
         self.refused.push(request);
     }
 
-    #[must_use]
     pub fn acknowledged(&self) -> usize {
         self.writes.len()
     }
 
-    #[must_use]
     pub fn reads(&self) -> usize {
         self.reads.len()
     }

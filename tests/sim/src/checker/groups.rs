@@ -71,7 +71,6 @@ fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
 }
 
 /// Whether a group that lacks members pauses after a failure.
-#[must_use]
 pub fn is_backing_off(state: &State) -> bool {
     state.scaling_groups.iter().any(|group| {
         group.failures < FAILURES_MAX
@@ -82,7 +81,6 @@ pub fn is_backing_off(state: &State) -> bool {
 }
 
 /// Describes a group that is neither steady nor blocked, and has not given up.
-#[must_use]
 pub fn unsettled(state: &State) -> Option<String> {
     state.scaling_groups.iter().find_map(|group| {
         let (plan, counts) = (plan::plan(state, group), group.counts);

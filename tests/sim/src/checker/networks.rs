@@ -7,7 +7,6 @@ use super::hold;
 use crate::marks::Marks;
 
 /// The command without the labels for its result.
-#[must_use]
 pub fn unlabeled(command: &Command) -> &Command {
     match command {
         Command::Labeled(labeled) => &labeled.command,

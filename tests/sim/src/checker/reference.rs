@@ -92,23 +92,19 @@ pub struct Reference {
 }
 
 impl Reference {
-    #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
     /// The log index at which a request took effect, if it did.
-    #[must_use]
     pub fn effect(&self, request: &Request) -> Option<u64> {
         self.effects.get(&(request.project, request.id)).copied()
     }
 
-    #[must_use]
     pub fn entries(&self) -> usize {
         self.log.len()
     }
 
-    #[must_use]
     pub fn outcome(&self, index: u64) -> Option<&Outcome> {
         self.log.get(&index).map(|entry| &entry.outcome)
     }
@@ -313,7 +309,6 @@ impl Reference {
     }
 
     /// How far replicated time is ahead of true time; negative if it is behind.
-    #[must_use]
     pub fn ahead_ms(&self, now_ms: u64) -> i64 {
         let ours = self.calendar.clock_time(self.state.time).0;
         let truth = Clock::truth(now_ms).0;

@@ -62,13 +62,11 @@ impl Watchers {
         self.0.entry(watcher).or_default().of = Some(project);
     }
 
-    #[must_use]
     pub fn project(&self, watcher: usize) -> Option<ProjectId> {
         self.0.get(&watcher)?.of
     }
 
     /// The last revision that the watcher has received.
-    #[must_use]
     pub fn position(&self, watcher: usize) -> u64 {
         self.0.get(&watcher).map_or(0, |known| known.position)
     }

@@ -41,7 +41,6 @@ impl Port {
         })
     }
 
-    #[must_use]
     pub fn apply(self, made: Made) -> Made {
         let Made::Command(mut command) = made else {
             return made;

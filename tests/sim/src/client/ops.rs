@@ -135,7 +135,6 @@ fn bytes_of(op: &Op) -> String {
 
 impl Op {
     /// The project in which the request id must be unique.
-    #[must_use]
     pub fn project(&self) -> ProjectId {
         match self {
             Self::CreateProject { .. } | Self::RevokeCertificates { .. } | Self::Prepared(_) => {
@@ -154,20 +153,17 @@ impl Op {
     }
 
     /// A hash of the parameters, like the one that the API computes for idempotency.
-    #[must_use]
     pub fn parameters(&self) -> [u8; 16] {
         let mut hash = [0; 16];
         hash.copy_from_slice(&blake3::hash(bytes_of(self).as_bytes()).as_bytes()[..16]);
         hash
     }
 
-    #[must_use]
     pub fn is_read(&self) -> bool {
         matches!(self, Self::GetQuota { .. } | Self::List { .. })
     }
 
     /// The result of a read; `None` for a mutation.
-    #[must_use]
     pub fn read(&self, state: &State) -> Option<Value> {
         match self {
             Self::GetQuota { project } => {

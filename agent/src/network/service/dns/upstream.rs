@@ -44,7 +44,6 @@ fn resolvers_in(text: &str) -> Vec<IpAddr> {
 
 impl Upstream {
     /// Asks the resolvers that the file names, in order, from the namespace `host`.
-    #[must_use]
     pub fn new(host: Namespace, resolv_conf: PathBuf) -> Self {
         Self {
             host,
@@ -173,7 +172,6 @@ fn returned(bytes: &[u8], question: &Question, id: u16) -> Option<Vec<u8>> {
 }
 
 /// Adds the length prefix of DNS over TCP.
-#[must_use]
 pub fn framed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     let mut framed = length.to_be_bytes().to_vec();

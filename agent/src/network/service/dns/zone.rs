@@ -48,7 +48,6 @@ pub struct Question {
 
 impl Question {
     /// The SERVFAIL response.
-    #[must_use]
     pub fn failed(&self) -> Vec<u8> {
         let mut message = response(&self.metadata, &self.query, true);
         message.metadata.response_code = ResponseCode::ServFail;
@@ -65,7 +64,6 @@ fn name(text: &str) -> Name {
 
 impl Zone {
     /// Names of this network's ports, on all hosts.
-    #[must_use]
     pub fn of(spec: &NetworkSpec) -> Self {
         let domain = domain_of(spec.name.as_str());
         let mut zone = Self {
@@ -132,7 +130,6 @@ impl Zone {
 }
 
 /// Decides how to handle one message from a guest.
-#[must_use]
 pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
     // Replying to a response could cause a loop.
     let is_answer = bytes.get(2).is_none_or(|flags| flags & 0x80 != 0);

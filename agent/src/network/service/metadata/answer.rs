@@ -45,7 +45,6 @@ fn text(body: impl Into<String>) -> Found {
     }
 }
 
-#[must_use]
 pub fn answer(
     request: &Request<()>,
     about: &About<'_>,
@@ -252,7 +251,6 @@ fn nocloud(about: &About<'_>, name: &str) -> Answer {
     }
 }
 
-#[must_use]
 pub fn addresses() -> [SocketAddr; 2] {
     [
         SocketAddr::new(METADATA.into(), 80),

@@ -20,14 +20,12 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    #[must_use]
     pub fn new(secret: &[u8; SIGNATURE_BYTES]) -> Self {
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret),
         }
     }
 
-    #[must_use]
     pub fn issue(
         &self,
         instance: InstanceId,
@@ -43,7 +41,6 @@ impl Tokens {
     }
 
     /// Whether the token belongs to this placement and has not expired.
-    #[must_use]
     pub fn is_valid(
         &self,
         text: &[u8],

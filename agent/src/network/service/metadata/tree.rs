@@ -18,7 +18,6 @@ pub const HOST_KEY_SHOWN_MS: u64 = 10 * 60 * 1_000;
 const HOST_KEY: &str = "nube/ssh-host-key";
 
 /// The value or the listing at a path below `meta-data/`.
-#[must_use]
 pub fn get(about: &About<'_>, path: &str) -> Option<String> {
     if path == HOST_KEY {
         return host_key(about);
@@ -47,7 +46,6 @@ pub fn get(about: &About<'_>, path: &str) -> Option<String> {
 }
 
 /// The host key is served for ten minutes after boot. It is withheld if the boot time is unknown.
-#[must_use]
 pub fn host_key(about: &About<'_>) -> Option<String> {
     let key = &about.guest.ssh_host_private_key;
     let young = about.run_age_ms.is_some_and(|age| age < HOST_KEY_SHOWN_MS);

@@ -79,7 +79,6 @@ impl SnapshotBuilder {
     /// Starts building this guest's snapshot in the background, unless that is in progress or
     /// impossible. `is_ahead` if no guest needs it yet, so that it gets only idle CPU time. The
     /// build goes on while any caller keeps the result.
-    #[must_use]
     pub fn order(
         &self,
         snapshots: &Arc<BootSnapshots>,

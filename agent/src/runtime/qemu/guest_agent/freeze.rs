@@ -123,13 +123,11 @@ pub async fn let_write(agent: Arc<GuestAgent>, mark: PathBuf) {
 }
 
 /// The path of the marker file in an instance's directory.
-#[must_use]
 pub fn mark_of(directory: &Path) -> PathBuf {
     directory.join("still")
 }
 
 /// Runs the hidden subcommand.
-#[must_use]
 pub fn run() -> ExitCode {
     let (line, port) = (io::stdin(), io::stdout());
     let is_done = comes(&line, HELPER_S) && matches!(rustix::io::read(&line, &mut [0]), Ok(1));

@@ -62,7 +62,6 @@ fn queued(from: NodeId, to: Option<NodeId>, is_live: bool, volumes: Vec<VolumeId
 }
 
 /// The operation that a command would queue.
-#[must_use]
 pub fn operation_of(state: &State, command: &MoveInstance, instance: &Instance) -> Operation {
     let work = queued(instance.node, command.to, !command.is_cold, Vec::new());
     let subject = (
@@ -182,7 +181,6 @@ pub struct Load<'a> {
     pub size: (u32, Mib, Mib),
 }
 
-#[must_use]
 pub fn load<'a>(state: &'a State, operation: &Operation) -> Load<'a> {
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
     let volumes: Vec<&Volume> = match operation.subject {
@@ -210,7 +208,6 @@ pub fn load<'a>(state: &'a State, operation: &Operation) -> Load<'a> {
 }
 
 /// The number of moves that a host is sending or receiving.
-#[must_use]
 pub fn moves_on(state: &State, node: NodeId) -> usize {
     let moves = operation::running(state).filter_map(Operation::as_move);
     let begun = moves.filter(|it| it.step != Step::Queued);
@@ -220,7 +217,6 @@ pub fn moves_on(state: &State, node: NodeId) -> usize {
 }
 
 /// Whether a queued move must wait, whatever its target.
-#[must_use]
 pub fn must_wait(state: &State, operation: &Operation, it: &Move) -> bool {
     let load = load(state, operation);
     let is_changing = load.instance.is_some_and(|instance| {
@@ -249,7 +245,6 @@ pub fn must_wait(state: &State, operation: &Operation, it: &Move) -> bool {
 }
 
 /// Whether a host must finish other work before it can receive this load.
-#[must_use]
 pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
     let has_remnant = |it: &&Volume| state.remnants.get(&(node, it.id)).is_some();
     state.node_use(node).evictions > 0
@@ -258,7 +253,6 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 }
 
 /// Whether a host has the drivers for this load.
-#[must_use]
 pub fn can_hold(node: &Node, load: &Load<'_>) -> bool {
     let lacks = |it: &Instance| crate::hardware::lack(node, it.hardware()).is_some();
     let mounts_a_root =
