@@ -84,3 +84,31 @@ groups:
         annotations:
           summary: No majority of the controllers' clocks agrees; replicated time advances unchecked.
           todo: Check the time service (NTP) of every controller.
+      - alert: NubeBackupsFail
+        expr: max(nube_backup_schedules_failing) > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} backup schedules fail."
+          todo: Run `cloudctl operation list --all-projects -o wide`.
+      - alert: NubeMovesFail
+        expr: max(delta(nube_moves{state="failed"}[1h])) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Moves have failed in the last hour."
+          todo: Run `cloudctl operation list --all-projects -o wide`.
+      - alert: NubeWebhooksFail
+        expr: max(nube_webhooks_failing) > 0 and max(nube_webhook_messages_pending) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} webhooks do not accept their messages."
+          todo: Run `cloudctl webhook list` in the projects that have webhooks.
+      - alert: NubeScalingGroupsStuck
+        expr: max(nube_scaling_groups{state=~"blocked|gave_up"}) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} scaling groups cannot reach their size."
+          todo: Check the free capacity with `cloudctl node list`.

@@ -4,18 +4,17 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
-use nube_present::quota::{Usage, usage};
-use nube_present::text::{escape, gib_of, shell_word, time};
+use nube_present::quota::usage;
+use nube_present::text::{escape, shell_word};
 use nube_proto::v1::{
     CreateProjectRequest, DeleteProjectRequest, GetProjectRequest, IsolationClass,
     ListProjectsRequest, OnboardProjectRequest, Project, Quota, SetProjectIsolationRequest,
     SetProjectQuotaRequest,
 };
 
-use self::args::{Isolation, Onboard, Project as Verb, Quota as Flags, UNLIMITED};
+use self::args::{Isolation, Onboard, Project as Verb, Quota as Flags};
 use super::App;
 use crate::config::credentials_file::CredentialsFile;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
 use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -219,6 +218,7 @@ impl Flags {
             self.ssh_keys,
             self.images,
             self.image_mib,
+            self.addresses,
         ];
         all.iter().all(Option::is_none)
     }
@@ -233,7 +233,7 @@ impl Flags {
             disk_mib: pick(self.disk_mib, |q| q.disk_mib)?,
             ssh_keys: pick(self.ssh_keys, |q| q.ssh_keys)?,
             images: pick(self.images, |q| q.images)?,
-            addresses: now.map_or(0, |q| q.addresses),
+            addresses: self.addresses.or(now.map(|q| q.addresses)).unwrap_or(0),
             image_mib: self.image_mib.or(now.map(|q| q.image_mib)).unwrap_or(0),
         })
     }
@@ -241,6 +241,9 @@ impl Flags {
 
 #[cfg(test)]
 mod test {
+    use nube_present::quota::UNLIMITED;
+    use nube_present::resource::project::isolation;
+
     use super::*;
     use crate::golden::details;
     use crate::output::table::{Style, list};
@@ -287,14 +290,14 @@ mod test {
             disk_mib: UNLIMITED,
             ssh_keys: UNLIMITED,
             images: UNLIMITED,
-            addresses: 0,
+            addresses: UNLIMITED,
             image_mib: UNLIMITED,
         });
         let all = [free.clone(), sample("web")];
         let text = list(Style::default(), &all) + "\n" + &details(&all[1]);
         crate::golden::check_narrow("project", &text);
-        let text = quota_table(Style::default(), &free);
-        assert_eq!(text.matches("unlimited").count(), 14, "{text}");
+        let text = list(Style::default(), &usage(&free));
+        assert_eq!(text.matches("unlimited").count(), 16, "{text}");
         assert!(!text.contains("18446744073709551615"), "{text}");
     }
 

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use nube_consensus::{Role, Status};
-use nube_state::{InstanceState, State};
+use nube_proto::v1::ScalingGroupState;
+use nube_state::{InstanceState, State, operation};
 use nube_telemetry::endpoint::{self, Source};
 use nube_telemetry::prometheus_client::registry::Registry;
 use nube_telemetry::writer::{MetricsWriter, collect};
@@ -12,6 +13,7 @@ use nube_telemetry::writer::{MetricsWriter, collect};
 use crate::context::SharedContext;
 use crate::metrics::events;
 use crate::replica::clock::Comparison;
+use crate::wire::convert;
 
 /// Starts the metrics endpoint, if one is configured.
 pub fn start(context: &SharedContext) {
@@ -49,6 +51,7 @@ fn source(context: &SharedContext) -> Arc<Source> {
         let (raft, state) = (looked_at.raft.status(), looked_at.views.now());
         consensus(writer, &raft);
         contents(writer, &state);
+        background(writer, &state);
         clocks(writer, looked_at.clock.compare());
         let lag = state.index.saturating_sub(events().stored_index());
         writer.gauge(
@@ -239,6 +242,75 @@ fn contents(writer: &mut MetricsWriter<'_>, state: &State) {
         "nube_replicated_time_seconds",
         "Time of the newest entry, Unix time",
         state.time.0 as f64 / 1_000.0,
+    );
+}
+
+/// Work that fails without a client that would notice.
+fn background(writer: &mut MetricsWriter<'_>, state: &State) {
+    use operation::Status::{Cancelled, Failed, Running, Succeeded};
+    let word = |state: &dyn std::fmt::Debug| format!("{state:?}").to_lowercase();
+    for (name, help, is_move) in [
+        (
+            "nube_backups",
+            "Disk backups that run or ended in the last day",
+            false,
+        ),
+        (
+            "nube_moves",
+            "Moves that run or ended in the last day",
+            true,
+        ),
+    ] {
+        let counts = [Running, Succeeded, Failed, Cancelled].map(|status| {
+            let all = state.operations.iter().filter(|it| it.status == status);
+            (
+                word(&status),
+                all.filter(|it| it.as_move().is_some() == is_move).count(),
+            )
+        });
+        writer.gauges(name, help, "state", counts);
+    }
+    let schedules = state
+        .backup_schedules
+        .iter()
+        .filter(|it| !it.problem.is_empty());
+    let webhooks = state.webhooks.iter().filter(|it| it.last_error.is_some());
+    for (name, help, count) in [
+        (
+            "nube_backup_schedules_failing",
+            "Backup schedules whose last attempt failed",
+            schedules.count(),
+        ),
+        (
+            "nube_webhooks_failing",
+            "Webhooks whose last delivery failed",
+            webhooks.count(),
+        ),
+        (
+            "nube_webhook_messages_pending",
+            "Webhook messages that are not delivered yet",
+            state.deliveries.len(),
+        ),
+    ] {
+        writer.gauge(name, help, count);
+    }
+    let groups = state.scaling_groups.iter();
+    let groups: Vec<_> = groups
+        .map(|it| convert::group_condition(state, it).0)
+        .collect();
+    let counts = [
+        ("steady", ScalingGroupState::Steady),
+        ("changing", ScalingGroupState::Changing),
+        ("blocked", ScalingGroupState::Blocked),
+        ("gave_up", ScalingGroupState::GaveUp),
+    ];
+    let counts =
+        counts.map(|(word, wanted)| (word, groups.iter().filter(|it| **it == wanted).count()));
+    writer.gauges(
+        "nube_scaling_groups",
+        "Scaling groups by state",
+        "state",
+        counts,
     );
 }
 

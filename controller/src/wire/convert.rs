@@ -22,7 +22,7 @@ pub use network::{
     address, address_pool, elastic_of, gateway, load_balancer, network, protocol_word, route_table,
     security_group, subnet, subnet_of, subnet_record,
 };
-pub use scaling_group::{group_member, scaling_group};
+pub use scaling_group::{group_condition, group_member, scaling_group};
 
 pub fn id_or_empty(id: Option<impl ToString>) -> String {
     id.map(|id| id.to_string()).unwrap_or_default()

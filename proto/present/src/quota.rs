@@ -16,7 +16,7 @@ pub struct Usage {
     pub text: fn(u64) -> String,
 }
 
-pub fn usage(project: &Project) -> [Usage; 7] {
+pub fn usage(project: &Project) -> [Usage; 8] {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
     let row = |name, used, limit, text: fn(u64) -> String| Usage {
@@ -34,6 +34,7 @@ pub fn usage(project: &Project) -> [Usage; 7] {
         row("ssh keys", used.ssh_keys, limit.ssh_keys, count),
         row("images", used.images, limit.images, count),
         row("image files", used.image_mib, limit.image_mib, amount_mib),
+        row("addresses", used.addresses, limit.addresses, count),
     ]
 }
 
@@ -51,4 +52,10 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
             .parse()
             .map_err(|_| "a whole number, or `unlimited`".to_owned()),
     }
+}
+
+/// The API takes 0 for the default.
+pub fn parse_addresses(text: &str) -> Result<u64, String> {
+    let count = Some(parse_count(text)?).filter(|it| *it > 0);
+    count.ok_or_else(|| "at least 1, or `unlimited`".to_owned())
 }

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 pub use nube_present::quota::UNLIMITED;
+use nube_present::quota::parse_addresses;
 use nube_present::quota::{parse_count, parse_size};
 
 use crate::commands::principal::args::parse_ttl;
@@ -144,4 +145,8 @@ pub struct Quota {
     /// Total size of image files, including uploads in progress.
     #[arg(long, value_name = "MIB", value_parser = parse_size)]
     pub image_mib: Option<u64>,
+
+    /// Elastic and ephemeral addresses, at least 1.
+    #[arg(long, value_name = "N", value_parser = parse_addresses)]
+    pub addresses: Option<u64>,
 }

@@ -15,7 +15,7 @@ use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
 use crate::view::{Button, Card, Command, Field, Form, Meter, Page, Part, Table, Tile, Value};
-use crate::visit::{PAGE_SIZE, Role, Visit, base_of};
+use crate::visit::{Role, Visit};
 
 const PATH: &str = "/projects";
 
@@ -27,7 +27,7 @@ type Limit = (
     fn(&mut Quota) -> &mut u64,
 );
 
-const LIMITS: [Limit; 7] = [
+const LIMITS: [Limit; 8] = [
     ("instances", "Instances", "--instances", |it| {
         &mut it.instances
     }),
@@ -40,6 +40,9 @@ const LIMITS: [Limit; 7] = [
     ("images", "Images", "--images", |it| &mut it.images),
     ("image_mib", "Image files", "--image-mib", |it| {
         &mut it.image_mib
+    }),
+    ("addresses", "Addresses", "--addresses", |it| {
+        &mut it.addresses
     }),
 ];
 
@@ -204,10 +207,10 @@ async fn set_quota(visit: Visit) -> Result<Done> {
     let project = get(&visit, visit.parameter("id")).await?;
     let mut quota = project.quota.unwrap_or_default();
     for (name, _, _, place) in LIMITS {
-        let parser = if is_size(name) {
-            quota::parse_size
-        } else {
-            quota::parse_count
+        let parser = match name {
+            "addresses" => quota::parse_addresses,
+            _ if is_size(name) => quota::parse_size,
+            _ => quota::parse_count,
         };
         if let Some(limit) = visit.parse(name, parser)? {
             *place(&mut quota) = limit;

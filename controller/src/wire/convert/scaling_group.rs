@@ -6,7 +6,7 @@ use nube_state::{Kind, Refusal, ScalingGroup, State};
 
 use super::{id_or_empty, image_name, labels};
 
-fn condition(state: &State, group: &ScalingGroup) -> (ScalingGroupState, String) {
+pub fn group_condition(state: &State, group: &ScalingGroup) -> (ScalingGroupState, String) {
     let (failures, last) = (group.failures, &group.last_failure);
     let failed = match failures {
         0 => String::new(),
@@ -65,7 +65,8 @@ fn template(state: &State, group: &ScalingGroup) -> v1::ScalingTemplate {
 }
 
 pub fn scaling_group(state: &State, group: &ScalingGroup) -> v1::ScalingGroup {
-    let (policy, counts, (now, problem)) = (group.policy, group.counts, condition(state, group));
+    let (policy, counts, (now, problem)) =
+        (group.policy, group.counts, group_condition(state, group));
     v1::ScalingGroup {
         id: group.id.to_string(),
         project_id: group.project.to_string(),
