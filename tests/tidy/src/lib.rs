@@ -6,6 +6,7 @@
 //! | `layout` | top-level directories, module files, imports between modules |
 //! | `glossary` | words that have a standard term |
 //! | `links` | links in Markdown files |
+//! | `limits` | the page of limits agrees with the constants |
 //! | `words` | clocks, randomness, hash maps, files and floats in pure crates |
 //! | `shape` | sizes, headers, file names |
 //! | `text` | notes without an issue, shells, paths of a build machine |
@@ -26,6 +27,7 @@ pub mod glossary;
 pub mod layering;
 pub mod layout;
 pub mod licence;
+pub mod limits;
 pub mod links;
 pub mod lock;
 pub mod methods;

@@ -1,7 +1,9 @@
 //! Applies the rules about files to the whole repository.
 
 use anyhow::Result;
-use nube_tidy::{assert_clean, glossary, layout, links, methods, shape, skips, text, tree, words};
+use nube_tidy::{
+    assert_clean, glossary, layout, limits, links, methods, shape, skips, text, tree, words,
+};
 
 #[test]
 fn files_and_functions_keep_their_shape() -> Result<()> {
@@ -76,5 +78,22 @@ fn links_lead_somewhere() -> Result<()> {
 #[test]
 fn the_randomized_test_knows_every_mutation() -> Result<()> {
     assert_clean(methods::check(&tree::text_files()?));
+    Ok(())
+}
+
+#[test]
+fn the_page_of_limits_is_up_to_date() -> Result<()> {
+    let page = limits::render(&tree::text_files()?).map_err(anyhow::Error::msg)?;
+    let path = tree::root().join(limits::PAGE);
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        std::fs::write(&path, &page)?;
+    }
+    let recorded = std::fs::read_to_string(&path)?;
+    let first_change = recorded.lines().zip(page.lines()).find(|(a, b)| a != b);
+    assert!(
+        recorded == page,
+        "{} is out of date: run with UPDATE_EXPECT=1\n{first_change:#?}",
+        limits::PAGE
+    );
     Ok(())
 }
